@@ -5,9 +5,10 @@ from unittest.mock import patch
 import pytest
 
 from dds import Client
+from dds.client.takedowns import Targets
 from dds.harness.sim.tester._erasure import _read_through
 from dds.primitives.cid import cid_of, cid_text, parse_cid
-from dds.primitives.errors import NotFoundError
+from dds.primitives.errors import InputError, NotFoundError
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.homes.home import private_directory
 from tests.sim.test_carrying_over import begin, say
@@ -97,6 +98,34 @@ async def a_site_is_refused(world):
 
 def test_refusing_a_site_covers_its_versions_and_can_be_undone(tmp_path):
     play(a_site_is_refused, tmp_path)
+
+
+async def sites_share_a_version(world):
+    async def dns_link(name):
+        return live["address"]
+
+    async def erase_by_domain():
+        async with Client(it.home.home.root) as client:
+            with pytest.raises(InputError, match="leads to blog"):
+                await Targets(client._opened()[0], dns_link).to_erase(["https://stranger.test/"])
+
+    it, me = await begin(world)
+    shared = await publish(it, 1, "--keep", 1)
+    live = await publish(it, 2)
+    await publish(it, 1, "--name", "staging", "--keep", 1)
+    await publish(it, 3, "--name", "staging")
+    assert "blog can be restored" in str((await me.rm("staging", "--erase", "--force"))["staying"])
+    assert await readable(it, shared) == [True]
+    await world.embed(it.home, "app").call(erase_by_domain())
+
+    folder = it.users.write({"index.html": data(2, 2000), "logo": data(0)}, "copy")
+    copy = await it.dds(world.founder, "publish", folder, "--name", "copy", "--yes")
+    refused = (await it.dds(it.home, "gateway refuse", copy["address"]))["refused"]
+    assert copy["content"] == live["content"] and refused and live["content"] not in refused
+
+
+def test_a_takedown_of_one_site_spares_another_with_the_same_version(tmp_path):
+    play(sites_share_a_version, tmp_path)
 
 
 async def no_node_takes_the_withdrawal(world):

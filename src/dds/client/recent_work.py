@@ -21,6 +21,8 @@ from dds.runtime.tasks import cancel_all, within
 
 PAUSE_S_MIN: Final = 4.0  # after a probe; it doubles with each one that fails
 PAUSE_S_MAX: Final = 16.0
+LONG_PAUSE_S_MAX: Final = 300.0  # a probe that fails may have been paid for, so a long fault is probed less often
+LONG_PAUSE_GROWTH: Final = 1.05
 PROBE_S_MAX: Final = 90.0
 PROBE_BYTES: Final = MIB + 1  # too large for a log, and for one block
 ANSWER_S_MAX: Final = 2.0  # how long a health check waits for a probe that it has started
@@ -79,7 +81,7 @@ class RecentWork:
         except (DDSError, TimeoutError) as error:
             log.info("a health probe failed: %r", error)
             self.is_failing |= self._is_in_doubt  # neither is set if real work has succeeded meanwhile
-            self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+            self._pause_s = max(min(2 * self._pause_s, PAUSE_S_MAX), min(LONG_PAUSE_GROWTH * self._pause_s, LONG_PAUSE_S_MAX))
         else:
             self.succeeded()
         finally:

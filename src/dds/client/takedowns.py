@@ -58,6 +58,7 @@ class _Target:
     site: str = ""  # if it is this key's
     name: str = ""  # if an object was given by it
     paths: Sequence[str] = ("",)
+    is_by_dns: bool = False  # whoever has the domain chose it
 
 
 class Targets:
@@ -77,6 +78,10 @@ class Targets:
             if target.anchors and not target.site:
                 hint = "to stop serving it in this home, use 'dds gateway refuse'"
                 raise InputError(f"{_shown(text)} is not a site of this home", hint=hint)
+            if target.is_by_dns:
+                meant = target.site or cid_text(target.contents[0])
+                hint = f"if you mean that, give {_shown(meant)}"
+                raise InputError(f"{_shown(text)} leads to {_shown(meant)}, but anybody's domain can do so", hint=hint)
             if target.paths[0]:
                 whole = target.site or target.name or cid_text(target.contents[0])
                 hint = f"erase {_shown(whole)}; or store a version without it, and erase the earlier ones by their ContentIDs"
@@ -92,18 +97,33 @@ class Targets:
                 result.names.setdefault(cid, set()).add(each.name)
         earlier = [cid for cid in _united(each.earlier for each in found) if cid not in result.contents]
         tombstones = [each for each in await self._tombstones() if each.content in earlier] if earlier else []
+        # The same bytes may be the only way back for another site or name.
+        others = {each.content: each.entry.name for each in tombstones if not each.is_erased and not _covers(found, each)}
+        self.notes += [f"{cid_text(CID(cid))}: not erased, so that {name} can be restored" for cid, name in others.items()]
+        earlier = [cid for cid in earlier if cid not in others]
+        tombstones = [each for each in tombstones if each.content not in others]
         return replace(result, earlier=Earlier(earlier, tombstones, self.notes))
 
     async def to_refuse(self, text: str) -> list[CID]:
         """A site's address comes first. Raises InputError if it is unknown, and UnavailableError if it cannot be looked up."""
         target = await self._find(text)
         every = _united([target.anchors, target.contents, target.earlier])
+        if target.anchors and not target.site:
+            every = await self._without_own(every)
         if not target.paths[0]:
             return every
-        parts = [await self._part(cid, target.paths, is_page=bool(target.anchors)) for cid in every[len(target.anchors) :]]
+        versions = [cid for cid in every if cid not in target.anchors]
+        parts = [await self._part(cid, target.paths, is_page=bool(target.anchors)) for cid in versions]
         if not any(parts):
             raise InputError(f"there is nothing at {_shown(target.paths[0])}", hint="give the link without its path")
         return _united(parts)
+
+    async def _without_own(self, contents: list[CID]) -> list[CID]:
+        """Another publisher's history is only their word, and may name what this home stores."""
+        own = [note.cid for note in await asyncio.to_thread(self._client.catalog.contents_of, contents[1:])]
+        if own:
+            self.notes.append(f"left out, because this home stores it too: {' '.join(map(cid_text, own))}")
+        return [cid for cid in contents if cid not in own]
 
     async def _part(self, content: CID, paths: Sequence[str], *, is_page: bool) -> list[CID]:
         for path in paths:
@@ -154,7 +174,8 @@ class Targets:
         paths = tuple(f"{further.paths[0]}/{path}".strip("/") for path in link.paths)
         target = await self._linked(replace(further, paths=paths), steps - 1)
         if not anchors:
-            return target
+            is_local = await asyncio.to_thread((self._client.home.names_dir / link.address).is_file)
+            return target if is_local else replace(target, is_by_dns=True)
         # Anybody can point a name at this key's site, and that must not make it erasable by that name.
         return _Target(_united([target.contents, versions]), target.earlier, _united([anchors, target.anchors]), paths=paths)
 
@@ -241,6 +262,12 @@ class Targets:
                 self._removed = Removed(await asyncio.to_thread(self._client.catalog.deleted.since), {}, [], [note])
             self.notes += self._removed.notes
         return self._removed.tombstones
+
+
+def _covers(targets: Iterable[_Target], tombstone: Tombstone) -> bool:
+    if site := site_of(tombstone):
+        return any(each.site == site for each in targets)
+    return tombstone.entry.name in (cid_text(CID(tombstone.content)), *(each.name for each in targets))
 
 
 def _united(lists: Iterable[Iterable[CID]]) -> list[CID]:
