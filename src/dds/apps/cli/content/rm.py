@@ -39,7 +39,7 @@ def rm(
         bool, typer.Option("--force", help="Remove a site's live version or address, data of buckets, or users' uploads, too.")
     ] = False,
     erase: Annotated[
-        bool, typer.Option("--erase", help="Also have nodes and gateways stop serving them now, and purge their data.")
+        bool, typer.Option("--erase", help="Also withdraw them from nodes now, from gateways within a day, and purge them.")
     ] = False,
     name: Annotated[
         str | None, typer.Option("--name", metavar="NAME", help="Remove only this name of the given ContentIDs.")
