@@ -19,6 +19,10 @@ NAMES: Final[dict[str, str]] = {
     "sent": "sent to another account",
     "received": "received from another account",
     "earlier": "net total of older events that this host has pruned",
+    "key-added": "the account became a working key",
+    "key-replaced": "another key took the account's place",
+    "escrow-passed": "escrow passed from a replaced key's contract to its successor's",
+    "sponsorship-passed": "the contract took the segment over from a replaced key",
     # operators and nodes
     "bonded": "put into the operator's bond",
     "unbonding": "bond that started unbonding",

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from dds.ledger import inventory
 from dds.ledger.events import Event
 from dds.ledger.faults import Refused
+from dds.ledger.heirs import is_frozen
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.rules import (
     _absence,
@@ -30,6 +31,7 @@ from dds.ledger.rules import (
     endowments,
     evidence,
     hosts,
+    key_powers,
     locations,
     market,
     nodes,
@@ -58,6 +60,7 @@ from dds.ledger.rules import (
     upgrade,
     voters,
     witnesses,
+    working_keys,
 )
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -66,6 +69,7 @@ from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
     ENGINE_BODIES,
     AcceptRules,
+    AddKey,
     AddReceipts,
     AllowMoves,
     AllowWidening,
@@ -96,6 +100,7 @@ from dds.wire.ledger import (
     Heartbeat,
     HostReady,
     MarkRestorePoint,
+    MoveSegments,
     OpenContract,
     OpposeHosts,
     PauseIntake,
@@ -121,6 +126,7 @@ from dds.wire.ledger import (
     Reserve,
     RetireNode,
     ReviveSegment,
+    RevokeKey,
     SealStripes,
     SetAsk,
     SetContract,
@@ -159,6 +165,9 @@ EpochStep = Callable[
 
 RULES: Final[dict[type, Rule]] = {
     Transfer: transfer.transfer,
+    AddKey: working_keys.add_key,
+    RevokeKey: working_keys.revoke_key,
+    MoveSegments: working_keys.move_segments,
     Bond: operators.bond,
     Unbond: operators.unbond,
     ReleaseBond: operators.release_bond,
@@ -263,7 +272,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
     Pay: Rules.V10,
     **dict.fromkeys((DeclareRebuild, SetNotice, EraseSegments), Rules.V10),
-    MarkRestorePoint: Rules.V10,
+    **dict.fromkeys((MarkRestorePoint, AddKey, RevokeKey, MoveSegments), Rules.V10),
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
@@ -325,6 +334,7 @@ def begin_block(state: State, context: Context) -> tuple[Event, ...]:
     Raises:
         UnsupportedVersion: rules that this release does not know take effect.
     """
+    state.time_ms = context.time_ms
     present = state.params.epoch_of(context.time_ms)  # if a block's time goes backwards, the epoch stays
     # After a pause, take the first boundary alone, since it counts earlier votes. Then skip ahead, stopping at rule changes.
     boundary = state.epoch + 1
@@ -364,7 +374,10 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
         return TxResult(refusal.code, refusal.message)
     paid = state.keep()
     try:
-        RULES[type(tx.body)](state, tx, tx.body)
+        if state.rules >= Rules.V10:
+            key_powers.apply_limited(state, tx, RULES[type(tx.body)])
+        else:
+            RULES[type(tx.body)](state, tx, tx.body)
     except Refused as refusal:
         state.drop()
         return TxResult(refusal.code, refusal.message, tuple(paid))
@@ -379,7 +392,7 @@ def is_used(state: State, tx: Tx) -> bool:
     if isinstance(tx.body, ENGINE_BODIES):
         return _is_known(state, tx)
     account = state.find(ACCOUNTS, tx.sender)
-    fits = account is not None and account.nonce == tx.nonce
+    fits = account is not None and account.nonce == tx.nonce and not is_frozen(state, tx.sender)
     return fits and _is_known(state, tx) and traffic.is_covered(state, tx)
 
 
@@ -396,6 +409,8 @@ def _use_nonce(state: State, tx: Tx) -> None:
     if isinstance(tx.body, ENGINE_BODIES):  # an engine has no account, and takes these from nobody
         return
     account = state.get(ACCOUNTS, tx.sender, "no-such-account", "account")
+    if is_frozen(state, tx.sender):
+        raise Refused("key-revoked", "this working key was revoked: get its successor from the backup, with 'dds key add'")
     if tx.nonce != account.nonce:
         raise Refused("bad-nonce", f"the account's next nonce is {account.nonce}, not {tx.nonce}")
     traffic.pay_for(state, tx)

@@ -1,6 +1,6 @@
 """Money transfers between balances. Only emission creates money, and only burning destroys it.
 
-An account's balance changes only through `credit` and `debit`, which emit an event. Every other balance is a record field that
+An account's balance changes only through `credit`, `refund` and `debit`, which emit an event. Any other is a record field that
 its rule changes next to the call here. `PURSES` lists them all, and `held` sums them; the sum must equal genesis + minted -
 burned (docs/spec/ledger.md, "Conservation").
 """
@@ -13,6 +13,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import require
+from dds.ledger.heirs import last_heir, working_key
 from dds.ledger.read_records import ReadOffers
 from dds.ledger.records import (
     ACCOUNTS,
@@ -47,7 +48,17 @@ def balance(state: State, account: bytes) -> int:
 
 
 def credit(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
-    """Add money to an account, creating it if necessary. `fields` go into the event."""
+    """Add money to an account or its heir, creating it if necessary. `fields` go into the event."""
+    _add(state, last_heir(state, account), amount, name, **fields)
+
+
+def refund(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
+    """Like `credit`, for money that a thief must not get: a working key's goes to its root, and stays there."""
+    key = working_key(state, account)
+    _add(state, account if key is None else key.root, amount, name, **fields)
+
+
+def _add(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
     assert amount >= 0
     if amount:
         found = state.find(ACCOUNTS, account) or Account()

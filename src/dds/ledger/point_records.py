@@ -21,6 +21,7 @@ class RestorePoint(Message, frozen=True):
     epoch: int
     note: bytes
     clock: int  # the rent clock, which stands during an outage, as the notice of what the point leads to does
+    time_ms: int = 0  # of its block, which the writer cannot choose
 
 
 class Pauses(Message, frozen=True):

@@ -15,6 +15,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from dds.ledger.host_records import Ballot, Hosting, Payouts, Voters
+from dds.ledger.key_records import KeyRing, Predecessors, WorkingKey
 from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
 from dds.ledger.point_records import Pauses, PointSeries, RestorePoint
@@ -435,6 +436,9 @@ LOCATION_VOTES: Final = Table(b"S", LocationVotes)  # number_key
 POINT_SERIES: Final = Table(b"T", PointSeries)  # series_id
 RESTORE_POINTS: Final = Table(b"U", RestorePoint)  # point_id
 PAUSES: Final = Table(b"Z", Pauses, hot=True)  # identifier: empty
+WORKING_KEYS: Final = Table(b"K", WorkingKey)  # account
+KEY_RINGS: Final = Table(b"Q", KeyRing)  # root
+PREDECESSORS: Final = Table(b"I", Predecessors)  # heir
 READ_FUNDS: Final = Table(b"b", ReadFund)  # read_fund_id
 READ_OFFERS: Final = Table(b"j", ReadOffers)  # segment id, or edge_subject
 
@@ -443,7 +447,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, NOTICES, SURVEY, LOCATION_VOTES,
-    ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES,
+    ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES, WORKING_KEYS, KEY_RINGS, PREDECESSORS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}

@@ -56,6 +56,7 @@ class State:
     """One ledger. Not thread-safe: one block is applied at a time."""
 
     def __init__(self, base: Base) -> None:
+        self.time_ms = 0  # of the block that is being applied
         self._base = base
         self._hot: dict[bytes, Any] = {}  # decoded entries of hot tables, as of the block
         self._block: dict[bytes, Any] = {}  # changed in this block; None: deleted

@@ -12,6 +12,7 @@ from dds.wire.bodies.accounts import *
 from dds.wire.bodies.base import *
 from dds.wire.bodies.funding import *
 from dds.wire.bodies.hosts import *
+from dds.wire.bodies.keys import *
 from dds.wire.bodies.paying import *
 from dds.wire.bodies.restoring import *
 from dds.wire.bodies.storage import *
@@ -19,6 +20,9 @@ from dds.wire.bodies.witnesses import *
 
 AnyBody = (
     Transfer
+    | AddKey
+    | RevokeKey
+    | MoveSegments
     | Bond
     | Unbond
     | ReleaseBond

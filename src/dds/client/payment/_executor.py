@@ -18,6 +18,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.payment._holds import Hold
 from dds.client.payment.books import find_all
 from dds.client.payment.put_terms import PRICE_HEADROOM, TERM, PutTerms
+from dds.erasure.geometry import built_in_contracts
 from dds.ledger._pins import pins_of
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, Chain, Contract, SponsorEntry
@@ -37,12 +38,15 @@ from dds.wire._pins import PIN_BYTES
 from dds.wire.ledger import (
     BATCH_MAX,
     EPOCH_MAX,
+    KEY_CONSENT_TAG,
+    AddKey,
     AnyBody,
     CancelReservations,
     ContentPart,
     Deposit,
     EraseSegments,
     KnownPins,
+    MoveSegments,
     OpenContract,
     Pay,
     PinSegments,
@@ -53,6 +57,7 @@ from dds.wire.ledger import (
     ReleaseSegments,
     Reserve,
     ReviveSegment,
+    RevokeKey,
     SealStripes,
     SegmentEntry,
     Transfer,
@@ -258,6 +263,22 @@ class Executor:
     async def erase(self, segments: Collection[SegmentID], epochs_max: int = EPOCH_MAX) -> None:
         """Rules 10: have nodes delete these released or expired segments within the default notice period."""
         await self._in_batches(partial(EraseSegments, epochs_max=epochs_max), sorted(map(bytes, segments)))
+
+    # -- working keys: `key` is the root, and these raise LedgerRefused ---------------------------------------------------
+
+    async def add_key(self, key: SigningKey, name: str, salt: bytes) -> None:
+        network, *_ = await self.ledger.signed_networks()
+        await self.ledger.submit(
+            self.key, AddKey(key.public, key.sign_tagged(KEY_CONSENT_TAG, network, self.key.public), name, salt)
+        )
+
+    async def revoke_key(self, account: bytes, heir: bytes, since_ms: int | None = None) -> None:
+        """The heir gets the account's settings as they were at `since_ms`."""
+        await self.ledger.submit(self.key, RevokeKey(account, heir, built_in_contracts(), since_ms))
+
+    async def move_segments(self, account: bytes, heir: bytes, segments: Collection[SegmentID], take_back: bool) -> None:
+        """Segments that have ended are not revived."""
+        await self._in_batches(partial(MoveSegments, account, heir, take_back=take_back), sorted(set(map(bytes, segments))))
 
     async def _in_batches(self, body_of: Callable[[list[T]], AnyBody], items: list[T]) -> list[T]:
         """A refused batch is sent again item by item. Returns the items whose sponsorship has ended."""

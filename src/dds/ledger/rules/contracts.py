@@ -9,7 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from dds.ledger.faults import require
-from dds.ledger.money import credit, debit
+from dds.ledger.money import credit, debit, refund
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
 from dds.ledger.rules.endowments import give_back
 from dds.ledger.rules.funding import find_contract, living_contract, own_contract, require_escrow
@@ -96,7 +96,7 @@ def withdraw_escrow(state: State, tx: Tx, body: WithdrawEscrow) -> None:
         f"{format_tokens(contract.endowed)} of the escrow came from the endowment, for rent; {format_tokens(own)} are free",
     )
     state.put(CONTRACTS, body.contract, replace(contract, escrow=contract.escrow - body.amount))
-    credit(state, tx.sender, body.amount, "refund", contract=body.contract, detail="withdrawn from escrow")
+    refund(state, tx.sender, body.amount, "refund", contract=body.contract, detail="withdrawn from escrow")
 
 
 def cancel_contract(state: State, tx: Tx, body: CancelContract) -> None:

@@ -17,6 +17,7 @@ from dds.ledger import inventory, money, queues, rent
 from dds.ledger.danger import can_await_absent, needed_shape
 from dds.ledger.ended import forget_ended, remember_ended
 from dds.ledger.faults import require
+from dds.ledger.heirs import heirs_contract
 from dds.ledger.notice import kept_until, unpaid_epochs, with_lapse
 from dds.ledger.records import (
     CONTRACTS,
@@ -396,10 +397,11 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
     if entry.part:  # a fraction of a base unit, which cannot be refunded
         entry = pay_part(state, entry)
     return_aid(state, entry.aid)
+    entry = replace(entry, contract=heirs_contract(state, entry.contract))
     contract, left = _contract(state, entry), entry.prepaid + entry.reserve
     detail = f"unearned rent {entry.prepaid}, repair reserve {entry.reserve}"
     own = entry.account_money
-    money.credit(state, contract.publisher, own, "refund", contract=entry.contract, segment=segment_id, detail=detail)
+    money.refund(state, contract.publisher, own, "refund", contract=entry.contract, segment=segment_id, detail=detail)
     left -= own
     if is_rated(segment):
         left -= return_gift(state, entry.contract, left)
@@ -407,7 +409,7 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
         state.put(CONTRACTS, entry.contract, replace(contract, escrow=contract.escrow + left))
         state.emit("returned", amount=left, contract=entry.contract, segment=segment_id, detail=detail)
     else:
-        money.credit(state, contract.publisher, left, "refund", contract=entry.contract, segment=segment_id, detail=detail)
+        money.refund(state, contract.publisher, left, "refund", contract=entry.contract, segment=segment_id, detail=detail)
     state.set_chain(subsidy_due=state.chain.subsidy_due - entry.subsidy_rate)
 
 

@@ -12,6 +12,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import require
+from dds.ledger.heirs import last_heir
 from dds.ledger.money import debit
 from dds.ledger.records import ACCOUNTS, NODES, NUMBERS, OPERATORS, Account, Node, NodeStatus, NumberOf, number_key
 from dds.ledger.requirements import capacity_least
@@ -48,7 +49,7 @@ def register_node(state: State, tx: Tx, body: RegisterNode) -> None:
         "the node's signature over the operator's account is invalid",
     )
     _require_capacity(state, body.roles, body.capacity_bytes)
-    debit(state, tx.sender, body.pool, "pool-funded", node=number, detail="collateral pool")
+    debit(state, last_heir(state, tx.sender), body.pool, "pool-funded", node=number, detail="collateral pool")
     if state.find(ACCOUNTS, body.node_id) is None:  # nodes send transactions of their own
         state.put(ACCOUNTS, body.node_id, Account())
     state.put(OPERATORS, tx.sender, replace(operator, nodes=(*operator.nodes, number)))

@@ -11,8 +11,9 @@ from msgspec.structs import replace
 
 from dds.ledger import queues
 from dds.ledger.faults import require, require_ascending
+from dds.ledger.heirs import is_frozen, working_key
 from dds.ledger.notice import default_notice_epochs, notice_epochs, notice_epochs_max, unpaid_epochs
-from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry, number_key
+from dds.ledger.records import ENDED, KEY_RINGS, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry, number_key
 from dds.ledger.rules.funding import find_contract
 from dds.ledger.rules.holding import end_erased, touch
 from dds.ledger.rules.rates import keep
@@ -28,7 +29,18 @@ def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
     """A shorter period waits for the present one, or whoever can release could also skip the notice."""
     most = notice_epochs_max(state.params)
     require(body.epochs <= most, "notice-too-long", f"a notice period lasts at most {most} epochs")
-    before = state.find(NOTICES, tx.sender)
+    if working_key(state, tx.sender):
+        chosen = state.find(NOTICES, tx.sender)
+        least = default_notice_epochs(state.params) if chosen is None else chosen.epochs
+        require(body.epochs >= least, "needs-the-root", "only the root can shorten the notice period of a working key")
+    ring = state.find(KEY_RINGS, tx.sender)
+    for account in (tx.sender, *(ring.keys if ring else ())):
+        if not is_frozen(state, account):
+            _set_notice(state, account, body)
+
+
+def _set_notice(state: State, account: bytes, body: SetNotice) -> None:
+    before = state.find(NOTICES, account)
     present = notice_epochs(state.params, before, state.epoch)
     if body.epochs >= present:
         since = state.epoch
@@ -36,14 +48,16 @@ def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
         since = before.since_epoch
     else:
         since = state.epoch + 1 + present
-    state.put(NOTICES, tx.sender, Notice(body.epochs, since, present))
-    state.emit("notice-set", account=tx.sender, detail=f"{body.epochs} epochs, from epoch {since} on")
+    state.put(NOTICES, account, Notice(body.epochs, since, present))
+    state.emit("notice-set", account=account, detail=f"{body.epochs} epochs, from epoch {since} on")
 
 
 def erase_segments(state: State, tx: Tx, body: EraseSegments) -> None:
     """It releases nothing, and skips whatever is not the sender's, so it is safe to repeat."""
     require_ascending(body.segments, "segments")
     left = 1 + min(body.epochs_max, default_notice_epochs(state.params))
+    if working_key(state, tx.sender):
+        left = max(left, 1 + notice_epochs(state.params, state.find(NOTICES, tx.sender), state.epoch))
     for segment_id in body.segments:
         if state.find(SEGMENTS, segment_id) is not None:
             before = touch(state, segment_id)
@@ -58,7 +72,7 @@ def end_overdue(state: State, ending: int, beginning: int) -> None:
     """Epoch step: an erasure keeps its date without verdicts, because its publisher has signed it."""
     if state.rules < Rules.V10:
         return
-    last_queued = ending + 1 + default_notice_epochs(state.params) + LATE_EPOCHS
+    last_queued = ending + 1 + notice_epochs_max(state.params) + LATE_EPOCHS
     for epoch in range(ending + 1, min(beginning, last_queued) + 1):
         for segment_id in list(queues.take(state, _queue_key(epoch), ID_BYTES)):
             if state.find(SEGMENTS, segment_id) is not None:

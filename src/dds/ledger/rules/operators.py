@@ -12,7 +12,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
-from dds.ledger.money import credit, debit
+from dds.ledger.heirs import last_heir
+from dds.ledger.money import credit, debit, refund
 from dds.ledger.records import OPERATORS, Node, Operator, Unbonding
 from dds.ledger.rules import voters
 from dds.ledger.state import State
@@ -34,7 +35,7 @@ def bond(state: State, tx: Tx, body: Bond) -> None:
             "bond-too-small",
             f"an operator's bond must be at least {format_tokens(least)}, not {format_tokens(body.amount)}",
         )
-    debit(state, tx.sender, body.amount, "bonded", detail="bond")
+    debit(state, last_heir(state, tx.sender), body.amount, "bonded", detail="bond")
     operator = found or Operator(joined_epoch=state.epoch)
     state.put(OPERATORS, tx.sender, replace(operator, bond=operator.bond + body.amount, regions=tuple(body.regions)))
     voters.update(state, tx.sender)
@@ -80,13 +81,13 @@ def release_bond(state: State, tx: Tx, body: ReleaseBond) -> None:
     )
     require(ripe > 0, "nothing-to-release", when)
     state.put(OPERATORS, tx.sender, replace(operator, unbonding=waiting))
-    credit(state, tx.sender, ripe, "bond-released", detail="unbonded")
+    refund(state, tx.sender, ripe, "bond-released", detail="unbonded")
 
 
 def fund_pool(state: State, tx: Tx, body: FundPool) -> None:
     require(body.amount > 0, "nothing-to-move", "the amount added to a pool must be at least one base unit")
     node = own_node(state, tx.sender, body.node)
-    debit(state, tx.sender, body.amount, "pool-funded", node=node.number, detail="collateral pool")
+    debit(state, last_heir(state, tx.sender), body.amount, "pool-funded", node=node.number, detail="collateral pool")
     state.put_node(replace(node, pool_free=node.pool_free + body.amount))
 
 

@@ -14,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
+from dds.ledger.heirs import heirs_contract, is_frozen
 from dds.ledger.params import RATE_DIVISOR
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules import renewal_budget
@@ -30,6 +31,11 @@ def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry
     contract = state.find(CONTRACTS, entry.contract)
     if contract is None or entry.course == Course.LEAVING:
         return None
+    payer = heirs_contract(state, entry.contract)
+    # An heir renews what a moved root has left behind, but not what a thief may have stored.
+    if payer != entry.contract and contract.cancelled_epoch < 0 and not is_frozen(state, contract.publisher):
+        longer = go_on(state, segment_id, segment, replace(entry, contract=payer))
+        return None if longer is None else replace(longer, contract=entry.contract)
     if contract.cancelled_epoch >= 0:
         return _endowed(state, segment_id, segment, entry, contract)
     return (
@@ -71,7 +77,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     if is_refunded:
         left = pay_part(state, entry) if entry.part else entry
         back, about = left.own_money, {"contract": entry.contract, "segment": segment_id}
-        money.credit(
+        money.refund(
             state, contract.publisher, back, "refund", detail="the contract is cancelled, its endowment goes on", **about
         )
     rest = replace(endowment, pool=endowment.pool - cost.total, spent=endowment.spent + cost.total)

@@ -67,7 +67,7 @@ def reservations_drawn(
 ) -> dict[bytes, Drawing]:
     """Like `reserve`, but returns each reservation's selection; with `explained`, including every node that was left out."""
     own_contract(state, body.contract, tx.sender)
-    contract = on_terms(_sweep(state, body.contract), buyer)
+    contract = on_terms(sweep(state, body.contract), buyer)
     role = storage_role(contract.class_name)
     price = state.chain.lane(role).price
     require(body.loss_tolerance < body.width, "bad-geometry", f"{body.width} nodes, of which {body.loss_tolerance} may be lost")
@@ -124,7 +124,7 @@ def _admitting_price(state: State, wanted: Wanted, width: int, price_max: int) -
     return max(wanted.price, asks[width - 1]) if len(asks) >= width else wanted.price
 
 
-def _sweep(state: State, contract_id: bytes) -> Contract:
+def sweep(state: State, contract_id: bytes, *, even_open: bool = False) -> Contract:
     """Close the contract's expired reservations, since nobody else may.
 
     They expire in order and each is visited once, so this costs no more than creating them did.
@@ -134,7 +134,7 @@ def _sweep(state: State, contract_id: bytes) -> Contract:
     while swept < end:
         identifier = reservation_id(contract_id, swept)
         found = state.find(RESERVATIONS, identifier)
-        if found is not None and found.expires_epoch > state.epoch:
+        if found is not None and found.expires_epoch > state.epoch and not even_open:
             break
         if found is not None:
             _end_unused(state, identifier, found)

@@ -27,7 +27,7 @@ def mark_restore_point(state: State, tx: Tx, body: MarkRestorePoint) -> None:
     first = _prune(state, name, series, clock - period)
     # A full series refuses the new point, so that a flood cannot push out the ones before it.
     require(series.end - first < POINTS_MAX, "too-many-points", f"at most {POINTS_MAX} restore points in one notice period")
-    state.put(RESTORE_POINTS, point_id(name, series.end), RestorePoint(state.epoch, body.note, clock))
+    state.put(RESTORE_POINTS, point_id(name, series.end), RestorePoint(state.epoch, body.note, clock, state.time_ms))
     state.put(POINT_SERIES, name, PointSeries(first, series.end + 1))
 
 

@@ -14,6 +14,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
+from dds.ledger.heirs import is_frozen, last_heir
 from dds.ledger.money import credit, debit
 from dds.ledger.params import Params
 from dds.ledger.records import DEPOSITS, PAID, DepositEntry, Paid
@@ -109,12 +110,15 @@ def _redeem(state: State, voucher: Voucher, grant: Grant | None, evidence: bytes
         require(
             state.epoch <= last, "grant-expired", f"its vouchers could be redeemed until epoch {last}; this is {state.epoch}"
         )
-    entry = _deposit_of(state, voucher.payer)
+    payer = voucher.payer
+    if not is_frozen(state, payer) and state.find(DEPOSITS, payer) is None:  # a moved root's debts follow its deposit
+        payer = last_heir(state, payer)
+    entry = _deposit_of(state, payer)
     amount = min(_owed(state, voucher, grant), entry.amount + entry.leaving)
     if amount:
         for key in _paid_keys(voucher):
             state.put(PAID, key, Paid(_paid(state, key) + amount))
-        _take(state, voucher, amount, number, evidence)
+        _take(state, replace(voucher, payer=payer), amount, number, evidence)
         detail = f"voucher of payer {voucher.payer.hex()[:16]} up to {format_tokens(voucher.cumulative)}"
         credit(state, state.node(number).payout, amount, "retrieval", node=number, detail=detail, evidence=evidence)
     return amount

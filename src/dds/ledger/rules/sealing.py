@@ -9,6 +9,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from dds.ledger.faults import require
+from dds.ledger.heirs import working_key
 from dds.ledger.records import Assignment, Holding
 from dds.ledger.rules.funding import Buyer, own_contract, pay_rent, require_price
 from dds.ledger.rules.rates import grant, keep
@@ -28,6 +29,8 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes, buyer: Buyer | None = 
     require(stripes > 0, "no-stripes", "at least one stripe must be sealed")
     require(not stripes & ~entry.stripes, "not-sponsored", "the contract does not sponsor all of these stripes")
     require(segment.role != ASN and stripes & ~entry.sealed > 0, "sealed-already", "these stripes are already sealed")
+    if working_key(state, tx.sender):  # the surcharge would be taken from the time beyond the notice
+        require(not entry.cut_epochs, "not-sponsored", "the segment was released: renew it before sealing it")
     today = state.chain.lane(segment.role).price
     require_price(contract, today, buyer)
     cost = seal_cost(segment, entry, stripes, today)

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.heirs import last_heir
 from dds.ledger.money import credit, debit
 from dds.ledger.read_records import RUNNING, ReadFund, ReadOffer, ReadOffers, edge_subject, read_fund_id
 from dds.ledger.records import READ_FUNDS, READ_OFFERS, SEGMENTS, Holding
@@ -38,7 +39,7 @@ def sponsor_reads(state: State, tx: Tx, body: SponsorReads) -> None:
     require(total > 0, "nothing-to-move", "the amount is too small to give any node a base unit")
     subjects = tuple(sorted({*fund.subjects, *offers}))
     require(len(subjects) <= SUBJECTS_MAX, "too-many-segments", "the content has moved too often: stop and sponsor it again")
-    debit(state, tx.sender, total, "reads-sponsored", detail=_named(fund))
+    debit(state, last_heir(state, tx.sender), total, "reads-sponsored", detail=_named(fund))
     state.put(READ_FUNDS, name, replace(fund, subjects=subjects, given=fund.given + total))
     for subject, offer in offers.items():
         _file(state, subject, offer)

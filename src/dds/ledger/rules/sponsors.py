@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from dds.ledger import rent
 from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.heirs import working_key
 from dds.ledger.notice import notice_epochs
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, NOTICES, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
@@ -62,7 +63,7 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
         require_price(contract, segment.price, buyer)
     if at is None:
         require_place(state, segment)
-        if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := _publishers(state, segment)):
+        if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := publishers_of(state, segment)):
             segment = with_pins(segment, contract.publisher, (), sponsoring)
         begins -= 1 if not rated and stripes & ~_paid_after(segment, state.epoch) else 0
         new = SponsorEntry(body.contract, stripes, segment.price, begins, begins, prepaid=0, reserve=0)
@@ -145,13 +146,13 @@ def release_segments(state: State, tx: Tx, body: ReleaseSegments) -> None:
 
 def _replace_pins(state: State, publisher: bytes, known: KnownPins, *new: bytes) -> Segment:
     segment = touch_living(state, known.segment_id)
-    sponsoring = _publishers(state, segment)
+    sponsoring = publishers_of(state, segment)
     require(publisher in sponsoring, "not-sponsored", f"the sender does not sponsor segment {known.segment_id.hex()[:16]}")
     unknown = [pin for pin in pins_of(segment, publisher) if pin not in known.pins]
     return keep(state, known.segment_id, with_pins(segment, publisher, [*unknown, *new], sponsoring))
 
 
-def _publishers(state: State, segment: Segment) -> set[bytes]:
+def publishers_of(state: State, segment: Segment) -> set[bytes]:
     return {each.publisher for each in state.find_all(CONTRACTS, [entry.contract for entry in segment.sponsors]) if each}
 
 
@@ -216,26 +217,27 @@ def _more_time(
     state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, stripes: int, end: int, buyer: Buyer | None = None
 ) -> SponsorEntry:
     """Extend `entry` to pay for `stripes` until `end`: the addition at today's price, the rest at its old one."""
+    if entry.cut_epochs and working_key(state, find_contract(state, entry.contract).publisher):
+        end = max(end, entry.prepaid_end)  # or a release and a short renewal would drop the prepaid time
     amount, price = rent.more_time(segment, entry, stripes, end, state.chain.lane(segment.role).price)
     if state.rules >= Rules.V10 and rent.is_prepaid(entry, stripes, end):
         amount = missing_rent(segment, entry, end)
     paid = pay_rent(state, entry.contract, amount, segment_id, buyer=buyer)
     return replace(
-        entry,
+        staying(entry, end),
         stripes=stripes,
         price=price,
-        end_epoch=end,
         prepaid=entry.prepaid + paid.prepaid,
         reserve=entry.reserve + paid.reserve,
-        course=int(Course.PAID),
         from_pool=entry.pool_money,
         from_account=entry.account_money + paid.from_account,
-        has_notice=False,
-        cut_epochs=0,
-        is_final=False,
-        kept_epochs=0,
-        erased_by=0,
     )
+
+
+def staying(entry: SponsorEntry, end: int) -> SponsorEntry:
+    """The sponsorship until `end`, neither released nor erased."""
+    paid = replace(entry, end_epoch=end, course=int(Course.PAID))
+    return replace(paid, has_notice=False, cut_epochs=0, is_final=False, kept_epochs=0, erased_by=0)
 
 
 def _paid_until(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, end: int) -> SponsorEntry:

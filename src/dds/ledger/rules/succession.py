@@ -21,6 +21,7 @@ from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
 from dds.ledger.danger import replaceable_at_once
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.heirs import last_heir
 from dds.ledger.records import CONTRACTS, OPERATORS, Assignment, Holding, Node, NodeStatus, Segment, Successor
 from dds.ledger.rules.holding import could_have_passed, end_pending, hold, promise, touch_living
 from dds.ledger.rules.locations import crowding_indices, require_spread
@@ -79,7 +80,7 @@ def _crowded(state: State, sender: bytes, segment: Segment, indices: Sequence[in
     return {
         index
         for index, node in found.items()
-        if sender not in (node.operator, node.node_id) and not standing_of(state, node.number).missed_in_row
+        if sender not in (last_heir(state, node.operator), node.node_id) and not standing_of(state, node.number).missed_in_row
     }
 
 
@@ -104,7 +105,7 @@ def _is_forced(state: State, sender: bytes, segment: Segment, index: int, *, is_
         until = f"until epoch {coming.expires_epoch}; another node can be selected after that"
         raise Refused("successor-awaited", f"node {coming.node} is scheduled to take over index {index}, {until}")
     node = state.node(holder.node)
-    if sender in (node.operator, node.node_id):
+    if sender in (last_heir(state, node.operator), node.node_id):
         return False
     require(
         is_urgent or _sponsors(state, sender, segment),

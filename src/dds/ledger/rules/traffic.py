@@ -20,11 +20,14 @@ from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
 from dds.wire.ledger import (
     AcceptRules,
+    AddKey,
     CollectPay,
     HandOverHosts,
     Heartbeat,
     HostReady,
+    MoveSegments,
     ReportLoss,
+    RevokeKey,
     SubmitEvidence,
     Tx,
     WitnessReport,
@@ -33,7 +36,10 @@ from dds.wire.ledger import (
 PRICED: Final = Rules.V2  # released name
 CROWDED: Final = "crowded"
 FEE_ABOVE_LIMIT: Final = "fee-above-limit"
-FREE: Final = (AcceptRules, CollectPay, HandOverHosts, Heartbeat, HostReady, ReportLoss, SubmitEvidence, WitnessReport)
+FREE: Final = (
+    *(AcceptRules, CollectPay, HandOverHosts, Heartbeat, HostReady, ReportLoss, SubmitEvidence, WitnessReport),
+    *(AddKey, RevokeKey, MoveSegments),  # a root has no money, and a thief could congest the ledger until the notice ends
+)
 
 
 def price_of(state: State, tx: Tx) -> int:
