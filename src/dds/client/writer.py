@@ -31,6 +31,7 @@ from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
+from dds.storage.homes.working_key import working_key_of
 from dds.storage.trees.named_path import readable
 
 if TYPE_CHECKING:
@@ -71,7 +72,15 @@ class ContentWriter(Reader):
         super().__init__(network, catalog, home)
         self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
         self._group_consent = asyncio.Lock()  # so that only one member of a pack reads it back
-        self.batching = SyncScheduler(lambda: self.catalog_sync.sync_unattended(), home)
+        self.batching = SyncScheduler(self._synchronize, home)
+
+    async def _synchronize(self) -> None:
+        """A copied key can truncate its log, so a working key packs its posts for each restore point."""
+        with suppress(DDSError):
+            has_posts = working_key_of(self._home) and await asyncio.to_thread(self._catalog.posts.unpacked, 1)
+            if has_posts and await self.catalog_sync.is_point_due():
+                await self.pack()
+        await self.catalog_sync.sync_unattended()
 
     @cached_property
     def _log(self) -> PostRouting:
@@ -234,6 +243,8 @@ class ContentWriter(Reader):
         if options.chunker == FASTCDC:
             warn_if_chunking_is_slow()
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
+        if salt and not self.keys.is_safe(salt):
+            raise InputError("a revoked working key knows the key of that object", hint="omit --key-of (in Python: key_of)")
         size = groupable_bytes(source, options) if self.network.configured_ledger() else 0
         may_post, may_pay = (False, False) if size else await self._log.may_post(options)
 
@@ -299,7 +310,7 @@ class ContentWriter(Reader):
     @property
     def keys(self) -> Keys:
         """The keys of this home's private content. Reads never use them implicitly: a program may read untrusted links."""
-        return Keys(self.network.key.seed)
+        return Keys(self.network.key.seed, self._catalog.secrets.get)
 
     async def link(self, content: CID) -> str:
         """Return the link of a private object that any home of this identity put.
@@ -320,6 +331,8 @@ class ContentWriter(Reader):
                 found = await find_envelope(root, held.fetch)
         if found is None:
             raise InputError(f"{cid_text(content)} is public: it has no key")
+        if not self.keys.key_of(found.salt):
+            await self.refresh_catalog()  # it has the inherited keys
         if not self.keys.key_of(found.salt):
             raise PrivateError(
                 f"{cid_text(content)} was encrypted with a different identity than this home's",

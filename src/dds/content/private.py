@@ -16,7 +16,7 @@ import re
 import struct
 from array import array
 from bisect import bisect_left
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate
@@ -37,6 +37,7 @@ TAIL: Final = struct.Struct(">I")  # a length: of the table in the footer, of a 
 FOOTER_BYTES: Final = {1: TAIL.size, 2: TAIL.size + 32 + PIECE_EXTRA_BYTES}  # by format
 TABLE_BYTES_MAX: Final = TAIL.size * BLOCKS_MAX + 128 * KIB
 ROOT_BYTES_MAX: Final = 256  # a longer block cannot be the root of private content
+SECRET_PREFIX: Final = b"private/"  # then a salt: its inherited key in the catalog, after a byte that says if it is exposed
 _HEAD: Final = struct.Struct(">36sIH")  # the root's CID, the number of blocks, the name's length
 _ENTRY: Final = re.compile(rb"dds-private-([1-9][0-9]{0,3})-([0-9a-f]{48})")
 _SALT_OWN_BYTES: Final = 16  # followed by an 8-byte tag by which a home recognizes its own salt
@@ -49,8 +50,10 @@ def _derive(secret: bytes, purpose: bytes, data: bytes = b"") -> bytes:
 class Keys:
     """A home's keys, derived from its secret and each object's public salt, so that a backup of any age has them all."""
 
-    def __init__(self, secret: bytes) -> None:
+    def __init__(self, secret: bytes, inherited: Callable[[bytes], bytes] = lambda name: b"") -> None:
+        """`inherited` looks up what `bequest` has returned for an earlier identity."""
         self._secret = secret
+        self._inherited = inherited
 
     def salt_for(self, what: bytes) -> bytes:
         """A deterministic salt that reveals nothing about `what` to others."""
@@ -58,11 +61,23 @@ class Keys:
 
     def key_of(self, salt: bytes) -> bytes:
         """The key for a salt; empty if the salt belongs to another home."""
-        return _derive(self._secret, b"key", salt) if hmac.compare_digest(salt, self._marked(salt)) else b""
+        return _derive(self._secret, b"key", salt) if self.is_own(salt) else self._inherited(SECRET_PREFIX + salt)[1:]
+
+    def is_own(self, salt: bytes) -> bool:
+        return hmac.compare_digest(salt, self._marked(salt))
+
+    def is_safe(self, salt: bytes) -> bool:
+        """Whether new content may have this salt: no revoked identity knows its key."""
+        return self.is_own(salt) or self._inherited(SECRET_PREFIX + salt)[:1] == b"\0"
 
     def _marked(self, salt: bytes) -> bytes:
         own = salt[:_SALT_OWN_BYTES]
         return own + _derive(self._secret, b"mark", own)[:8]
+
+
+def bequest(keys: Keys, salts: Iterable[bytes], *, is_exposed: bool) -> dict[bytes, bytes]:
+    """The keys of these salts, for an heir, who must not get the secret that they derive from."""
+    return {SECRET_PREFIX + salt: bytes([is_exposed]) + key for salt in salts if (key := keys.key_of(salt))}
 
 
 @dataclass(frozen=True, slots=True)

@@ -27,6 +27,7 @@ CONTENT_KEY: Final = b"c"  # then a ContentID; the value is an Entry
 PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value is empty
 PINS_KEY: Final = b"p"  # then a SegmentID; the value is its known pins, concatenated
 TOMBSTONE_KEY: Final = b"r"  # then a ContentID and a name; the value is a Tombstone
+SECRET_KEY: Final = b"s"  # then a name; the value is a secret that the identity cannot derive
 _NONCE: Final = bytes(12)  # every message has its own key
 
 Changes = dict[bytes, bytes | None]

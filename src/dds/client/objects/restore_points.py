@@ -36,6 +36,7 @@ _NONCE: Final = bytes(12)  # every note has its own key
 class Point:
     time_ms: int  # the writer's, within the epoch that the ledger recorded
     note: bytes
+    latest_ms: int = 0  # by the ledger, so no writer can make it earlier
 
 
 async def undo_period(network: Network) -> UndoPeriod:
@@ -98,7 +99,8 @@ class RestorePoints:
             return None
         stated_ms = int.from_bytes(plain[:TIME_BYTES], "big")
         begins_ms = epoch_begins_ms(params, record.epoch)
-        return Point(min(max(stated_ms, begins_ms), begins_ms + params.epoch_ms - 1), plain[TIME_BYTES:])
+        latest_ms = begins_ms + params.epoch_ms - 1
+        return Point(min(max(stated_ms, begins_ms), latest_ms), plain[TIME_BYTES:], latest_ms)
 
     def _cipher(self, salt: bytes) -> ChaCha20Poly1305:
         from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305  # slow to load

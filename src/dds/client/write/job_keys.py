@@ -17,7 +17,10 @@ from dds.primitives.hashing import tagged_hash
 from dds.storage.client_state.put_jobs import JobKey, PutJobs
 
 KEPT_NOTE: Final = "all versions of this path share one key, so any of their links can open the others; --new-key ends that"
-REVOKED_NOTE: Final = "a version with this path's kept key was erased or abandoned, so this one and later ones have a new key"
+REVOKED_NOTE: Final = (
+    "a version with this path's kept key was erased or abandoned, or its working key revoked, so this one and later ones have "
+    "a new key"
+)
 CHANGED_NOTE: Final = (
     "the source has changed since this put began. The link's key also decrypts what was uploaded of files that you have "
     "deleted or changed since"
@@ -47,7 +50,7 @@ class JobKeys:
         kept = b"" if given or self._keep is False else records.kept_salt(self._path)
         self._is_kept = bool(kept or self._keep)
         shared = given or kept or (records.newest_salt(self._path) if self._keep else b"")
-        self.is_shared = bool(given or (shared and not records.is_revoked(shared)))
+        self.is_shared = bool(given or (shared and self._keys.is_safe(shared) and not records.is_revoked(shared)))
         self._is_replacing |= bool(shared) and not self.is_shared
         if self.is_shared:
             self.key = self.key if self.key.salt == shared else JobKey(shared)
@@ -57,10 +60,17 @@ class JobKeys:
 
     def _own_salt(self, content_with: Callable[[bytes], CID]) -> bytes:
         """The first in a chain that has encrypted nothing but this plaintext. Every home follows the same chain."""
-        salt = self._records.used_salt(self._fingerprint) or self._fingerprint
+        salt = self._records.used_salt(self._fingerprint) or self._inherited_salt(content_with) or self._fingerprint
         while self._is_barred(salt) or self._is_taken(salt, content_with):
             salt = self._keys.salt_for(salt)
         return salt
+
+    def _inherited_salt(self, content_with: Callable[[bytes], CID]) -> bytes:
+        """That of an earlier identity's put of this plaintext, which had another fingerprint."""
+        salt = self._records.newest_salt(self._path)
+        if self._is_kept or self._keep is False or self._keys.is_own(salt) or not self._keys.key_of(salt):
+            return b""
+        return b"" if self._is_taken(salt, content_with) else salt
 
     def _is_taken(self, salt: bytes, content_with: Callable[[bytes], CID]) -> bool:
         if plaintext := self._records.plaintext_of(salt):
@@ -71,7 +81,8 @@ class JobKeys:
 
     def _is_barred(self, salt: bytes) -> bool:
         """Erased content gets its link back only if it is put with no choice about its key."""
-        return (self._is_kept or self._keep is False) and self._records.is_revoked(salt)
+        is_chosen = self._is_kept or self._keep is False
+        return is_chosen and (self._records.is_revoked(salt) or not self._keys.is_safe(salt))
 
     def covers(self, fingerprint: bytes) -> bool:
         """Note a new reading, and return whether the key may be used for it."""

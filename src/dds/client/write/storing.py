@@ -322,14 +322,16 @@ class Storing:
             yield PreparedPut(source, options, choice)
             return
         await asyncio.to_thread(care.guard, name)
-        private = PrivateSource(source, options, Keys(self.network.key.seed), salt, progress, None if job is None else job.keys)
+        keys = Keys(self.network.key.seed, self._catalog.secrets.get)
+        private = PrivateSource(source, options, keys, salt, progress, None if job is None else job.keys)
         async with private.prepared(self._home.spool_dir) as encrypted:
             yield PreparedPut(encrypted, private.options, choice, private)
 
     async def finish(self, put: PreparedPut, result: PutResult) -> PutResult:
         """Record a private object in the catalog, and describe its plaintext in the result."""
         if put.private is not None and (note := put.private_note) is not None:
-            plain, link = put.private.plain, link_text(result.content, Keys(self.network.key.seed).key_of(note.salt))
+            plain = put.private.plain
+            link = link_text(result.content, Keys(self.network.key.seed, self._catalog.secrets.get).key_of(note.salt))
             await asyncio.to_thread(self._catalog.care.note_private, result.content, note)
             await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # a get may use this as the file name
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)

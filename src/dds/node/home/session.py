@@ -77,7 +77,9 @@ class HomeSession(Part):
         """
         async with self._opening:
             config = await self.config()
-            is_new = config != self._opened_with
+            identity = await asyncio.to_thread(self.home.identity)  # `dds key protect` replaces it
+            is_new = config != self._opened_with or identity.public != self.identity.public
+            self.identity = identity
             if self._network is None or is_new:
                 self._network, self._opened_with = await self._connect(config), config
             network = self._network

@@ -87,8 +87,7 @@ class Origin:
         self, session: HomeSession, config: NodeConfig, parts: OriginParts, clock_ms: Callable[[], int] = wall_clock_ms
     ) -> None:
         self._session, self._config, self._parts = session, config, parts
-        self._home, self._identity = session.home, session.identity
-        self.owner = NodeID(self._identity.public)
+        self._home = session.home
         self._directory = JobDirectory(self._home.node.origin_dir)
         self._jobs: dict[str, Job] = {}
         self._one_reader, self._announcers = asyncio.Semaphore(1), asyncio.Semaphore(ANNOUNCED_AT_ONCE_MAX)
@@ -193,6 +192,11 @@ class Origin:
         for job in lost:
             await self._drop(job)
         return len(lost)
+
+    @property
+    def owner(self) -> NodeID:
+        """Read each time, because `dds key protect` replaces the key while the daemon runs."""
+        return NodeID(self._home.identity().public)
 
     def is_own_machine(self, source: str) -> bool:
         """Whether a connection came from this machine. Dialling a bound interface address uses it as the source."""

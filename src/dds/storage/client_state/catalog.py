@@ -15,7 +15,7 @@ from pathlib import Path
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
-from dds.storage.client_state import _removed, check_records, put_jobs, tombstones
+from dds.storage.client_state import _removed, check_records, put_jobs, secret_records, tombstones
 from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state._sources import Sources
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
@@ -109,6 +109,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *check_records.TABLES,
         *put_jobs.TABLES,
         tombstones.TABLE,
+        secret_records.TABLE,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)
@@ -158,6 +159,7 @@ class Catalog(ObjectRecords, UploadCache):
         self.checks = check_records.CheckRecords(self._db)
         self.jobs = put_jobs.PutJobs(self._db)
         self.deleted = tombstones.Tombstones(self._db)
+        self.secrets = secret_records.SecretRecords(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
 
     @property

@@ -34,6 +34,7 @@ from dds.wire.catalog import (
     CONTENT_KEY,
     PINS_KEY,
     PRIVATE_NAME_KEY,
+    SECRET_KEY,
     TOMBSTONE_KEY,
     Changes,
     Entry,
@@ -75,6 +76,10 @@ _OTHER_CLASSES: Final = """(SELECT * FROM aheads WHERE cid IN (
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
 _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
+_OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
+    {"segments", "chunks", "hooked", "indexed_rows", "sources", "guarded", "kept_salts", "retired_salts", "unattended"}
+    | {"removed", "erasures", "erased", "folded"}
+)
 
 
 class SyncState:
@@ -186,6 +191,32 @@ class SyncState:
 
         self._db.batch("recording another home's objects", write)
 
+    def adopt_rows(self, rows: Changes) -> None:
+        """Add the pins and private names of another key's catalog."""
+
+        def write() -> None:
+            for key, value in rows.items():
+                if value is not None and key.startswith(PRIVATE_NAME_KEY):
+                    self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))
+                elif value and key.startswith(PINS_KEY):
+                    self._db.execute("INSERT OR IGNORE INTO pins VALUES (?, ?)", (key[1:], value))
+
+        self._db.batch("recording inherited pins", write)
+
+    def synchronized(self) -> Changes:
+        """The catalog as the network last had it."""
+        return self._db.run("reading the network's catalog", lambda: dict(self._db.execute("SELECT key, value FROM synced")))
+
+    def forget_identity(self) -> None:
+        """Empty the catalog, except for what spares an upload or finishes an erasure."""
+
+        def write() -> None:
+            names = {name for (name,) in self._db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
+            for table in 2 * sorted(names - _OF_ANY_IDENTITY):  # twice, because triggers record deletions
+                self._db.execute(f"DELETE FROM {table}")  # noqa: S608 - our own names
+
+        self._db.batch("emptying the catalog", write)
+
     def entries(self, contents: Iterable[CID]) -> dict[CID, Entry]:
         """Omits the objects that are not listed."""
         return self._db.run(
@@ -286,6 +317,9 @@ class SyncState:
                 changes.update((key, pins or None) for (pins,) in rows if (pins or None) != base)
             elif key.startswith(TOMBSTONE_KEY) and (tombstone := self._tombstones.value(key)):
                 changes.update({key: tombstone} if tombstone != base else {})
+            elif key.startswith(SECRET_KEY):
+                rows = self._db.execute("SELECT value FROM secrets WHERE name = ?", (key[1:],)).fetchall()
+                changes.update((key, value) for (value,) in rows if value != base)
             elif is_removed:
                 changes[key] = None
             elif key.startswith((CONTENT_KEY, TOMBSTONE_KEY)) and entry is None and base is not None:
@@ -309,6 +343,8 @@ class SyncState:
         if not key.startswith(CONTENT_KEY):
             if value is not None and key.startswith(PRIVATE_NAME_KEY):
                 self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))
+            if value is not None and key.startswith(SECRET_KEY):
+                self._db.execute("REPLACE INTO secrets VALUES (?, ?)", (key[1:], value))
             self._note(key, value)
             return False
         cid = CID(key[1:])

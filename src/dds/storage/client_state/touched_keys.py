@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from dds.storage.disk.database import Database
-from dds.wire.catalog import CONTENT_KEY, PINS_KEY, PRIVATE_NAME_KEY
+from dds.wire.catalog import CONTENT_KEY, PINS_KEY, PRIVATE_NAME_KEY, SECRET_KEY
 
 _CONTENT, _NAME = f"x'{CONTENT_KEY.hex()}', {{row}}.cid", f"x'{PRIVATE_NAME_KEY.hex()}', {{row}}.name"
 _KEYS: Final = {  # for each table that an entry depends on, the kind and the rest of a row's key
@@ -17,11 +17,12 @@ _KEYS: Final = {  # for each table that an entry depends on, the kind and the re
     **dict.fromkeys(("refs", "promises"), _CONTENT),
     "pins": f"x'{PINS_KEY.hex()}', {{row}}.segment",
     "guarded": _NAME,
+    "secrets": f"x'{SECRET_KEY.hex()}', {{row}}.name",
     **dict.fromkeys(("synced", "tombstones"), "substr({row}.key, 1, 1), substr({row}.key, 2)"),
 }
 _ALL: Final = " UNION ".join(
     f"SELECT {_KEYS[table].format(row=table)} FROM {table}"  # noqa: S608 - our own names
-    for table in ("contents", "guarded", "synced", "pins", "tombstones")
+    for table in ("contents", "guarded", "synced", "pins", "tombstones", "secrets")
 )
 
 
@@ -31,9 +32,7 @@ def touched_keys(db: Database) -> list[bytes]:
 
 
 def is_tracked(db: Database) -> bool:
-    return (
-        db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'tombstones_delete'").fetchone() is not None
-    )
+    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'secrets_delete'").fetchone() is not None
 
 
 def set_touched(db: Database, keys: list[bytes]) -> None:

@@ -3,6 +3,7 @@
     HOME/  0700
       config.toml      the network's name and bootstrap nodes
       identity.key     the creator's Ed25519 seed, 0600
+      working-key.json if that is a working key: its root and name (storage/homes/working_key.py)
       wallets/         further accounts on the ledger: NAME.key, 0600
       catalog.sqlite   what this home has published, and interrupted uploads
       catalog-sync     whether the catalog is kept on the network too (storage/homes/catalog_mode.py)

@@ -29,10 +29,12 @@ from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalo
 from dds.storage.homes.home import ClientConfig, Home, private_directory, write_client_config
 from dds.storage.homes.keyfile import create_key, load_key, parse_seed
 from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
+from dds.storage.homes.working_key import working_key_of
 
 KEYS_MAX: Final = 1_000
 KEY_FILE_BYTES_MAX: Final = 256  # more than a key file has
-_PATTERNS: Final = ("identity.key", "node.key", "ledger.key", "node/node.key", "ledger/ledger.key", "wallets/*.key")
+IDENTITY: Final = "identity.key"
+_PATTERNS: Final = (IDENTITY, "node.key", "ledger.key", "node/node.key", "ledger/ledger.key", "wallets/*.key")
 _NAME: Final = re.compile(r"(identity|(node/)?node|(ledger/)?ledger|wallets/[A-Za-z0-9][A-Za-z0-9._-]{0,62})\.key", re.ASCII)
 
 
@@ -50,6 +52,32 @@ class _Network(msgspec.Struct, frozen=True):
     known_nodes: list[bytes]  # the bootstrap nodes may be gone by then, or were on the lost machine
 
 
+@dataclass(frozen=True, slots=True, repr=False)
+class Backup:
+    seeds: dict[str, bytes]  # by path relative to the home
+    network: _Network | None
+    passphrase: str  # the encoding that fitted
+
+    @property
+    def identity(self) -> SigningKey | None:
+        return SigningKey(self.seeds[IDENTITY]) if IDENTITY in self.seeds else None
+
+    def connect(self, home: Home) -> None:
+        """Give its configuration to a home that has none."""
+        if self.network is not None and not home.config_file.exists():
+            private_directory(home.root)
+            save_known_nodes(home.known_nodes_file, self.network.known_nodes)
+            write_client_config(home.config_file, self.network.config)
+
+
+def open_backup(source: Path, passphrases: Sequence[str]) -> Backup:
+    """Raises InputError if no passphrase fits, or FormatError."""
+    with disk_errors(f"reading {source}"), source.open("rb") as file:
+        raw = file.read(2 * FILE_BYTES_MAX)
+    packed, fitting = _opened(raw, passphrases)
+    return Backup(unpack(packed), _network_of(packed), fitting)
+
+
 def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
     """Write every key of `home` to the new file `target`.
 
@@ -59,6 +87,8 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
         StorageError, DiskFullError: a disk error.
     """
     paths = [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
+    if working_key_of(Home(home)) is not None:  # it could be mistaken for the root's, and replace that
+        raise InputError("this home has a working key, so your root's backup covers it", hint="to have another, copy that file")
     keys = [(str(path.relative_to(home)), load_key(path)) for path in paths]
     if not keys:
         raise ConfigError(f"there is no key in {home}")
@@ -97,11 +127,15 @@ def restore_keys(
         FormatError: not a backup.
         ConfigError, StorageError, DiskFullError: the home cannot be used.
     """
-    with disk_errors(f"reading {source}"), source.open("rb") as file:
-        raw = file.read(2 * FILE_BYTES_MAX)
-    packed, fitting = _opened(raw, [passphrase, *former])
-    on_opened(fitting)
-    seeds, network, target = unpack(packed), _network_of(packed), Home(home)
+    backup = open_backup(source, [passphrase, *former])
+    on_opened(backup.passphrase)
+    return write_keys(home, backup, replace=replace)
+
+
+def write_keys(home: Path, backup: Backup, *, replace: bool) -> list[KeyOf]:
+    """See `restore_keys`."""
+    seeds = backup.seeds
+    target = Home(home)
     present = {name: load_key(home / name).seed for name in seeds if os.path.lexists(home / name)}
     others = [name for name, seed in present.items() if seed != seeds[name]]
     if others and not replace:
@@ -113,10 +147,7 @@ def restore_keys(
     if identity in seeds and present.get(identity) != seeds[identity] and catalog_mode(target) != CatalogMode.OFF:
         private_directory(home)
         set_catalog_mode(target, CatalogMode.RESTORING)  # before the key, so that no interruption leaves an empty list
-    if network is not None and not target.config_file.exists():
-        private_directory(home)
-        save_known_nodes(target.known_nodes_file, network.known_nodes)
-        write_client_config(target.config_file, network.config)
+    backup.connect(target)
     restored = []
     for name, seed in seeds.items():
         path = home / name

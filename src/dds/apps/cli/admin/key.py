@@ -4,33 +4,35 @@ from __future__ import annotations
 
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.admin import working_keys
 from dds.apps.cli.common import passphrases
 from dds.apps.cli.common.ledger_text import table
-from dds.apps.cli.common.passphrases import WEAK, is_weak, new_passphrase, spellings
-from dds.apps.cli.common.session import Session, command, fields, group, with_client
+from dds.apps.cli.common.passphrases import is_weak, new_passphrase
+from dds.apps.cli.common.root_key import PassphraseOption, read_backup
+from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore, refresh_catalog
 from dds.apps.cli.content.own_contents import newest_private, private_contents
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, RemoteError, UnavailableError
 from dds.primitives.ids import id_text
 
-PassphraseOption = Annotated[
-    Path | None,
-    typer.Option(
-        "--passphrase-file", metavar="FILE", help="Read the passphrase from the first line of FILE. [default: prompt for it]"
-    ),
-]
+if TYPE_CHECKING:
+    from dds.storage.homes.home import Home
+    from dds.storage.homes.key_backup import Backup
+
 FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="The backup file.")]
 
 
 def app() -> typer.Typer:
     """The `key` group."""
-    made = group("key", "Back up and restore keys, and show private links.")
+    made = group("key", "Back up, protect and revoke keys, and show private links.")
     command(made)(backup)
     command(made)(restore)
+    for name in ("protect", "add", "use", "fund", "status", "revoke"):
+        command(made)(getattr(working_keys, name))
     command(made, "list")(list_links)
     command(made)(link)
     return made
@@ -41,10 +43,14 @@ def list_links(session: Session) -> None:
     from dds.client.links import link_text
     from dds.content.private import Keys
     from dds.runtime.dates import date_text
+    from dds.storage.client_state.catalog import Catalog
 
     refresh_catalog(session)
-    found, keys = private_contents(session), Keys(session.open_home().identity().seed)
-    links = [(note, link_text(note.cid, key) if (key := keys.key_of(salt)) else None) for note, salt in found]
+    found = private_contents(session)
+    home = session.open_home()
+    with Catalog(home.catalog_file) as catalog:
+        keys = Keys(home.identity().seed, catalog.secrets.get)
+        links = [(note, link_text(note.cid, key) if (key := keys.key_of(salt)) else None) for note, salt in found]
     rows = [(note.name, date_text(note.put_ms), text or "(stored with another identity)") for note, text in links]
     session.result(
         {"contents": [{"content": note.cid, "name": note.name, "put_ms": note.put_ms, "link": text} for note, text in links]},
@@ -96,27 +102,45 @@ def restore(
         bool, typer.Option("--replace", help="Replace keys that differ. The old keys are kept next to the new ones.")
     ] = False,
     passphrase_file: PassphraseOption = None,
+    name: Annotated[
+        str, typer.Option("--name", metavar="NAME", help="The working key to restore. [default: that of 'dds key protect']")
+    ] = "",
+    root: Annotated[bool, typer.Option("--root", help="Write the root key to this home even if it is protected.")] = False,
 ) -> None:
     """Restore keys, the network's configuration and your catalog from a backup.
 
-    Restores nothing if this home already has different keys, unless you pass --replace.
+    Restores nothing if this home already has different keys, unless you pass --replace. Of a protected identity it
+    restores a working key; if that may have been copied, use 'dds key revoke' instead.
     """
-    from dds.storage.homes.key_backup import restore_keys
+    from dds.storage.homes.key_backup import write_keys
 
-    if not file.is_file():
-        raise InputError(f"{file} does not exist or is not a file")
+    opened = read_backup(session, file, passphrase_file)
     home = session.open_home(create=True)
-    (passphrase, *former), used = spellings(session, passphrase_file), list[str]()
-    keys = restore_keys(home.root, file, passphrase, replace=replace, former=former, on_opened=used.append)
+    if not root:
+        opened = _with_working_key(session, home, opened, name)
+    keys = write_keys(home.root, opened, replace=replace)
     rows = [(key.name, key.state, id_text(key.public)) for key in keys]
-    data = {"home": str(home.root), "keys": [fields(key) for key in keys], "weak_passphrase": is_weak(used[0])}
+    data = {"home": str(home.root), "keys": [fields(key) for key in keys], "weak_passphrase": is_weak(opened.passphrase)}
     session.result(data, table(("key", "state", "public key"), rows))
-    if data["weak_passphrase"]:
-        session.say(f"warning: {WEAK}")
     if any(key.state == "replaced" for key in keys):
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
         after_restore(session)
+
+
+def _with_working_key(session: Session, home: Home, opened: Backup, name: str) -> Backup:
+    from dds.client.keys.switching import with_working_key
+
+    try:
+        return run_async(with_working_key(home, opened, name))
+    except (RemoteError, UnavailableError):
+        if name:
+            raise
+    # The backup may hold the keys of the very ledger that does not answer.
+    session.say(
+        "the ledger does not answer, so the root key is restored; if you had protected it, repeat 'dds key protect' later"
+    )
+    return opened
 
 
 PASSPHRASE_CHARS_MIN, PASSPHRASE_BYTES_MAX = passphrases.PASSPHRASE_CHARS_MIN, passphrases.PASSPHRASE_BYTES_MAX  # released

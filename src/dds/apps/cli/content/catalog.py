@@ -15,6 +15,7 @@ from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
+    from dds.client.session import ClientSession
     from dds.client.stores.catalog.sync import SyncResult
 
 
@@ -35,9 +36,11 @@ def sync(
     """Synchronize the catalog now, and keep doing so after changes.
 
     Uploads this home's changes and merges those of other homes with the same key. Storing the catalog is paid from your
-    account within unattended_limit in config.toml: about 41 KB, plus 200 bytes for each object.
+    account within unattended_limit in config.toml: about 41 KB, plus 200 bytes for each object. With a working key it also
+    writes a restore point.
     """
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+    from dds.storage.homes.working_key import working_key_of
 
     if give_up_unreachable and not rebuild:
         raise InputError("--give-up-unreachable applies only to a rebuild", hint="add --rebuild")
@@ -45,9 +48,14 @@ def sync(
     home.client_config()
     if not catalog_mode(home).is_on:
         set_catalog_mode(home, CatalogMode.RESTORING)
-    result = with_client(
-        session, lambda client: client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable)
-    )
+    with_point = working_key_of(home) is not None
+
+    async def work(client: ClientSession) -> SyncResult:
+        if with_point and not rebuild and client.catalog.posts.unpacked(1):
+            await client.pack()
+        return await client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable, with_point=with_point)
+
+    result = with_client(session, work)
     session.result(fields(result), _summary(result))
     for note in result.notes:
         session.say(f"note: {note}")
@@ -81,7 +89,10 @@ def off(session: Session) -> None:
     paid until both have removed it. What is on the network already stays there.
     """
     from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
+    from dds.storage.homes.working_key import working_key_of
 
+    if working_key_of(session.open_home()) is not None:
+        raise InputError("a working key keeps its catalog on the network: a revocation restores from there")
     set_catalog_mode(session.open_home(), CatalogMode.OFF)
     session.result({"mode": str(CatalogMode.OFF)}, "this home no longer synchronizes its catalog")
 

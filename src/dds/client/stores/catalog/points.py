@@ -11,8 +11,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
+from msgspec.structs import replace
+
 from dds.client.discovery.network import Network
-from dds.client.objects.restore_points import RestorePoints
+from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment.books import read_books
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import ID_BYTES
@@ -33,12 +35,15 @@ class CatalogPoints:
         self._catalog = catalog
         self._points = RestorePoints(network, SCOPE)
 
-    async def is_due(self, root: Root | None, *, has_changes: bool) -> bool:
+    async def is_due(self, root: Root | None, *, has_changes: bool, at_once: bool = False) -> bool:
         """Whether the catalog has changed since the last point of any home, and that point or the catalog is a day old."""
+        if at_once:
+            return has_changes or (root is not None and _differs(root, await self._points.newest()))
         now_ms = self._network.now_ms()
-        if root is None or (root.anchor is not None and 0 <= now_ms - root.anchor.put_ms < INTERVAL_MS):
+        if root is None or 0 < await asyncio.to_thread(self._catalog.care.due_ms, ROUND) - now_ms <= INTERVAL_MS:
             return False
-        if 0 < await asyncio.to_thread(self._catalog.care.due_ms, ROUND) - now_ms <= INTERVAL_MS:
+        if root.anchor is not None and 0 <= now_ms - root.anchor.put_ms < INTERVAL_MS:
+            await asyncio.to_thread(self._catalog.care.set_due, ROUND, root.anchor.put_ms + INTERVAL_MS)
             return False
         if not await self._points.is_supported():
             return False
@@ -46,11 +51,15 @@ class CatalogPoints:
         if newest is not None and now_ms < newest.time_ms + INTERVAL_MS:
             await asyncio.to_thread(self._catalog.care.set_due, ROUND, newest.time_ms + INTERVAL_MS)
             return False
-        marked = [content for content, _ in _pointers(newest.note)] if newest else []
-        return has_changes or any(root.tail.values()) or marked != [each.content for each in root.packs]
+        return has_changes or _differs(root, newest)
 
     async def mark(self, packs: Sequence[Pack]) -> None:
         await self._points.mark(encode(tuple((each.content, each.entry.holders[:ID_BYTES]) for each in packs)))
+
+    async def mark_before_release(self, root: Root) -> None:
+        """The last point must stay readable however long ago it was written: a revocation begins with it."""
+        if _differs(replace(root, tail={}), await self._points.newest()):
+            await self.mark(root.packs)
 
     async def prune_tombstones(self) -> None:
         network = self._network
@@ -63,6 +72,11 @@ class CatalogPoints:
         points = await self._points.read()
         ends_ms = [*(each.time_ms for each in points[1:]), self._network.now_ms()]
         return [(end_ms, _pointers(each.note)) for each, end_ms in zip(points, ends_ms, strict=False) if end_ms >= time_ms]
+
+
+def _differs(root: Root, newest: Point | None) -> bool:
+    marked = [content for content, _ in _pointers(newest.note)] if newest else []
+    return any(root.tail.values()) or marked != [each.content for each in root.packs]
 
 
 def _pointers(note: bytes) -> PackPointers:

@@ -34,7 +34,7 @@ from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, HeadConflict, NotFoundError, OverLimit, RemoteError, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, HeadConflict, NotFoundError, OverLimit, RemoteError, UnavailableError
 from dds.primitives.money import format_tokens
 from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
 from dds.runtime.logs import TOLD
@@ -42,10 +42,12 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.homes.home import Home
+from dds.storage.homes.working_key import working_key_of
 from dds.wire.catalog import (
     CONTENT_KEY,
     PINS_KEY,
     SALT_BYTES,
+    SECRET_KEY,
     TOMBSTONE_KEY,
     Changes,
     Pack,
@@ -99,6 +101,10 @@ class CatalogSync:
         """Count the changes that only this home has."""
         return await asyncio.to_thread(self._notes.count_missing)
 
+    async def is_point_due(self) -> bool:
+        """Whether the next change gets a restore point."""
+        return await self.points.is_due(await asyncio.to_thread(self._notes.root), has_changes=True)
+
     async def pull(self, *, is_patient: bool = False) -> None:
         """Merge what other homes have written. Writes nothing to the network. `is_patient`: wait for the home as `sync` does.
 
@@ -116,9 +122,10 @@ class CatalogSync:
             if (record := await self._heads.resolve(self._key.name, allow_stale=True)) is not None:
                 await self._merge(record)
 
-    async def sync(self, *, rebuild: bool = False, give_up_unreachable: bool = False) -> SyncResult:
+    async def sync(self, *, rebuild: bool = False, give_up_unreachable: bool = False, with_point: bool = False) -> SyncResult:
         """Upload everything that this home listed at the time of the call. `rebuild` starts a new catalog from this home's and
         from the old one, without its lost parts; with `give_up_unreachable`, also without those that may be lost.
+        `with_point`: write a restore point now, or fail.
 
         Raises:
             As `pull`, `ClientSession.put` and `Heads.update`.
@@ -126,7 +133,7 @@ class CatalogSync:
         async with self._locked(LOCK_WAIT_S):
             self._give_up_unreachable = give_up_unreachable
             with writing_off(self._key.anchor.segment) if rebuild and give_up_unreachable else nullcontext():
-                return await self._sync(rebuild=rebuild)
+                return await self._sync(rebuild=rebuild, with_point=with_point)
 
     async def sync_unattended(self) -> None:
         """Synchronize after a change. A failure does not undo the change; it is reported to the user, as is any cost."""
@@ -165,6 +172,9 @@ class CatalogSync:
     # -- reading ----------------------------------------------------------------------------------------------------------
 
     async def _pull(self, *, skip_unreadable: bool = False, thorough: bool = False) -> Record | None:
+        if (info := working_key_of(self._home)) is not None and info.account != self._network.key.public:
+            # It would upload the heir's catalog to where the old key reads it.
+            raise ConfigError("this home has got a new key since this program started", hint="restart the program")
         try:
             record = await self._heads.resolve(self._key.name, thorough=thorough)
         except UnavailableError as error:
@@ -213,15 +223,15 @@ class CatalogSync:
 
     # -- writing ----------------------------------------------------------------------------------------------------------
 
-    async def _sync(self, *, rebuild: bool = False) -> SyncResult:
+    async def _sync(self, *, rebuild: bool = False, with_point: bool = False) -> SyncResult:
         with separately(), unattended(self._catalog.path, "keeping the catalog", work=CATALOG_WORK):
-            return await self._push_and_pay(rebuild=rebuild)
+            return await self._push_and_pay(rebuild=rebuild, with_point=with_point)
 
-    async def _push_and_pay(self, *, rebuild: bool) -> SyncResult:
+    async def _push_and_pay(self, *, rebuild: bool, with_point: bool) -> SyncResult:
         self._received = self._packs.internal.spent = 0
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
-                sent = await self._push(await self._pull(skip_unreadable=rebuild), rebuild=rebuild)
+                sent = await self._push(await self._pull(skip_unreadable=rebuild), rebuild=rebuild, with_point=with_point)
                 break
             except HeadConflict:
                 if attempt == ATTEMPTS_MAX:
@@ -234,15 +244,17 @@ class CatalogSync:
             notes.append(f"the catalog may expire before your objects do: {_with_remedy(error)}; {SYNC_HINT} again")
         return SyncResult(self._received, sent, self._packs.internal.spent, notes)
 
-    async def _push(self, record: Record | None, *, rebuild: bool) -> int:
+    async def _push(self, record: Record | None, *, rebuild: bool, with_point: bool) -> int:
         if rebuild:
             await asyncio.to_thread(self._notes.reset)
         changes, known = await self._changes(), await asyncio.to_thread(self._notes.root)
         changes = await asyncio.to_thread(self._notes.bury_lost_names, changes, self._network.now_ms())
         is_due = rebuild or await asyncio.to_thread(lambda: self._notes.is_unconfirmed() or bool(self._unused(known)))
         needs_point = False
-        with _postponing_point():
-            needs_point = await self.points.is_due(known, has_changes=bool(changes))
+        is_working = working_key_of(self._home) is not None
+        with _postponing_point(is_required=with_point):
+            at_once = with_point or (is_working and known is None)
+            needs_point = await self.points.is_due(known, has_changes=bool(changes), at_once=at_once)
         if not changes and (record is None or not (is_due or needs_point)):
             return 0
         if record is None:
@@ -250,10 +262,11 @@ class CatalogSync:
         else:
             await self._packs.revive(self._key.anchor.content)
         writer = await asyncio.to_thread(self._notes.writer)
-        root = next_root(known or Root(os.urandom(GENERATION_BYTES)), writer, changes)
-        if known is not None and needs_point:
+        known = known or Root(os.urandom(GENERATION_BYTES))
+        root = next_root(known, writer, changes)
+        if needs_point:
             # Not out of the puts' quotes for the catalog, which its renewal needs.
-            with _postponing_point(), unattended(self._catalog.path, "writing a restore point"):
+            with _postponing_point(is_required=with_point), unattended(self._catalog.path, "writing a restore point"):
                 root = await self._with_point(known, writer, changes)
         root, note = await self._fit(root)
         await asyncio.to_thread(self._notes.begin, changes)
@@ -269,8 +282,10 @@ class CatalogSync:
             raise UnavailableError("the ledger does not know the catalog on the network", hint=hint) from None
         await asyncio.to_thread(self._notes.commit, root, changes)
         if unused := await asyncio.to_thread(self._unused, root):  # only now can no earlier update bring them back
+            if is_working:
+                await self.points.mark_before_release(root)
             await self._packs.release(unused)
-        return sum(not key.startswith((PINS_KEY, TOMBSTONE_KEY)) for key in changes)
+        return sum(not key.startswith((PINS_KEY, SECRET_KEY, TOMBSTONE_KEY)) for key in changes)
 
     async def _with_point(self, known: Root, writer: bytes, changes: Changes) -> Root:
         """Return the next root, whose packs are a restore point. It still has what these changes remove: they may be wrong."""
@@ -343,11 +358,13 @@ async def _reporting_failure() -> AsyncIterator[None]:
 
 
 @contextmanager
-def _postponing_point() -> Iterator[None]:
+def _postponing_point(*, is_required: bool) -> Iterator[None]:
     """A restore point needs the ledger, money and room on nodes. An update of the head must work without them."""
     try:
         yield
     except DDSError as error:
+        if is_required:
+            raise
         log.warning("the catalog's restore point is postponed: %s", error.message)
 
 

@@ -57,6 +57,7 @@ from dds.primitives.errors import (
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol._post_terms import pack_epochs
+from dds.protocol._references import ROUNDING_MS
 from dds.protocol.lookup import Presence
 from dds.protocol.quote import segments_of, segments_quote
 from dds.runtime.logs import TOLD
@@ -163,12 +164,16 @@ class Posts:
                 note = ContentNote.of_post(row)
                 catalog.posts.note_packed_elsewhere(row.cid)
                 catalog.add_content(note, TierNote(row.k, row.m))
+        self._note_privates(posts)
+        catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
+
+    def _note_privates(self, posts: Sequence[LoggedPost]) -> None:
+        catalog = self._catalog
         for each in posts:
             if each.entry.private is not None and catalog.care.private(content := each.content) is None:
                 catalog.care.note_private(content, Private(*each.entry.private))
                 for name in (*(one.name for one in each.references), cid_text(content)):
                     catalog.care.guard(name)
-        catalog.posts.replace(end, [*missing, *(each.row for each in posts)], known)
 
     async def remove(
         self,
@@ -355,6 +360,21 @@ class Posts:
             else:
                 await asyncio.to_thread(self._record_emptied, start, found.gaps, posts, is_synced, known, without)
         return spent
+
+    async def inherit(self, posts: Sequence[LoggedPost], anchor_ms: int) -> None:
+        """Store the posts of an earlier key's log until their dates, none beyond that of its anchor. Raises as `pack`."""
+        now_ms = self._network.now_ms()
+        by_day = defaultdict[int, list[LoggedPost]](list)
+        for post in posts:
+            if await asyncio.to_thread(self._catalog.content, post.content) is None:
+                ends_ms = min(post.row.end_ms(anchor_ms, now_ms), anchor_ms)
+                by_day[ends_ms // ROUNDING_MS].append(
+                    post._replace(entry=replace_fields(post.entry, ends_ms=ends_ms, term=None))
+                )
+        for some in by_day.values():
+            await asyncio.to_thread(self._note_privates, some)
+            if refused := (await self._store(some, lambda amount, term_ms: False))[1]:
+                told.warning("nodes refuse these small objects: %s", ", ".join(each.entry.name for each in refused))
 
     def _unstored(self, posts: Sequence[LoggedPost]) -> list[int]:
         """The positions of those that packing has missed. Truncating has no notice period, so this does not trust it."""

@@ -1,0 +1,222 @@
+"""The commands of `dds key` for working keys. client/keys has the rules."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common.asking import GiveUpOption
+from dds.apps.cli.common.ledger_session import YesOption, confirm
+from dds.apps.cli.common.ledger_text import epoch_date, table
+from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
+from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.primitives.errors import InputError
+from dds.primitives.ids import account_text
+from dds.primitives.money import parse_tokens, short_tokens
+from dds.primitives.text import counted
+
+if TYPE_CHECKING:
+    from dds.client.keys.procedure import Options, Outcome
+
+NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The working key, such as laptop or server.")]
+KeptOption = Annotated[
+    str | None,
+    typer.Option("--budget", metavar="AMOUNT", help="Tokens for the new key; the root keeps the rest. [default: at most 90 %]"),
+]
+
+
+def protect(
+    session: Session,
+    backup: BackupOption = None,
+    name: Annotated[str, typer.Option("--name", metavar="NAME", help="What to call this home's working key.")] = "main",
+    budget: KeptOption = None,
+    give_up_unreachable: GiveUpOption = False,
+    passphrase_file: PassphraseOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Replace this home's root key by a working key that you can revoke.
+
+    The root is then only in the backup. ContentIDs, links, site addresses, S3 credentials, stakes and dates stay, and no
+    content is uploaded again. The account has a new address. Run it in every home that has this identity.
+    """
+    from dds.client.keys import procedure
+    from dds.storage.homes.working_key import working_key_of
+
+    home = session.open_home()
+    if (info := working_key_of(home)) is not None:
+        session.result({"name": info.name, "account": info.account}, f"this home already has the working key {info.name}")
+        return
+    if backup is None:
+        raise InputError(
+            "name the backup that will be the root's only copy: --backup FILE", hint="make one: dds key backup FILE"
+        )
+    if backup.resolve().is_relative_to(home.root.resolve()):
+        raise InputError(f"{backup} is inside the home, and would be lost with it", hint="move it elsewhere")
+    root = root_key(session, backup, passphrase_file)
+    confirm(session, f"Remove the root key from this home? Only {backup} and its passphrase will bring it back.", yes=yes)
+    _succeed(session, lambda options: procedure.protect(home, root, name, options), budget, give_up_unreachable)
+    session.say(f"keep copies of {backup} away from this machine, and delete older copies of {home.identity_file.name}")
+
+
+def revoke(
+    session: Session,
+    name: NameArgument,
+    since: Annotated[
+        str | None,
+        typer.Option(
+            metavar="TIME", help='When the key was last certainly safe, such as "3 days ago". If in doubt, go earlier.'
+        ),
+    ] = None,
+    unused: Annotated[
+        bool, typer.Option("--unused", help="Nobody else has used the key: keep everything as it is now.")
+    ] = False,
+    backup: BackupOption = None,
+    budget: KeptOption = None,
+    give_up_unreachable: GiveUpOption = False,
+    passphrase_file: PassphraseOption = None,
+    yes: YesOption = False,
+) -> None:
+    """Revoke a working key, and restore all that it had under a new one.
+
+    Undoes what a thief has done within the notice period, 14 days by default. The new key has the same name. A new home gets it
+    at once, as does one that had the old key.
+    """
+    from dds.client.keys import procedure
+    from dds.primitives.moments import parse_moment
+    from dds.runtime.dates import date_text
+    from dds.storage.disk.clock import wall_clock_ms
+
+    if (since is not None) == unused:
+        hint = 'pass either --since "3 days ago", or --unused if nobody else has used it'
+        raise InputError("say when the key was last safe", hint=hint)
+    since_ms = None if since is None else parse_moment(since, wall_clock_ms())
+    root = root_key(session, backup, passphrase_file)
+    home = session.open_home()
+    undoing = "" if since_ms is None else f", and undo its changes since the last restore point before {date_text(since_ms)}"
+    confirm(session, f"Revoke {name} on all machines{undoing}?", yes=yes)
+    _succeed(session, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
+    session.say(f"the old key is revoked; for another machine, this prints the new one: dds key add {name} --backup FILE")
+
+
+def _succeed(session: Session, run: Callable[[Options], Awaitable[Outcome]], budget: str | None, gives_up: bool) -> None:
+    from dds.client.keys.procedure import Options
+
+    async def work() -> Outcome:
+        return await run(Options(None if budget is None else parse_tokens(budget), gives_up, session.say))
+
+    done = run_async(work(), verbose=session.verbose)
+    info = done.secret.info
+    assert info is not None
+    shown = ("objects", "cost", "balance", "root_balance", "notes", "is_installed")
+    lines = [
+        f"{'this home now has' if done.is_installed else 'there is a new'} working key {info.name}, "
+        f"with {counted(done.objects, 'object')} and {short_tokens(done.balance)}",
+        f"its account is {account_text(info.account)}",
+        f"this cost {short_tokens(done.cost, up=True)}; the root keeps {short_tokens(done.root_balance)} for a revocation",
+    ]
+    session.result({"name": info.name, "account": info.account, **{each: getattr(done, each) for each in shown}}, lines)
+    for note in done.notes:
+        session.say(f"note: {note}")
+
+
+def add(
+    session: Session,
+    name: NameArgument,
+    budget: Annotated[str, typer.Option(metavar="AMOUNT", help="Fill its account up to this, from this home's.")] = "0",
+    out: Annotated[
+        Path | None, typer.Option("--out", "-o", metavar="DIR", help="Write a home with the key instead of printing it.")
+    ] = None,
+    backup: BackupOption = None,
+    passphrase_file: PassphraseOption = None,
+) -> None:
+    """Make a working key for another machine, or print one again.
+
+    It has its own account, objects, sites and buckets, and cannot touch or read those of your other keys.
+    """
+    from dds.client.keys import procedure
+
+    if out is not None and out.exists():
+        raise InputError(f"{out} already exists", hint="name a new directory for the home")
+    units = parse_tokens(budget)
+    root = root_key(session, backup, passphrase_file)
+    secret = run_async(procedure.add(session.open_home(), root, name, units), verbose=session.verbose)
+    assert secret.info is not None
+    home = None if out is None else str(secret.make_home(out).root)
+    text = None if home else secret.text()
+    session.result({"name": secret.info.name, "account": secret.info.account, "home": home, "key": text}, home or text or "")
+    session.say(f"the account of {secret.info.name} is {account_text(secret.info.account)}")
+    session.say(f"use it with --home {out}" if home else "keep this line secret; on the other machine, run: dds key use FILE")
+
+
+def use(
+    session: Session,
+    file: Annotated[Path, typer.Argument(metavar="FILE", help="The line from 'dds key add', or - for standard input.")],
+) -> None:
+    """Set up this home with a working key, or give it the successor of its revoked one."""
+    from dds.client.keys.switching import use_key
+    from dds.primitives.edited import decode_text
+    from dds.storage.homes.build_home import SECRET_BYTES_MAX, parse_secret
+
+    if str(file).startswith("dds-build-"):
+        raise InputError("a key on the command line is visible to others", hint="save it in a file, or pass - and paste it")
+    with sys.stdin.buffer if str(file) == "-" else file.open("rb") as source:
+        secret = parse_secret(decode_text(source.read(SECRET_BYTES_MAX), str(file)), str(file))
+    home = session.open_home(create=True)
+    run_async(use_key(home, secret), verbose=session.verbose)
+    name = secret.site if secret.info is None else secret.info.name
+    session.result({"name": name, "account": home.identity().public}, f"{home.root} now has the working key {name}")
+
+
+def fund(
+    session: Session,
+    name: NameArgument,
+    amount: Annotated[str, typer.Argument(metavar="AMOUNT", help="Tokens to send.")],
+    backup: BackupOption = None,
+    passphrase_file: PassphraseOption = None,
+) -> None:
+    """Send tokens from the root, which gets the refunds, to a working key."""
+    from dds.client.keys import procedure
+
+    units = parse_tokens(amount)
+    root = root_key(session, backup, passphrase_file)
+    left = run_async(procedure.fund(session.open_home(), root, name, units), verbose=session.verbose)
+    text = f"sent {short_tokens(units)} to {name}; the root keeps {short_tokens(left)}"
+    session.result({"name": name, "amount": units, "root_balance": left}, text)
+
+
+def status(session: Session, backup: BackupOption = None, passphrase_file: PassphraseOption = None) -> None:
+    """List your working keys with their balance and last transaction."""
+    from dds.client.keys.ring import as_root, balance_of, read_ring
+    from dds.ledger.records import PARAMS
+    from dds.storage.homes.working_key import working_key_of
+
+    home = session.open_home(create=backup is not None)
+    info = working_key_of(home)
+    key = home.identity() if info else root_key(session, backup, passphrase_file)
+    root = info.root if info else key.public
+    here = home.identity().public if home.identity_file.exists() else b""
+
+    async def show() -> None:
+        async with as_root(home, key) as (_, ledger):
+            (params,) = await ledger.find_many([(PARAMS, b"")])
+            ring = await read_ring(ledger, root)
+            money = {account: await balance_of(ledger, account) for account in (root, *ring.keys)}
+        rows = [("(root)", "in this home" if here == root else "", short_tokens(money[root]), "", account_text(root))]
+        keys = []
+        for account, each in ring.keys.items():
+            is_revoked = each.revoked_epoch >= 0
+            state = ("revoked" if is_revoked else "active") + ", in this home" * (account == here)
+            last = epoch_date(each.active_epoch, params)
+            rows.append((each.name, state, short_tokens(money[account]), last, account_text(account)))
+            facts = {"balance": money[account], "active_epoch": each.active_epoch, "is_here": account == here}
+            keys.append({"name": each.name, "account": account, "is_revoked": is_revoked, **facts})
+        data = {"root": root, "root_balance": money[root], "is_protected": info is not None, "keys": keys}
+        session.result(data, table(("key", "state", "balance", "last transaction", "account"), rows))
+
+    run_async(show(), verbose=session.verbose)
+    if here == root:
+        session.say(f"a root cannot be revoked; to remove it from this home, run: {command_hint('key protect', session)}")

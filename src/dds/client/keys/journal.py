@@ -1,0 +1,40 @@
+"""The progress of successions, on the ledger. Source: docs/spec/keys.md, "Succession"."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.keys.ring import Ring
+from dds.client.objects.restore_points import RestorePoints
+
+AMOUNT_BYTES: Final = 8
+
+
+class Journal:
+    """A succession's progress, as restore points of the root: no thief can write them, and every machine reads them."""
+
+    def __init__(self, network: Network, account: bytes) -> None:
+        self._begun = RestorePoints(network, f"succession/{account.hex()}/begun")
+        self._finished = RestorePoints(network, f"succession/{account.hex()}/finished")
+
+    async def balance(self) -> int | None:
+        """What the old key had when it began."""
+        point = await self._begun.newest()
+        return None if point is None else int.from_bytes(point.note, "big")
+
+    async def begin(self, balance: int) -> None:
+        await self._begun.mark(balance.to_bytes(AMOUNT_BYTES, "big"))
+
+    async def finished_ms(self) -> int | None:
+        point = await self._finished.newest()
+        return None if point is None else point.latest_ms
+
+    async def finish(self) -> None:
+        await self._finished.mark(b"")
+
+
+async def is_unfinished(network: Network, ring: Ring, heir: bytes) -> bool:
+    """Whether the succession that leads to a key still has to be repeated. `network`: the root's."""
+    formers = [account for account, key in ring.keys.items() if key.heir == heir] + [network.key.public] * (ring.heir == heir)
+    return bool(formers) and await Journal(network, formers[0]).finished_ms() is None

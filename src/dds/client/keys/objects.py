@@ -1,0 +1,211 @@
+"""The steps of a succession that follow the catalog: objects, posts, private keys, and segments that nothing lists.
+
+Source: docs/spec/keys.md, "Succession".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.client.keys.succession import Succession
+from dds.client.payment._executor import Executor
+from dds.client.payment.books import read_books
+from dds.client.stores.catalog.points import SCOPE
+from dds.client.stores.catalog.sync import LABEL
+from dds.client.stores.packs import InternalPacks
+from dds.content.private import SECRET_PREFIX, Keys, bequest
+from dds.ledger.records import PARAMS
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.ids import SegmentID
+from dds.primitives.text import counted
+from dds.protocol._keeping import running
+from dds.protocol._references import Role
+from dds.protocol.catalog import overlay, references_of, with_references
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.term_records import unpack_needs
+from dds.wire import catalog as wire
+from dds.wire.catalog import Changes, Entry
+
+LATER_POINTS_MAX: Final = 16  # read after a theft; the owner's come first
+UNVERIFIED_MAX: Final = 100_000  # entries
+UNVERIFIED_S_MAX: Final = 600.0  # for reading one state that a thief may have written
+NAMES_SHOWN_MAX: Final = 10
+
+
+async def read_catalog(succession: Succession) -> Changes:
+    """Return the old catalog that can be trusted. After a theft, note what later states add as unverified."""
+    if succession.since_ms is None:
+        return await _read_head(succession)
+    point, later = await succession.points(SCOPE)
+    trusted = Changes()
+    try:
+        if point is not None:
+            trusted = await _read_point(succession, point.note)
+    except DDSError as error:
+        succession.problems.append(f"the catalog's restore point: {error.message}")
+    for each in later[:LATER_POINTS_MAX]:
+        async with distrusting(succession, "a later restore point"):
+            note_unverified(succession, await _read_point(succession, each.note))
+    async with distrusting(succession, "the key's last catalog"):
+        note_unverified(succession, await _read_head(succession))
+    return trusted
+
+
+@asynccontextmanager
+async def distrusting(succession: Succession, what: str) -> AsyncIterator[None]:
+    """After a theft, nothing that the block reads can stop the succession."""
+    if succession.since_ms is None:
+        yield
+        return
+    try:
+        async with asyncio.timeout(UNVERIFIED_S_MAX):
+            yield
+    except (DDSError, TimeoutError, ValueError, OverflowError):
+        succession.notes.append(f"{what} cannot be read, so what was stored after the restore point may be missing")
+
+
+async def _read_head(succession: Succession) -> Changes:
+    key = succession.old.heads.key(LABEL)
+    if (record := await succession.new.heads.resolve(key.name, thorough=True)) is None:
+        return {}
+    root = wire.open_root(key.signer.seed, record.note)
+    return overlay([*await _read_packs(succession, [CID(each.content) for each in root.packs]), root.tail], is_complete=True)
+
+
+async def _read_point(succession: Succession, note: bytes) -> Changes:
+    return overlay(await _read_packs(succession, [CID(each[0]) for each in wire.decode_pointers(note)]), is_complete=True)
+
+
+async def _read_packs(succession: Succession, packs: Sequence[CID]) -> list[Changes]:
+    new = succession.new
+    found = await succession.inherit(packs)
+    layers = []
+    for pack in dict.fromkeys(packs):
+        if pack not in found:
+            raise succession.failed[pack]
+        sealed = await InternalPacks(new.network, new.catalog, new.storing).read(pack, (), wire.PACK_BYTES_MAX)
+        layers.append(await asyncio.to_thread(wire.open_pack, succession.old.heads.key(LABEL).signer.seed, sealed))
+        succession.obsolete.add(pack)  # only now: a forged point may name any object
+    return layers
+
+
+def note_unverified(succession: Succession, catalog: Changes) -> None:
+    """Take only names and salts from its entries. A forged date or setting would spend the heir's money."""
+    now_ms = succession.new.network.now_ms()
+    for key, raw in _rows(catalog, wire.CONTENT_KEY).items():
+        if key not in succession.entries and len(succession.unverified) < UNVERIFIED_MAX:
+            with suppress(FormatError, ValueError):
+                cid_text(CID(key))
+                said = wire.decode_entry(raw)
+                bare = Entry(said.name, said.size_bytes, said.class_name, said.kind, min(max(0, said.put_ms), now_ms))
+                references = [each._replace(put_ms=0, until_ms=0) for each in references_of(said)]
+                succession.entries[CID(key)] = with_references(replace(bare, private=said.private), references)
+                succession.unverified.add(CID(key))
+
+
+async def inherit_catalog(succession: Succession, trusted: Changes) -> None:
+    """Anchors and packs are left to the steps of their sites and stores."""
+    entries = {CID(key): wire.decode_entry(raw) for key, raw in _rows(trusted, wire.CONTENT_KEY).items()}
+    succession.entries |= entries
+    succession.unverified -= entries.keys()
+    succession.secrets = _rows(trusted, wire.SECRET_KEY)
+    catalog = succession.new.catalog
+    tombstones = [*map(wire.decode_tombstone, _rows(trusted, wire.TOMBSTONE_KEY).values())]
+    await _pass_keys(succession, [each.private for each in (*succession.entries.values(), *(one.entry for one in tombstones))])
+    await asyncio.to_thread(catalog.deleted.add, tombstones)
+    others = {key: value for key, value in trusted.items() if key.startswith((wire.PINS_KEY, wire.PRIVATE_NAME_KEY))}
+    await asyncio.to_thread(SyncState(catalog.database).adopt_rows, others)
+    posts_log = await succession.old.posts.anchor()
+    await succession.keep({cid: each for cid, each in entries.items() if _is_plain(each) and cid != posts_log})
+    succession.obsolete_rooms.add(succession.old.heads.key(LABEL).anchor.segment)
+
+
+async def inherit_unverified(succession: Succession) -> None:
+    """List what only a later state names. Call it last, so that no forged entry takes the place of a true one."""
+    state = SyncState(succession.new.catalog.database)
+    unlisted = succession.unverified - (await asyncio.to_thread(state.entries, succession.unverified)).keys()
+    named = {cid: [each for each in references_of(succession.entries[cid]) if not each.role.is_exclusive] for cid in unlisted}
+    entries = {}
+    for content, found in (await succession.inherit(sorted(cid for cid in named if named[cid]))).items():
+        said = succession.entries[content]
+        private = said.private and (*said.private[:2], min(max(0, said.private[2]), found.size_bytes))
+        entries[content] = with_references(replace(found, put_ms=said.put_ms, private=private), named[content])
+    await asyncio.to_thread(state.adopt, entries)
+    _note_later(succession, [each.name for each in entries.values()])
+
+
+async def inherit_posts(succession: Succession) -> None:
+    """Pack the old key's log of posts, as the heir."""
+    log = succession.old.posts.log
+    async with distrusting(succession, "the key's log of small objects"):
+        if await log.logs.read(log.key) is None and not await log.logs.revive(log.key, ""):
+            return
+        if succession.since_ms is None:
+            await log.close()
+            await log.open()  # this fences the other homes
+        replay = await log.logs.read(log.key)
+        posts = log.posts_in(replay.records if replay else ())
+        await _pass_keys(succession, [each.entry.private for each in posts])
+        await succession.new.posts.inherit(posts, await succession.old.posts.term.ends_ms())
+        if succession.since_ms is not None:
+            _note_later(succession, [each.entry.name for each in posts])
+        succession.obsolete_rooms.add(log.key.anchor.segment)
+
+
+async def inherit_unlisted(succession: Succession) -> None:
+    """Pass on the other segments that the ledger's history names: removed objects, and what no catalog has yet."""
+    ledger = succession.new.ledger()
+    since_ms = succession.since_ms
+    account = succession.old.network.key.public
+    (params,) = await ledger.find_many([(PARAMS, b"")])
+    own = set[SegmentID]()
+    released_since = set[SegmentID]()
+    for contract in sorted({row.event.contract async for row in ledger.all_events(account=account) if row.event.contract}):
+        async for row in ledger.all_events(contract=contract):
+            if row.event.segment and (since_ms is None or row.event.epoch <= params.epoch_of(since_ms)):
+                own.add(SegmentID(row.event.segment))
+            if row.event.name == "unsponsored" and since_ms is not None and row.event.epoch >= params.epoch_of(since_ms):
+                released_since.add(SegmentID(row.event.segment))
+    await succession.move(own & released_since)
+    await succession.move(own - released_since, take_back=False)
+
+
+async def release_obsolete(succession: Succession) -> None:
+    new = succession.new
+    found = await succession.inherit(succession.obsolete)
+    segments = succession.obsolete_rooms.union(*(unpack_needs(each.needs or b"") for each in found.values()))
+    segments -= await asyncio.to_thread(new.catalog.terms.needed, segments)
+    await succession.move(segments, take_back=False)
+    books = await read_books(new.ledger(), new.network.key.public, sorted(segments), new.network.now_ms)
+    await Executor(new.ledger(), new.network.key).unsponsor(
+        [(at, each) for at in books.segments for each in running(books, at)]
+    )
+
+
+async def _pass_keys(succession: Succession, privates: Iterable[tuple[bytes, str, int] | None]) -> None:
+    keys = Keys(succession.old.network.key.seed, lambda name: succession.secrets.get(name, b""))
+    salts = {each[0] for each in privates if each is not None}
+    salts |= {name.removeprefix(SECRET_PREFIX) for name in succession.secrets if name.startswith(SECRET_PREFIX)}
+    await asyncio.to_thread(succession.new.catalog.secrets.put, bequest(keys, salts, is_exposed=succession.is_revocation))
+
+
+def _note_later(succession: Succession, names: Sequence[str]) -> None:
+    if names:
+        shown = ", ".join(each[:80] for each in sorted(names)[:NAMES_SHOWN_MAX]) + ", ..." * (len(names) > NAMES_SHOWN_MAX)
+        succession.notes.append(
+            f"kept {counted(len(names), 'object')} from after the restore point; remove what is not yours: {shown}"
+        )
+
+
+def _is_plain(entry: Entry) -> bool:
+    return any(not each.role.is_exclusive or each.role == Role.ANCHOR for each in references_of(entry))
+
+
+def _rows(catalog: Changes, kind: bytes) -> dict[bytes, bytes]:
+    return {key[1:]: value for key, value in catalog.items() if value is not None and key.startswith(kind)}

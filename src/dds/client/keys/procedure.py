@@ -1,0 +1,261 @@
+"""Protects an identity, and adds and revokes its working keys. Each can be repeated after a kill, on any machine.
+
+Source: docs/spec/keys.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import upkeep
+from dds.client.keys import objects
+from dds.client.keys.journal import Journal, is_unfinished
+from dds.client.keys.ring import Ring, as_root, balance_of, key_name, read_ring, secret_of
+from dds.client.keys.succession import Succession
+from dds.client.keys.switching import switch_home
+from dds.client.objects.home_terms import all_contents
+from dds.client.payment._executor import Executor
+from dds.client.payment._holds import locked
+from dds.client.session import ClientSession, open_client
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
+from dds.primitives.ids import account_text
+from dds.primitives.keys import SigningKey
+from dds.primitives.money import format_tokens
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.homes.build_home import BuildSecret
+from dds.storage.homes.home import Home
+from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
+from dds.storage.homes.working_key import derive_working_key
+from dds.wire.catalog import Changes
+
+RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
+PROBLEMS_SHOWN_MAX: Final = 5
+SCRATCH: Final = "succession"
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    budget: int | None = None  # base units that the heir keeps; the root gets the rest
+    give_up_unreachable: bool = False
+    on_step: Callable[[str], None] = lambda doing: None
+
+
+@dataclass(frozen=True, slots=True)
+class Outcome:
+    secret: BuildSecret  # the heir's
+    objects: int
+    cost: int  # base units, as are the next two
+    balance: int
+    root_balance: int
+    notes: list[str]
+    is_installed: bool = False  # the home now works with the heir
+
+
+async def add(home: Home, root: SigningKey, name: str, budget: int) -> BuildSecret:
+    """Add a working key, or find it again. The home's account fills it up to `budget`."""
+    name = key_name(name)
+    async with as_root(home, root) as (_, ledger):
+        ring = await read_ring(ledger, root.public)
+        live = ring.live(name)
+        salt = ring.next_salt(name) if live is None else ring.keys[live].salt
+        key = derive_working_key(root, name, salt)
+        payer = home.identity() if home.identity_file.exists() else root
+        missing = budget - await balance_of(ledger, key.public)
+        if missing > (balance := await balance_of(ledger, payer.public)):
+            raise InputError(f"the account has {format_tokens(balance)}, less than the budget", hint="lower --budget")
+        await Executor(ledger, root).add_key(key, name, salt)
+        if missing > 0:
+            await Executor(ledger, payer).transfer(key.public, missing)
+    return secret_of(root, name, salt, home.client_config())
+
+
+async def fund(home: Home, root: SigningKey, name: str, amount: int) -> int:
+    """Send base units from the root to a working key. Returns what the root has left."""
+    async with as_root(home, root) as (_, ledger):
+        ring = await read_ring(ledger, root.public)
+        await Executor(ledger, root).transfer(ring.require_live(key_name(name)), amount)
+        return await balance_of(ledger, root.public)
+
+
+async def protect(home: Home, root: SigningKey, name: str, options: Options = Options()) -> Outcome:
+    """Move a home from its root to a working key. Further homes of that root follow the first one, whatever `name` is."""
+    name = key_name(name)
+    if home.identity().public != root.public:
+        raise InputError("the backup does not hold this home's identity", hint="make one that does: dds key backup FILE")
+    async with as_root(home, root) as (network, ledger):
+        ring = await read_ring(ledger, root.public)
+        if ring.heir:
+            name = ring.keys[ring.heir].name
+        elif not await balance_of(ledger, root.public):
+            raise InputError("this account has no tokens, and the move needs a few", hint="see: dds wallet address")
+        elif ring.live(name) is not None and await Journal(network, root.public).balance() is None:
+            raise InputError(f"there is a working key called {name} already", hint="choose another with --name")
+        heir = secret_of(root, name, ring.next_salt(name), home.client_config())
+        outcome = await _succeed(home, network, ledger, None, heir, None, options)
+    return await _install(home, outcome)
+
+
+async def revoke(
+    home: Home,
+    root: SigningKey,
+    name: str,
+    since_ms: int | None,
+    options: Options = Options(),
+) -> Outcome:
+    """Replace a working key by its next generation. `since_ms`: from when somebody else may have used it.
+    The home gets the new key if it has none, or an earlier generation.
+    """
+    name = key_name(name)
+    async with as_root(home, root) as (network, ledger):
+        ring = await read_ring(ledger, root.public)
+        account = await _to_revoke(network, ring, name)
+        key = ring.keys[account]
+        if since_ms is not None:  # nobody had the key before its own succession ended
+            former = next((each for each, one in ring.keys.items() if one.heir == account), root.public)
+            if former != root.public or ring.heir == account:
+                since_ms = max(since_ms, await Journal(network, former).finished_ms() or 0)
+        config = home.client_config()
+        heir = secret_of(root, name, ring.next_salt(name, is_heir=key.revoked_epoch < 0), config)
+        outcome = await _succeed(home, network, ledger, secret_of(root, name, key.salt, config), heir, since_ms, options)
+    is_its_home = not home.identity_file.exists() or home.identity().public in ring.named(name)
+    return await _install(home, outcome) if is_its_home else outcome
+
+
+async def _to_revoke(network: Network, ring: Ring, name: str) -> bytes:
+    generations = ring.named(name)
+    live = ring.require_live(name)
+    if (at := generations.index(live)) and await is_unfinished(network, ring, live):
+        return generations[at - 1]
+    return live
+
+
+@upkeep
+async def _succeed(
+    home: Home,
+    network: Network,
+    ledger: LedgerClient,
+    former: BuildSecret | None,
+    heir: BuildSecret,
+    since_ms: int | None,
+    options: Options,
+) -> Outcome:
+    """`former`: None for the root, which is the key of `home`."""
+    assert heir.info is not None
+    root = network.key
+    new_key = SigningKey(heir.seed)
+    account = root.public if former is None else SigningKey(former.seed).public
+    journal = Journal(network, account)
+    executor = Executor(ledger, root)
+    is_finished = await journal.finished_ms() is not None
+    async with AsyncExitStack() as stack:
+        await stack.enter_async_context(locked(home.root / f"{SCRATCH}.lock", 0, "this home is changing a key", shared=False))
+        old = await stack.enter_async_context(open_client(home) if former is None else _scratch(home, "old", former))
+        if former is None and not is_finished and await old.catalog_sync.is_on():
+            await old.catalog_sync.pull(is_patient=True)
+        if former is None and (jobs := await asyncio.to_thread(old.catalog.jobs.resumable, network.now_ms())):
+            hint = "finish it, or run: dds job abandon PATH"
+            raise InputError(f"the put of {jobs[0].path} is unfinished, and another key could not resume it", hint=hint)
+        if (had := await journal.balance()) is None:
+            await journal.begin(had := await balance_of(ledger, account))
+        if not is_finished:
+            options.on_step("passing the account to the new key")
+            await executor.add_key(new_key, heir.info.name, heir.info.salt)
+            await executor.revoke_key(account, new_key.public)
+            if lent := await balance_of(ledger, root.public):  # a thief leaves nothing for the new heads and logs
+                await executor.transfer(new_key.public, lent)
+        money = await balance_of(ledger, new_key.public)
+        unlimited = replace(heir.config, unattended_limit=max(money, heir.config.unattended_limit))
+        new = await stack.enter_async_context(_scratch(home, "new", BuildSecret("", heir.seed, unlimited, heir.info)))
+        succession = Succession(root, old, new, since_ms)
+        try:
+            await _run_steps(home, succession, options, is_finished=is_finished)
+        except DDSError as error:
+            remedy = f"send tokens to {account_text(new_key.public)}" if isinstance(error, InsufficientBalance) else error.hint
+            error.hint = f"{remedy + '; ' if remedy else ''}the old key no longer works, so repeat this command soon"
+            raise
+        left = await balance_of(ledger, new_key.public)
+        cost = max(0, money - left)
+        if not is_finished:
+            total = left + await balance_of(ledger, root.public)
+            kept = kept_by_heir(total, had, cost) if options.budget is None else options.budget
+            if left > kept:
+                await Executor(ledger, new_key).transfer(root.public, left - kept)
+            await journal.finish()
+        count = await asyncio.to_thread(lambda: sum(not each.role.is_exclusive for each in all_contents(new.catalog)))
+    balances = [await balance_of(ledger, each.public) for each in (new_key, root)]
+    return Outcome(heir, count, cost, balances[0], balances[1], [*dict.fromkeys(succession.problems + succession.notes)])
+
+
+def kept_by_heir(total: int, had: int, cost: int) -> int:
+    """What the old key had, or something to go on with; but the root keeps enough for two more successions."""
+    reserve = min(total // 2, max(total // RESERVE_PART, 2 * cost))
+    return min(max(had, total // RESERVE_PART), total - reserve)
+
+
+async def _run_steps(home: Home, succession: Succession, options: Options, *, is_finished: bool) -> None:
+    """With `is_finished`, a further home of the root adds only what the old catalog on the network never had."""
+    new = succession.new
+    await new.catalog_sync.pull(is_patient=True)
+    options.on_step("taking over the objects")
+    local = await asyncio.to_thread(_local_catalog, home, succession.old.network.key, only_pending=is_finished)
+    trusted = Changes() if is_finished else await objects.read_catalog(succession)
+    if succession.since_ms is None:
+        trusted |= local
+    else:
+        objects.note_unverified(succession, local)
+    await objects.inherit_catalog(succession, trusted)
+    if not is_finished:
+        await objects.inherit_posts(succession)
+    options.on_step("taking over sites, buckets and uploads")
+    await objects.inherit_unverified(succession)
+    await objects.inherit_unlisted(succession)
+    options.on_step("storing the catalog")
+    await new.dates()  # the catalog is paid for as long as the ledger says that the objects are
+    succession.notes += (await new.catalog_sync.sync(with_point=True)).notes
+    if succession.problems and not options.give_up_unreachable:
+        raise UnavailableError(
+            f"not everything could be taken over: {'; '.join(succession.problems[:PROBLEMS_SHOWN_MAX])}",
+            hint="wait until more nodes are online, or pass --give-up-unreachable",
+        )
+    await objects.release_obsolete(succession)
+    if succession.since_ms is None and not is_finished:  # until its log was released, another home could still post
+        await objects.inherit_posts(succession)
+        await new.catalog_sync.sync(with_point=True)
+
+
+def _local_catalog(home: Home, key: SigningKey, *, only_pending: bool) -> Changes:
+    if not home.identity_file.exists() or home.identity().public != key.public:
+        return {}
+    with Catalog(home.catalog_file) as catalog:
+        state = SyncState(catalog.database)
+        return ({} if only_pending else state.synchronized()) | state.pending(with_pins=True)
+
+
+@asynccontextmanager
+async def _scratch(home: Home, name: str, secret: BuildSecret) -> AsyncIterator[ClientSession]:
+    """A session in a temporary home. Only what reaches the network lasts, so another machine can finish the work."""
+    directory = home.root / f"{SCRATCH}-{name}"
+    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+    try:
+        made = await asyncio.to_thread(secret.make_home, directory)
+        await asyncio.to_thread(lambda: save_known_nodes(made.known_nodes_file, load_known_nodes(home.known_nodes_file)))
+        async with open_client(made) as client:
+            yield client
+    finally:
+        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+
+
+async def _install(home: Home, outcome: Outcome) -> Outcome:
+    await switch_home(home, outcome.secret)
+    with suppress(DDSError):  # otherwise the next command reads it
+        async with open_client(home) as client:
+            await client.catalog_sync.pull()
+    return replace(outcome, is_installed=True)

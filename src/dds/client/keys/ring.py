@@ -1,0 +1,94 @@
+"""A root's working keys, as the ledger lists them. Source: docs/spec/keys.md."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dds.client.discovery.network import Network, open_network
+from dds.client.payment.books import find_all
+from dds.ledger.records import ACCOUNTS, KEY_RINGS, UPGRADE, WORKING_KEYS, WorkingKey
+from dds.ledger.versions import Rules
+from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.keys import SigningKey
+from dds.storage.homes.build_home import BuildSecret
+from dds.storage.homes.home import ClientConfig, Home
+from dds.storage.homes.known_nodes import load_known_nodes
+from dds.storage.homes.working_key import KeyInfo, derive_working_key
+from dds.wire.site_history import SALT_BYTES
+
+_NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+
+
+@dataclass(frozen=True, slots=True)
+class Ring:
+    keys: dict[bytes, WorkingKey]  # by account, oldest first
+    heir: bytes  # the key to which the root itself has moved, if any
+
+    def named(self, name: str) -> list[bytes]:
+        """All generations. Raises NotFoundError."""
+        if found := [account for account, key in self.keys.items() if key.name == name]:
+            return found
+        names = ", ".join(dict.fromkeys(key.name for key in self.keys.values()))
+        hint = f"this identity has: {names}" if names else "this identity has none; see: dds key protect --help"
+        raise NotFoundError(f"there is no working key called {name}", hint=hint)
+
+    def live(self, name: str) -> bytes | None:
+        return next((account for account, key in self.keys.items() if key.name == name and key.revoked_epoch < 0), None)
+
+    def require_live(self, name: str) -> bytes:
+        self.named(name)
+        if (account := self.live(name)) is None:
+            raise InputError(f"the key {name} is revoked", hint=f"for a new one, run: dds key add {name}")
+        return account
+
+    def next_salt(self, name: str, *, is_heir: bool = False) -> bytes:
+        """The generation's number, so that a repeated command derives the same key."""
+        revoked = sum(key.name == name and key.revoked_epoch >= 0 for key in self.keys.values())
+        return (revoked + is_heir).to_bytes(SALT_BYTES, "big")
+
+
+def key_name(text: str) -> str:
+    if not _NAME.fullmatch(name := text.strip().lower()):
+        raise InputError(
+            f"not a name for a key: {text[:80]!r}", hint="use up to 63 of a-z, 0-9, '.', '_' and '-', as in laptop"
+        )
+    return name
+
+
+async def read_ring(ledger: LedgerClient, root: bytes) -> Ring:
+    """Empty before rules 10."""
+    if (ring := await ledger.find(KEY_RINGS, root)) is None:
+        return Ring({}, b"")
+    return Ring(dict(zip(ring.keys, await find_all(ledger, WORKING_KEYS, ring.keys), strict=True)), ring.heir)
+
+
+async def balance_of(ledger: LedgerClient, account: bytes) -> int:
+    found = await ledger.find(ACCOUNTS, account)
+    return 0 if found is None else found.balance
+
+
+def secret_of(root: SigningKey, name: str, salt: bytes, config: ClientConfig) -> BuildSecret:
+    """All that a home needs to work with a key, without this machine's addresses."""
+    key = derive_working_key(root, name, salt)
+    default = ClientConfig(config.network)
+    config = replace(config, host=default.host, lan_host=default.lan_host)
+    return BuildSecret("", key.seed, config, KeyInfo(root.public, name, salt, key.public))
+
+
+@asynccontextmanager
+async def as_root(home: Home, root: SigningKey, *, needs_rules: bool = True) -> AsyncIterator[tuple[Network, LedgerClient]]:
+    """Connect to the home's network with a key that is in no file. Raises InputError if it has no working keys."""
+    known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
+    async with open_network(root, replace(home.client_config(), iroh=False), remembered=known) as network:
+        ledger = network.configured_ledger()
+        upgrade = None if ledger is None else await ledger.find(UPGRADE)
+        if ledger is None or (needs_rules and (upgrade is None or upgrade.version < Rules.V10)):
+            hint = "it changes once its nodes have upgraded; see: dds ledger status" if ledger else None
+            raise InputError(f"working keys need a network whose ledger follows rules {Rules.V10}", hint=hint)
+        yield network, ledger

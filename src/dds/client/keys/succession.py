@@ -1,0 +1,73 @@
+"""A succession passes all that one key has to its heir. This is what its steps share; procedure.py orders them.
+
+Source: docs/spec/keys.md, "Succession".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from dds.client.keys.manifests import inherit_objects
+from dds.client.objects.restore_points import Point, RestorePoints
+from dds.client.payment._executor import Executor
+from dds.client.session import ClientSession
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError, NotFoundError
+from dds.primitives.ids import SegmentID
+from dds.primitives.keys import SigningKey
+from dds.storage.client_state.sync_state import SyncState
+from dds.wire.catalog import Entry
+
+
+@dataclass(slots=True)
+class Succession:
+    root: SigningKey
+    old: ClientSession  # it has no money, so content is read through `new`
+    new: ClientSession
+    since_ms: int | None  # from when somebody else may have used the old key
+    entries: dict[CID, Entry] = field(default_factory=dict)  # the old catalog, including the `unverified`
+    unverified: set[CID] = field(default_factory=set)  # entries that a thief may have written
+    secrets: dict[bytes, bytes] = field(default_factory=dict)  # of the old catalog, and never a thief's
+    inherited: dict[CID, Entry] = field(default_factory=dict)  # results of `inherit`
+    failed: dict[CID, DDSError] = field(default_factory=dict)  # NotFoundError: it is certainly gone
+    obsolete: set[CID] = field(default_factory=set)  # inherited, and released at the end unless the heir lists them
+    obsolete_rooms: set[SegmentID] = field(default_factory=set)  # likewise the old key's heads and logs, inherited or not
+    notes: list[str] = field(default_factory=list)
+    problems: list[str] = field(default_factory=list)  # while there are any, the succession is unfinished
+
+    @property
+    def is_revocation(self) -> bool:
+        return self.old.network.key.public != self.root.public
+
+    async def points(self, scope: str) -> tuple[Point | None, list[Point]]:
+        """The old key's last restore point that no thief has written, and the later ones, oldest first."""
+        points = await RestorePoints(self.old.network, scope).read()
+        count = sum(self.since_ms is None or each.latest_ms <= self.since_ms for each in points)
+        return points[count - 1] if count else None, points[count:]
+
+    async def move(self, segments: Collection[SegmentID], *, take_back: bool = True) -> None:
+        """Pass the old key's sponsorships of these segments to the heir, free of charge."""
+        executor = Executor(self.new.ledger(), self.root)
+        await executor.move_segments(self.old.network.key.public, self.new.network.key.public, segments, take_back=take_back)
+
+    async def inherit(self, contents: Collection[CID]) -> dict[CID, Entry]:
+        """Make objects the heir's, without listing them. Their entries are named by ContentID. The others are in `failed`."""
+        await inherit_objects(self, [each for each in dict.fromkeys(contents) if each not in self.inherited])
+        return {each: self.inherited[each] for each in contents if each in self.inherited}
+
+    async def keep(self, entries: Mapping[CID, Entry]) -> None:
+        """Inherit objects and list them in the heir's catalog. One that fails is reported, and listed unless unverified."""
+        found = await self.inherit(entries)
+        listed = {}
+        for content, entry in entries.items():
+            if content in found:
+                listed[content] = replace(entry, needs=found[content].needs, holders=found[content].holders)
+            elif content not in self.unverified:
+                listed[content] = entry
+                error = self.failed[content]
+                (self.notes if isinstance(error, NotFoundError) else self.problems).append(f"{entry.name}: {error.message}")
+        await asyncio.to_thread(SyncState(self.new.catalog.database).adopt, listed)
