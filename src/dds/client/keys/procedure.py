@@ -168,7 +168,7 @@ async def _succeed(
         if not is_finished:
             options.on_step("passing the account to the new key")
             await executor.add_key(new_key, heir.info.name, heir.info.salt)
-            await executor.revoke_key(account, new_key.public)
+            await executor.revoke_key(account, new_key.public, since_ms)
             if lent := await balance_of(ledger, root.public):  # a thief leaves nothing for the new heads and logs
                 await executor.transfer(new_key.public, lent)
         money = await balance_of(ledger, new_key.public)

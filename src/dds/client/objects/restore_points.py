@@ -99,8 +99,8 @@ class RestorePoints:
             return None
         stated_ms = int.from_bytes(plain[:TIME_BYTES], "big")
         begins_ms = epoch_begins_ms(params, record.epoch)
-        latest_ms = begins_ms + params.epoch_ms - 1
-        return Point(min(max(stated_ms, begins_ms), latest_ms), plain[TIME_BYTES:], latest_ms)
+        last_ms = begins_ms + params.epoch_ms - 1
+        return Point(min(max(stated_ms, begins_ms), last_ms), plain[TIME_BYTES:], record.time_ms)
 
     def _cipher(self, salt: bytes) -> ChaCha20Poly1305:
         from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305  # slow to load
