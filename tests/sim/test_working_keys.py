@@ -29,7 +29,7 @@ async def a_home_is_protected_and_its_key_replaced(world):
     files = {"photo": data(1), "diary": data(2), "note": data(3, 900)}
     photo = await me.put("photo", files["photo"], "--term", "10y")
     diary = await me.put("diary", files["diary"], "--private", "--term", "1y")
-    await me.put("note", files["note"], "--append-log", "--private", "--term", "1y")
+    await me.put("note", files["note"], "--append-log", "--private")
     root = it.home.home.identity()
     backup = await protect(it)
     assert not files_with(root.seed, it.home.home.root)

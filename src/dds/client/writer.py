@@ -77,7 +77,7 @@ class ContentWriter(Reader):
     async def _synchronize(self) -> None:
         """A copied key can truncate its log, so a working key packs its posts for each restore point."""
         with suppress(DDSError):
-            has_posts = working_key_of(self._home) and await asyncio.to_thread(self._catalog.posts.unpacked, 1)
+            has_posts = working_key_of(self._home) and bool(await asyncio.to_thread(self._catalog.posts.unpacked, 1))
             if has_posts and await self.catalog_sync.is_point_due():
                 await self.pack()
         await self.catalog_sync.sync_unattended()

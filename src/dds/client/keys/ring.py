@@ -11,7 +11,8 @@ from typing import Final
 
 from dds.client.discovery.network import Network, open_network
 from dds.client.payment.books import find_all
-from dds.ledger.records import ACCOUNTS, KEY_RINGS, UPGRADE, WORKING_KEYS, WorkingKey
+from dds.ledger.key_records import WorkingKey
+from dds.ledger.records import ACCOUNTS, KEY_RINGS, UPGRADE, WORKING_KEYS
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import InputError, NotFoundError
