@@ -53,6 +53,7 @@ from dds.wire.catalog import (
     Pack,
     Root,
     decode_entry,
+    decode_tombstone,
     open_pack,
     open_root,
     seal,
@@ -253,7 +254,7 @@ class CatalogSync:
         needs_point = False
         is_working = working_key_of(self._home) is not None
         with _postponing_point(is_required=with_point):
-            at_once = with_point or (is_working and known is None)
+            at_once = with_point or (is_working and (known is None or _erases(changes)))  # no revocation undoes an erasure
             needs_point = await self.points.is_due(known, has_changes=bool(changes), at_once=at_once)
         if not changes and (record is None or not (is_due or needs_point)):
             return 0
@@ -288,13 +289,16 @@ class CatalogSync:
         return sum(not key.startswith((PINS_KEY, SECRET_KEY, TOMBSTONE_KEY)) for key in changes)
 
     async def _with_point(self, known: Root, writer: bytes, changes: Changes) -> Root:
-        """Return the next root, whose packs are a restore point. It still has what these changes remove: they may be wrong."""
-        root = next_root(known, writer, {key: value for key, value in changes.items() if value is not None})
+        """Return the next root, whose packs are a restore point. It still has what these changes remove: they may be wrong.
+        That of a working key does not, because a revocation restores all of it.
+        """
+        removals = Changes.fromkeys(() if working_key_of(self._home) else (key for key in changes if changes[key] is None))
+        root = next_root(known, writer, {key: value for key, value in changes.items() if key not in removals})
         await self.points.prune_tombstones()
         if root.tail:
             root = await self._pack_tail(root)
         await self.points.mark(root.packs)
-        return replace(root, tail={key: None for key, value in changes.items() if value is None})
+        return replace(root, tail=removals)
 
     async def _changes(self) -> Changes:
         """Return the pending changes, with each object's segments if its manifest is readable: releases elsewhere need them."""
@@ -366,6 +370,10 @@ def _postponing_point(*, is_required: bool) -> Iterator[None]:
         if is_required:
             raise
         log.warning("the catalog's restore point is postponed: %s", error.message)
+
+
+def _erases(changes: Changes) -> bool:
+    return any(decode_tombstone(raw).is_erased for key, raw in changes.items() if raw and key.startswith(TOMBSTONE_KEY))
 
 
 def _with_remedy(error: DDSError) -> str:
