@@ -62,7 +62,7 @@ if TYPE_CHECKING:
         UnsupportedVersion,
     )
 
-__version__ = "0.2.0"
+__version__ = "0.3.0"
 
 __all__ = [
     "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",

@@ -331,6 +331,9 @@ class Network:
             Candidate(node, r.region, r.operator, r.subnet, min(max(r.free_bytes // MIB, 1), WEIGHT_MAX)) for node, r in records
         ]
 
+    def software(self) -> dict[NodeID, str]:
+        return {node: record.software for node, record in self._nodes.items()}
+
     def labels(self, node: NodeID) -> tuple[str, str]:
         """Return the node's declared (region, operator). An unknown node counts as its own region and operator."""
         record = self._directory.latest(node)

@@ -12,9 +12,13 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from dds.primitives.cid import CID
+from dds.primitives.hashing import tagged_hash
 from dds.storage.disk.database import Database
 
 TABLE: Final = "CREATE TABLE IF NOT EXISTS sources(cid BLOB, path BLOB, PRIMARY KEY(cid, path)) WITHOUT ROWID"
+# The paths that release 0.3 or later has put. Digests, because a row outlasts its objects.
+CHECKED_TABLE: Final = "CREATE TABLE IF NOT EXISTS checked_sources(digest BLOB PRIMARY KEY) WITHOUT ROWID"
+DIGEST_BYTES: Final = 16
 
 
 def source_of(path: str | Path) -> str:
@@ -22,13 +26,39 @@ def source_of(path: str | Path) -> str:
     return os.path.realpath(path)
 
 
+def _digest(path: bytes) -> bytes:
+    return tagged_hash(b"dds/checked-source/v1", path)[:DIGEST_BYTES]
+
+
 class Sources:
     def __init__(self, db: Database) -> None:
         self._db = db
 
     def note(self, cid: CID, path: Path) -> None:
-        row = cid, os.fsencode(source_of(path))
-        self._db.run("recording a source", lambda: self._db.execute("INSERT OR IGNORE INTO sources VALUES (?, ?)", row))
+        source = os.fsencode(source_of(path))
+
+        def write() -> None:
+            self._db.execute("INSERT OR IGNORE INTO sources VALUES (?, ?)", (cid, source))
+            self._db.execute("INSERT OR IGNORE INTO checked_sources VALUES (?)", (_digest(source),))
+
+        self._db.write("recording a source", write)
+
+    def of_earlier_releases(self) -> dict[str, bool]:
+        """The paths of listed objects that only releases before 0.3 have put, largest first, and whether one is public."""
+        query = (
+            "SELECT path, max(cid NOT IN (SELECT cid FROM privates)) FROM sources JOIN contents USING(cid) "
+            "GROUP BY path ORDER BY max(size) DESC"
+        )
+
+        def read() -> dict[str, bool]:
+            checked = {digest for (digest,) in self._db.execute("SELECT digest FROM checked_sources")}
+            return {
+                os.fsdecode(path): bool(is_public)
+                for path, is_public in self._db.execute(query)
+                if _digest(path) not in checked
+            }
+
+        return self._db.run("looking up sources", read)
 
     def of(self, cids: Iterable[CID]) -> dict[CID, set[str]]:
         """The paths of each object. Identical content can have several."""

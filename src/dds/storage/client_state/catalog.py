@@ -16,8 +16,8 @@ from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
 from dds.storage.client_state import _removed, check_records, put_jobs, secret_records, tombstones
+from dds.storage.client_state._sources import CHECKED_TABLE, Sources
 from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
-from dds.storage.client_state._sources import Sources
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
@@ -99,6 +99,7 @@ def _extend(db: sqlite3.Connection) -> None:
         _MOVES,
         _TIERS,
         SOURCES_TABLE,
+        CHECKED_TABLE,
         *TERM_TABLES,
         *CARE_TABLES,
         *COMPACTION_TABLES,

@@ -167,11 +167,13 @@ def check_disk(home: Home) -> Check:
 
 def check_contents(home: Home) -> Iterator[Check]:
     """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
+    from dds.apps.cli.admin.doctor_upgrade import check_contracts, check_sources
     from dds.client.objects.health import troubles
     from dds.client.objects.listing import scope
     from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
     from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
+    from dds.storage.client_state.standing_terms import StandingTerms
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.disk.database import damaged_copies
 
@@ -185,9 +187,13 @@ def check_contents(home: Home) -> Iterator[Check]:
             found = troubles(catalog, now_ms, is_paid=is_paid, of=own)
             rows = noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents
             paid = [row for row in rows if row.term == "paid"]
+            earlier = catalog.sources.of_earlier_releases()
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
         return
+    yield from check_sources(earlier)
+    if books is not None:
+        yield from check_contracts(books, StandingTerms(home.terms_dir))
     if kept := damaged_copies(home.catalog_file):
         found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
         yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")

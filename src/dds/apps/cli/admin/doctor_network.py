@@ -8,6 +8,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from dds.apps.cli.admin.doctor_upgrade import check_rules, check_software
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
 from dds.client.discovery.network import Network, open_network
@@ -34,7 +35,7 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     try:
         async with open_network(key, config, remembered=remembered) as network:
             if network.known_nodes():
-                checks = [await check_nodes(network, config), await check_dht(network)]
+                checks = [await check_nodes(network, config), await check_dht(network), *check_software(network.software())]
                 if network.answered and (
                     network.is_small or home.catalog_file.exists()
                 ):  # a large network always has some nodes down
@@ -101,16 +102,17 @@ async def check_responding(network: Network, config: ClientConfig) -> list[Check
 
 
 async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
-    """Raise an alarm if the witnesses judge no epochs, and warn about votes. Other checks report an unreachable ledger."""
+    """Raise an alarm if the witnesses judge no epochs, and warn of votes and rules. Others report an unreachable ledger."""
     if not config.ledger:
         return []
     try:
         ledger = network.ledger(config.ledger_access)
         poll = await read_poll(ledger)
         alarm = (await read_witness_health(ledger, poll.params, poll.epoch)).alarm(poll.params)
+        rules = await check_rules(ledger)
     except DDSError:
         return []
-    return [*filter(None, [alarm]), *poll.checks()]
+    return [*filter(None, [alarm]), *poll.checks(), *rules]
 
 
 async def check_dht(network: Network) -> Check:
