@@ -37,7 +37,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench bench-tiny compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -107,11 +107,12 @@ test-fast: $(STAMP) ## unit, property and vector tests only
 mutants: $(STAMP) ## plant bugs: a test or the fault tester must notice each (make mutants ONLY=market)
 	$(BIN)/python -m tests.mutants $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
-RELEASE_CHECKS := docs wheels dist conda container windows clients fuzz 'sim SEED=4 RUNS=7' \
+RELEASE_CHECKS := docs wheels dist conda container windows clients fuzz bench-tiny 'lab STORY=upgrade' 'sim SEED=4 RUNS=7' \
 	'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' mutants
 
+release-check: export PATH := $(PATH):/usr/sbin:/sbin
 release-check: ## the checks that .ci/run leaves out; installs missing programs with apt-get
-	@.ci/steps ".ci/install release" "make -j 2 venv"
+	@.ci/steps ".ci/install test" ".ci/install release" "make -j 2 venv"
 	@for check in $(RELEASE_CHECKS); do set -- "$$@" "make $$check"; done; .ci/steps "$$@"
 
 $(LOWEST)/.ready $(DIST)/.ready $(DOCS)/.ready: .tools/%/.ready: requirements/%.txt requirements/build.txt
@@ -193,6 +194,9 @@ clients: $(STAMP) $(CLIENTS)/bundle.js ## Blossom and IPFS libraries, and exampl
 
 bench: $(STAMP) ## speed and memory as ratios against a baseline of the same run
 	$(BIN)/python -m benchmarks
+
+bench-tiny: $(STAMP) ## every benchmark at a tiny size, to show that it still runs; needs root (ONLY=posts)
+	$(BIN)/python -m benchmarks.tiny $(ONLY)
 
 # Only the systems that ARGS names are installed.
 OTHERS := $(if $(filter --systems,$(ARGS)),$(filter minio tahoe kubo,$(ARGS:-tls=)),minio tahoe kubo)

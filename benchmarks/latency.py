@@ -145,7 +145,7 @@ def _line(row: Row, rtt_ms: int) -> str:
     return f"| {row.name} | {middle:.2f} | {max(row.seconds):.2f} | {1000 * middle / rtt_ms:.1f} | {target} |"
 
 
-def main() -> int:
+def main(argv: list[str] | None = None) -> int:
     """Exits with status 1 if a median misses its target."""
     parser = argparse.ArgumentParser(prog="python -m benchmarks.latency", description=__doc__)
     parser.add_argument("--nodes", type=int, default=19)
@@ -154,7 +154,7 @@ def main() -> int:
     parser.add_argument("--loss-percent", type=float, default=0)
     parser.add_argument("--runs", type=int, default=5)
     parser.add_argument("--timeline", action="store_true", help="instead, read the posts of several authors at once")
-    given = parser.parse_args()
+    given = parser.parse_args(argv)
     if min(given.nodes, given.rtt_ms, given.runs) < 1:
         parser.error("--nodes, --rtt-ms and --runs must be positive")
     if reason := missing():

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
 from typing import Final
@@ -111,8 +111,8 @@ async def _submit(scratch: Path, keys: Sequence[SigningKey], raws: Sequence[byte
 def _large() -> Iterator[Row]:
     with tempfile.TemporaryDirectory() as scratch:
         path = Path(scratch) / "ledger.sqlite"
-        filling = f"from pathlib import Path; from benchmarks.ledger import fill; fill(Path({str(path)!r}))"
-        subprocess.run([sys.executable, "-c", filling], check=True)  # in a subprocess, so its memory is not counted or reused
+        with ProcessPoolExecutor(1, get_context("fork")) as child:  # so that its memory is not counted or reused
+            child.submit(fill, path).result()
         genesis = genesis_with_nodes()
         before = psutil.Process().memory_info().rss
         began = time.perf_counter()
