@@ -132,3 +132,11 @@ def test_the_specification_has_every_path_that_nodes_and_ledger_hosts_serve() ->
     assert len(served) > 25
     told = "".join(page.read_text() for page in (REPOSITORY / "docs/spec").glob("*.md"))
     assert not [path for path in served if f" {path}`" not in told and f"`{path}`" not in told]
+
+
+def test_every_place_in_the_tour_of_the_code_exists() -> None:
+    places = re.findall(r"`([\w/]+\.py)(?::(\w+))?`", (REPOSITORY / "docs/maintaining.md").read_text())
+    assert len(places) > 30
+    for path, name in places:
+        source = (REPOSITORY / "src/dds" / path).read_text()
+        assert not name or re.search(rf"(def|class) {name}\b", source), (path, name)
