@@ -27,7 +27,7 @@ FIRST_IDLE_EPOCH: Final = 2
 EPOCHS: Final = 4
 
 
-def record(root: Path) -> None:
+def record(root: Path, nodes: int) -> None:
     """Takes over the process."""
     from dds.harness.sim.tester import run, world
     from dds.harness.sim.tester.users import Users, require
@@ -37,7 +37,7 @@ def record(root: Path) -> None:
 
     async def story(played: run.Run) -> None:
         network = played._world
-        await network.found(NODES, NEWEST)
+        await network.found(nodes, NEWEST)
         users = Users(network)
         network.connect(home := network.new_host("owner"))
         owner = await users.add("owner", home)
@@ -48,7 +48,7 @@ def record(root: Path) -> None:
 
     load_product()
     need_open_files(0, 16_384)
-    patch(world, WITNESSES=NODES)
+    patch(world, WITNESSES=nodes)
     patch(run.Run, play=story)
     violation = run.play(1, root, run.Options()).violation
     os.write(2, violation.encode())
@@ -73,9 +73,10 @@ def measure(root: Path) -> None:
 
 
 if __name__ == "__main__":
-    if sys.argv[1:]:
-        record(Path(sys.argv[1]))
+    count = int(sys.argv[1]) if sys.argv[1:] else NODES
+    if sys.argv[2:]:
+        record(Path(sys.argv[2]), count)
     with TemporaryDirectory() as scratch:
-        command = [sys.executable, "-m", "benchmarks.ledger_replay", scratch]
+        command = [sys.executable, "-m", "benchmarks.ledger_replay", str(count), scratch]
         subprocess.run(command, env=os.environ | {"PYTHONHASHSEED": "0"}, check=True)
         measure(Path(scratch))

@@ -40,6 +40,9 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
                     network.is_small or home.catalog_file.exists()
                 ):  # a large network always has some nodes down
                     checks += await check_responding(network, config)
+                if config.ledger:
+                    with suppress(DDSError):  # other checks report an unreachable ledger
+                        checks += await check_rules(network.ledger(config.ledger_access))
                 return bool(network.answered), checks + await check_quorum(network, config)
             reason = "no node is known"
     except DDSError as error:
@@ -102,17 +105,16 @@ async def check_responding(network: Network, config: ClientConfig) -> list[Check
 
 
 async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:
-    """Raise an alarm if the witnesses judge no epochs, and warn of votes and rules. Others report an unreachable ledger."""
+    """Raise an alarm if the witnesses judge no epochs, and warn about votes. Other checks report an unreachable ledger."""
     if not config.ledger:
         return []
     try:
         ledger = network.ledger(config.ledger_access)
         poll = await read_poll(ledger)
         alarm = (await read_witness_health(ledger, poll.params, poll.epoch)).alarm(poll.params)
-        rules = await check_rules(ledger)
     except DDSError:
         return []
-    return [*filter(None, [alarm]), *poll.checks(), *rules]
+    return [*filter(None, [alarm]), *poll.checks()]
 
 
 async def check_dht(network: Network) -> Check:
