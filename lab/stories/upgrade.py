@@ -78,7 +78,10 @@ def run(lab: Lab, release: str = RELEASE) -> None:
     for host in (nodes[0], old, new):
         failures = doctor_failures(host)
         expect(not failures, f"doctor to pass on {host.name}, not {failures}")
-    expect(not _upgrade_warnings(new), "doctor to find the upgrade complete")
+    expect("has a term of" in _upgrade_warnings(new), "doctor to find the term that the puts left in their contract")
+    new.dds("contract", "set", "custom-3-1", "--term", "30d")
+    left = _upgrade_warnings(new)
+    expect(not left, f"doctor to find the upgrade complete, not: {left}")
     bank.dds("ledger", "verify", "--all")
     lab.say(f"both clients read all {len(stored)} objects, and the ledger verifies")
 
