@@ -100,6 +100,11 @@ def test_a_prelude_has_its_outcome(name):
     assert done.returncode == exits.OK and "the prelude is over" in done.stdout, done.stdout + done.stderr
 
 
+def test_the_backup_undoes_all_that_a_copied_working_key_has_done():
+    done = sim("--story", "theft", "--nodes", "4", "--steps", "1")
+    assert done.returncode == exits.OK and "thefts undone" in done.stdout, done.stdout + done.stderr
+
+
 def test_any_200_consecutive_seeds_play_each_prelude_twice():
     for first in range(ERRAND_SEEDS):
         played = Counter(prelude.name for seed in range(first, first + 200) if (prelude := prelude_of(seed)))

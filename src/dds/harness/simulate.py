@@ -29,6 +29,7 @@ from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.preludes.table import PRELUDES
 from dds.harness.sim.tester.run import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
+from dds.harness.sim.tester.theft.story import THEFT
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
 from dds.runtime.signals import end_like_ctrl_c
@@ -98,7 +99,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     stories = [story for each in (*STORIES.values(), *ERASURES.values(), *CHORES.values()) for story in each]
     parser.add_argument(
         "--story",
-        choices=[*stories, FORWARDED_PUT, PAID_READ, *LONG_WORK, *ERRANDS, *PRELUDES],
+        choices=[*stories, FORWARDED_PUT, PAID_READ, THEFT, *LONG_WORK, *ERRANDS, *PRELUDES],
         default="",
         help="use only this step, and only the faults that are named",
     )

@@ -50,6 +50,7 @@ from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.small_frames import use_small_frames
 from dds.harness.sim.tester.small_segments import use_small_segments
 from dds.harness.sim.tester.subnets import Subnets
+from dds.harness.sim.tester.theft.story import THEFT, THEFT_CHANCE, Theft
 from dds.harness.sim.tester.unattended import Unattended
 from dds.harness.sim.tester.undoing import Undoing
 from dds.harness.sim.tester.uploads import Uploads
@@ -281,6 +282,9 @@ class Run:
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
             if "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
+            elif story == THEFT or self._draws_theft():
+                theft = Theft(users, self._faults, invariants, self._reading, buckets, uploads)
+                await theft.play(users.all[0], partial(self._round, THEME_STEPS, operations, []))
             elif story == PAID_READ or (self._is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
                 await paid_read(users)
             elif story not in (FORWARDED_PUT, *LONG_WORK) and random.random() < LAST_LOSSES_CHANCE:
@@ -290,6 +294,11 @@ class Run:
             elif story in LONG_WORK or (self._is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
                 await self._long_work(story or users.stream("long work").choice(LONG_WORK), invariants)
         invariants.check_sums()
+
+    def _draws_theft(self) -> bool:
+        is_plain = self._rules >= Rules.V10 and self._prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
+        is_possible = self._is_unguided and is_plain and self._users.all[0].is_backed_up
+        return is_possible and self._users.stream(THEFT).random() < THEFT_CHANCE
 
     async def _long_work(self, story: str, invariants: Invariants) -> None:
         has_plain_disks = not (self._has_chores or self._prelude or "lost-disks" in self._kinds)
@@ -385,6 +394,8 @@ class Run:
         nodes = min(nodes, THEME_NODES_MAX.get(self._theme, nodes))
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
+        if is_theft := self._options.story == THEFT:
+            rules = self._rules = NEWEST
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         params: dict[str, int] = {}
         if (prelude := self._prelude) is not None:
@@ -406,7 +417,7 @@ class Run:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
                 is_backed_up = random.random() >= NO_BACKUP_CHANCE
-            user = await users.add(name, home, is_backed_up=is_backed_up or "expiry" in self._kinds)
+            user = await users.add(name, home, is_backed_up=is_backed_up or "expiry" in self._kinds or is_theft)
             user.promises.is_funded = "money" not in self._kinds
 
     async def _fund(self) -> None:
@@ -538,7 +549,7 @@ class Run:
         erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
         self._alone = (*self._alone, *erasing.values())
         if story := self._options.story:
-            comes_later = self._chosen_chore or story in (FORWARDED_PUT, PAID_READ, *LONG_WORK, *ERRANDS, *PRELUDES)
+            comes_later = self._chosen_chore or story in (FORWARDED_PUT, PAID_READ, THEFT, *LONG_WORK, *ERRANDS, *PRELUDES)
             weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
             self._traffic = None
         elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):

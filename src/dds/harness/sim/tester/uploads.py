@@ -89,10 +89,13 @@ class Uploads:
             self._gateway.program.process.end()
         await self._start(self._random.choice(self._user.homes))
 
+    async def maintain(self) -> None:
+        await self._request("checkpoint", lambda uploads: uploads.store.maintain())
+
     async def start_unread(self) -> None:
         """Change a row on a new gateway that has not read it."""
         await self.upload()
-        await self._request("checkpoint", lambda uploads: uploads.store.maintain())
+        await self.maintain()
         await self.restart()
         await self._random.choice((self.upload, self.delete, self.sweep))()
 

@@ -46,6 +46,7 @@ class User:
     is_split: bool = False  # it has had several such homes
     is_tidy: bool = True  # nothing of it was interrupted, so nothing may be left paid for
     has_lost_records: bool = False  # a home or the ledger was lost or restored
+    root_options: tuple[object, ...] = ()  # once its homes have a working key: those that open the backup
 
     def lose_records(self) -> None:
         self.is_tidy, self.has_lost_records = False, True
@@ -92,6 +93,9 @@ class Users:
             shutil.copy(home.home.identity_file, user.backup)
         return user
 
+    def backup_options(self, user: User) -> tuple[object, ...]:
+        return "--backup", user.backup, "--passphrase-file", self._passphrase
+
     async def restore(self, user: User) -> Host:
         """Restore a user on a new machine that has only the key."""
         home = self.world.new_host(f"{user.name}-{next(self._numbers)}", self.random.choice((0, 0, 1)))
@@ -133,6 +137,8 @@ class Users:
     async def dds(self, home: Host, command: str, *words: object, is_valid: bool = True) -> Answer:
         """Run a modifying command. `is_valid`: what it names certainly exists, so a healthy network must not refuse it."""
         words = (*words, *self.options(command, *words))
+        if command in ("site key", "site revoke"):
+            words += next((user.root_options for user in self.all if home in user.homes), ())
         if self.watch is None:
             return await self._run(home, command, words, is_valid)
         return await self.watch(home, command, words, lambda: self._run(home, command, words, is_valid))

@@ -1,0 +1,153 @@
+"""A user protects their key and works on. A copy of it then does all that it can, and on day 13 only the backup is left."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Awaitable, Callable
+from typing import Any, Final
+
+from dds.client.session import ClientSession, open_client
+from dds.harness.sim.tester.oracle import SLACK_MS, Site
+from dds.harness.sim.tester.preludes.stage import YEAR, Stage, expect
+from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.theft import catalog
+from dds.harness.sim.tester.undoing import LATE_DAYS, moment_of
+from dds.harness.sim.tester.uploads import KEYS
+from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, require
+from dds.harness.sim.tester.world import DAY_S, Answer, Host
+from dds.primitives.ids import id_text
+
+THEFT: Final = "theft"  # as a story
+THEFT_CHANCE: Final = 0.15  # that an unguided run on a small network ends with it
+NAME: Final = "laptop"
+KILLS_MAX: Final = 2  # of one succession
+KILL_TRIPS_MAX: Final = 400  # one-way trips between regions; a succession takes about as many
+Attack = Callable[[ClientSession], Awaitable[object]]
+ATTACKS: Final[tuple[Attack, ...]] = (catalog.attack,)
+
+
+class Theft(Stage):
+    async def play(self, user: User, work: Callable[[], Awaitable[None]]) -> None:
+        """`work` does a few of the run's own operations, and checks the payments."""
+        world = self._world
+        require(await world.pay(user.account))
+        await self._store_all_kinds(user, "first")
+        await self._protect(user)
+        await work()
+        await self._store_all_kinds(user, "second")
+        await self._stop_servers()
+        await world.leap(DAY_S)
+        await self._write_points(user)
+        await world.pass_epochs(1)
+        dates = await self._dates(user.homes[0])
+        moment = await moment_of(world)
+        thief = world.new_host("thief")
+        shutil.copytree(user.homes[0].home.root, thief.home.root, symlinks=True)
+        for home in user.homes:
+            world.power_off(home)
+        await self._attack(thief, may_fail=False)
+        await world.leap(LATE_DAYS * DAY_S)
+        await world.pass_epochs(2)
+        await self._revoke(user, moment)
+        await self._shut_out(user, thief)
+        await world.leap((LATE_DAYS + 3) * DAY_S)  # nodes have now deleted all that was not taken back
+        await world.pass_epochs(2)
+        now = await self._dates(user.homes[0])
+        for named, until_ms in dates.items():
+            expect(until_ms < world.now_ms() or now.get(named, 0) + SLACK_MS >= until_ms, f"{named} has lost prepaid time")
+        await self._reading.check(user, must_succeed=True)
+        await work()
+        world.history.counts["thefts undone"] += 1
+
+    async def _store_all_kinds(self, user: User, site: str) -> None:
+        await self._store(user, self._file(), "--term", "10y")
+        await self._store(user, self._users.tree(), "--private", *YEAR)
+        await self._store(user, self._file(SMALL_BYTES[2]), "--append-log", "--private")
+        promised = user.promises.sites.setdefault(site, Site(name=site))
+        await Sites(self._users).publish_files(promised, user.homes[0], self._users.tree(), "1y")
+        for size in (SMALL_BYTES[2], LARGE_BYTES[-1]):
+            await self._buckets.put((size,))
+            await self._uploads.upload_blob(KEYS[0], self._random.randbytes(size))
+        await self._uploads.publish()
+
+    async def _stop_servers(self) -> None:
+        await self._world.drain()
+        await self._buckets.stop()
+        await self._uploads.stop()
+
+    async def _write_points(self, user: User) -> None:
+        await self._buckets.maintain()
+        await self._uploads.maintain()
+        await self._stop_servers()
+        for home in (*user.homes, user.homes[0]):
+            expect(await self._users.synchronize(user, home), "a restore point cannot be written")
+
+    async def _protect(self, user: User) -> None:
+        world = self._world
+        await self._stop_servers()
+        user.root_options = self._users.backup_options(user)
+        for home in user.homes:
+            world.power_off(home)
+        for home in user.homes:
+            for job in (await self.dds(home, "job list"))["jobs"]:
+                await self.dds(home, "job abandon", job["path"], "--yes")
+
+            async def protect(kill_after_s: float | None, home: Host = home) -> Answer:
+                return await world.dds(
+                    home, "key protect", "--name", NAME, *user.root_options, "--yes", kill_after_s=kill_after_s
+                )
+
+            await self._despite_kills(protect)
+        user.account = id_text(user.homes[0].home.identity().public)
+
+    async def _revoke(self, user: User, moment: str) -> None:
+        async def revoke(kill_after_s: float | None) -> Answer:
+            user.homes[:] = [self._world.new_host(f"{NAME}-{len(self._world.network.machines)}")]
+            words = NAME, "--since", moment, *user.root_options, "--yes"
+            return await self._world.dds(user.homes[0], "key revoke", *words, kill_after_s=kill_after_s)
+
+        user.lose_records()
+        await self._despite_kills(revoke)
+        user.account = id_text(user.homes[0].home.identity().public)
+        await self.dds(user.homes[0], "key fund", NAME, "1", *user.root_options)
+        require(await self._world.pay(user.account))
+
+    async def _despite_kills(self, run: Callable[[float | None], Awaitable[Answer]]) -> None:
+        for _ in range(self._random.randint(0, KILLS_MAX)):
+            if (await run(self._random.uniform(0, KILL_TRIPS_MAX * self._world.network.distance_s))).ok:
+                return
+            self._users.all[0].lose_records()  # of what the killed run had stored
+        require(await run(None))
+
+    async def _attack(self, thief: Host, *, may_fail: bool) -> None:
+        for attack in ATTACKS:
+            self._note(f"the thief: {attack.__module__.rpartition('.')[2]}")
+            await self._script(thief, _with_client(thief, attack))
+
+    async def _shut_out(self, user: User, thief: Host) -> None:
+        """The revoked key tries everything again, and neither it nor a sibling opens what is stored from now on."""
+        world = self._world
+        home = user.homes[0]
+        secret = await self._store(user, self._file(), "--private", *YEAR)
+        server = world.new_host("server")
+        line = (await self.dds(home, "key add", "server", "--budget", 1, *user.root_options))["key"]
+        await self.dds(server, "key use", self._users.write({"": line.encode()}, "key"))
+        for other in (thief, server):
+            expect(not (await world.dds(other, "key link", secret.content)).ok, f"{other.name} opens another key's content")
+        before = await self.dds(home, "key status")
+        await self._attack(thief, may_fail=True)
+        expect(await self.dds(home, "key status") == before, "a revoked key has changed the ledger")
+
+    async def _dates(self, home: Host) -> dict[tuple[str, str], int]:
+        """The prepaid ends by name and ContentID, except of what a succession replaces."""
+        rows: list[dict[str, Any]] = (await self.dds(home, "list", "--no-health"))["contents"]
+        rows = [row for row in rows if not row["room"] and "-index/" not in row["name"]]
+        return {
+            (row["name"], row["content"]): row["paid_until_ms"] or 0 for row in rows if not row["name"].startswith("bucket/")
+        }
+
+
+async def _with_client(host: Host, attack: Attack) -> None:
+    async with open_client(host.home) as client:
+        await attack(client)
+        await client.batching.cancel()
