@@ -62,6 +62,7 @@ def test_every_command_of_the_guides_does_what_they_say(village: Village) -> Non
     assert "may be off until" in village.pages["run-a-node"].follow(node, "Go away for a while")
     leave(village, node)
     recover_the_ledger(village, founder, laptop, others)
+    lose_the_laptop(village, laptop)
     assert {name: page.left for name, page in village.pages.items() if page.left} == {}
 
 
@@ -172,6 +173,17 @@ def recover_content_and_home(village: Village, laptop: Machine) -> Machine:
     assert new.dds.json("wallet", "show")["account"] == account
     assert listed(new).keys() == before.keys() and new.words["CONTENTID"] in before
     return new
+
+
+def lose_the_laptop(village: Village, laptop: Machine) -> None:
+    page = village.pages["recover"]
+    before = {content for content, row in listed(laptop).items() if not row["room"]}
+    page.step(laptop, "My laptop is gone")
+    new = village.machine("third-laptop")
+    hand_over("keys.age", laptop, new)
+    page.step(new, "My laptop is gone")
+    assert listed(new).keys() >= before
+    assert laptop.dds.attempt("renew", "--all", "--yes") != 0
 
 
 def recover_the_node(village: Village, node: Machine) -> Machine:

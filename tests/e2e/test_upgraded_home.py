@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import sys
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
@@ -23,12 +24,14 @@ from dds.primitives.cid import parse_cid
 from dds.primitives.errors import NotFoundError
 from dds.storage.fragments.fsck import fsck
 from dds.storage.homes.home import Home
+from tests.e2e import killed_protect
 from tests.e2e.test_rules_change import POLL_S, set_clock_back
 from tests.e2e.test_shared_home import Stored, check_servers, new_home
 from tests.e2e.test_stored_homes import ERASING, unpack
 from tests.homes.make import write
 from tests.homes.make_erasing import DISK, DISK_LINK, ERASED, LARGE, NODE, listed, relink
 from tests.homes.make_shared import BUILDER, FILES, dds
+from tests.sim.test_working_keys import files_with
 from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.e2e
@@ -42,7 +45,7 @@ class Recorded(Stored):
     erased: str
     contracts: dict[str, list[dict[str, Any]]]  # of `dds contract list`, by home
 
-    async def check_dates_and_escrows(self, home: Path) -> None:
+    async def check_dates(self, home: Path) -> None:
         for whose, rows in (await listed(home, "contents", "list")).items():
             now = {row["content"]: row for row in rows}
             assert self.erased not in now
@@ -53,6 +56,9 @@ class Recorded(Stored):
                 if (now[old["content"]][date] or "") < (old[date] or "")
             ]
             assert not earlier, whose
+
+    async def check_dates_and_escrows(self, home: Path) -> None:
+        await self.check_dates(home)
         for whose, contracts in (await listed(home, "contracts", "contract", "list")).items():
             escrows = {each["contract"]: each["escrow"] for each in contracts}
             for old in self.contracts[whose]:
@@ -83,11 +89,11 @@ class Recorded(Stored):
 
 
 @asynccontextmanager
-async def running_at(home: Path, time_s: float) -> AsyncIterator[None]:
+async def running_at(home: Path, time_s: float, hang_s: float = HANG_S) -> AsyncIterator[None]:
     assert [fsck(store, deep=True).clean for store in home.glob("devnet/nodes/*/store")] == [True] * 4
     with pytest.MonkeyPatch.context() as monkeypatch:
         set_clock_back(home.with_name(f"clock-{time_s}"), int(time.time() - time_s), monkeypatch)
-        async with asyncio.timeout(HANG_S):
+        async with asyncio.timeout(hang_s):
             await dds(home, "devnet", "up")
             yield
             await dds(home, "devnet", "down")
@@ -140,3 +146,46 @@ async def test_a_home_of_rules_9_keeps_its_dates_escrows_disk_erasure_and_build_
         assert (await dds(home, "ledger", "verify"))["holds"]
         await stored.read_from_added_disk(home)
     assert fragment.exists()
+
+
+STEPS = (
+    *(f"payment._executor.Executor.{each}" for each in ("add_key", "revoke_key", "move_segments")),
+    *(f"keys.objects.{each}" for each in ("inherit_catalog", "inherit_posts")),
+    *(f"keys.{each}.inherit_{each}" for each in ("sites", "stores")),
+    *(f"keys.objects.{each}" for each in ("inherit_unlisted", "release_obsolete")),
+    "keys.journal.Journal.finish",
+    "keys.switching.write_key_info",
+    "keys.switching.write_atomic",
+)
+
+
+async def test_a_home_of_rules_9_moves_to_a_working_key_although_killed_after_each_step(home: Path, tmp_path: Path) -> None:
+    stored = Recorded(**json.loads((home / "contents.json").read_text()))
+    root = Home.open(home).identity()
+    passphrase = "--passphrase-file", write(tmp_path / "passphrase", {"": b"correct horse battery"})
+    async with running_at(home, stored.stopped_s):
+        changes_s = await wait_for_vote(home) + time.time()
+
+    async with running_at(home, changes_s, len(STEPS) * HANG_S):
+        await wait_for_newest_rules(home)
+        await dds(home, "key", "backup", tmp_path / "keys.age", *passphrase)
+        words = "key", "protect", "--backup", tmp_path / "keys.age", *passphrase, "--yes", "--home", home
+        for step in STEPS:
+            killed = await asyncio.create_subprocess_exec(
+                sys.executable, "-P", killed_protect.__file__, f"dds.client.{step}", *words
+            )
+            assert await killed.wait() == killed_protect.KILLED, step
+        assert not files_with(root.seed, home)
+        # The heir has its own heads, logs and indexes.
+        stored.rows["."] = [row for row in stored.rows["."] if not (row["name"].endswith(".log") or "-index/" in row["name"])]
+        await stored.check_dates(home)
+        page = write(tmp_path / "version-4", {"index.html": b"4"})
+        assert (await dds(home / BUILDER, "publish", page, "--name", "blog", "--yes"))["version"] == 4
+        await stored.check(home, new_home(home, "after"))
+        await dds(restored := tmp_path / "restored", "key", "restore", tmp_path / "keys.age", *passphrase)
+        assert not files_with(root.seed, restored)
+        links = [each["link"] for each in (await dds(restored, "key", "list"))["contents"]]
+        assert links == [each for each in stored.links.values() if "#" in each]
+        await stored.check_list(restored, ".")
+        await check_servers(restored)
+        assert (await dds(home, "ledger", "verify"))["holds"]

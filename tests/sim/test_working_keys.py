@@ -1,8 +1,18 @@
 """`dds key protect`, `add` and `revoke`, on the real programs in virtual time."""
 
-from tests.sim.test_carrying_over import begin
-from tests.sim.test_own_terms import days
-from tests.sim.test_restore import data, wait_days
+import asyncio
+import shutil
+from collections import Counter
+from unittest.mock import patch
+
+import pytest
+
+from dds.harness.sim.tester.theft import catalog
+from dds.harness.sim.tester.theft.story import with_client
+from dds.ledger_client.client import LedgerClient
+from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_own_terms import balance, days
+from tests.sim.test_restore import data, now, wait_days
 from tests.support.virtual_time import play
 
 
@@ -48,3 +58,156 @@ async def a_home_is_protected_and_its_key_replaced(world):
 
 def test_objects_links_and_dates_outlast_two_keys(tmp_path):
     play(a_home_is_protected_and_its_key_replaced, tmp_path)
+
+
+async def killed_after_each_transaction(world, home, *words):
+    """Each run gets one transaction further than the one before. Returns the number of kills."""
+    submit_many = LedgerClient.submit_many
+    seen = set()
+
+    async def dying(ledger, key, bodies, **named):
+        outcomes = await submit_many(ledger, key, bodies, **named)
+        if world.scheduler.current is program.process and bodies:
+            sent[kind := (key.public, type(bodies[0]))] += 1
+            if (kind, sent[kind]) not in seen:
+                seen.add((kind, sent[kind]))
+                world.kernel.call_soon(program.process.end)
+                await asyncio.Event().wait()
+        return outcomes
+
+    with patch.object(LedgerClient, "submit_many", dying):
+        while True:
+            sent = Counter()
+            program = world.launch(home, *words)
+            if (answer := await world.finish(program, None)).status is not None:
+                assert answer.ok, answer
+                return len(seen)
+
+
+async def a_migration_is_killed_again_and_again(world):
+    it, me = await begin(world, 3)
+    files = {"diary": data(2), "note": data(3, 900)}
+    diary = await me.put("diary", files["diary"], "--private", "--term", "10y")
+    await me.put("note", files["note"], "--append-log")
+    root = it.home.home.identity()
+    money = await balance(it)
+    assert await killed_after_each_transaction(world, it.home, "key protect", *await back_up(it), "--yes") > 10
+    assert not files_with(root.seed, it.home.home.root)
+    status = await it.dds(it.home, "key status")
+    (key,) = status["keys"]
+    assert money * 0.899 < key["balance"] <= money * 0.9 and status["root_balance"] > money * 0.099
+    await wait_days(world, 20)
+    me.home = it.home = await it.users.restore(it.owner)
+    assert not files_with(root.seed, it.home.home.root)
+    assert {name: await me.get(name) for name in await me.names()} == files
+    assert await days(it, diary) > 3600
+
+
+def test_protecting_survives_a_kill_after_each_transaction(tmp_path):
+    play(a_migration_is_killed_again_and_again, tmp_path)
+
+
+async def two_homes_have_the_root(world):
+    it, me = await begin(world)
+    await me.put("shared", data(1), "--term", "1y")
+    await me.put("unwanted", data(2), "--term", "1y")
+    desktop = await it.users.restore(it.owner)
+    await it.dds(desktop, "catalog off")
+    await me.put("only here", data(3), "--private", "--term", "1y", home=desktop)
+    backup = await protect(it)
+    await me.rm("unwanted")
+    refused = await world.dds(desktop, "put", it.users.write({"": data(4)}, "late"), "--yes")
+    assert not refused.ok and "dds key protect" in refused.stderr
+    await wait_days(world, 20)
+    assert (await it.dds(desktop, "key protect", *backup, "--yes"))["name"] == "laptop"
+    assert await me.names() == await me.names(desktop) == ["only here", "shared"]
+    assert await me.get("only here") == data(3)
+    await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+    refused = await world.dds(desktop, "put", it.users.write({"": data(4)}, "late"), "--yes")
+    assert not refused.ok and "revoked" in refused.stderr
+    line = (await it.dds(it.home, "key add Laptop", *backup))["key"]
+    await it.dds(desktop, "key use", it.users.write({"": f"{line}\r\n".encode("utf-16")}, "key"))
+    assert await me.get("only here", desktop) == data(3)
+
+
+def test_a_further_home_follows_with_what_only_it_has_listed(tmp_path):
+    play(two_homes_have_the_root, tmp_path)
+
+
+async def a_path_keeps_its_key(world):
+    it, me = await begin(world)
+    first = await me.put("diary", data(1), "--keep-key")
+    backup = await protect(it)
+    second = await me.put("diary", data(2), "--private")
+    await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+    third = await me.put("diary", data(3), "--private")
+    keys = [each["link"].partition("#")[2] for each in (first, second, third)]
+    assert keys[0] == keys[1] != keys[2]
+    assert "revoked" in await say(it, "put", me.folder / "diary", "--key-of", second["content"], "--yes", status=2)
+
+
+def test_a_kept_key_outlasts_protecting_but_no_revocation(tmp_path):
+    play(a_path_keeps_its_key, tmp_path)
+
+
+async def a_laptop_is_stolen(world, is_wiped):
+    it, me = await begin(world)
+    backup = await protect(it)
+    await me.put("first", data(1, 900), "--append-log")
+    await me.put("erased", data(2))
+    await wait_days(world, 2)
+    await me.put("second", data(3, 900), "--append-log")
+    await me.rm("erased", "--erase")
+    late = await me.put("late", data(4), "--private", "--term", "5y")
+    await world.pass_epochs(1)
+    since = await now(world)
+    if is_wiped:
+        await me.rm("late")
+        await world.embed(it.home, "thief").call(with_client(it.home, catalog.attack))
+    await wait_days(world, 13)
+    it.home = me.home = world.new_host("new-laptop")
+    done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await wait_days(world, 10)
+    assert await me.names() == (["first", "second"] if is_wiped else ["first", "late", "second"])
+    assert is_wiped or "late" in done["notes"][-1]
+    assert (await me.get("first"), await me.get(late["link"])) == (data(1, 900), data(4))
+    assert (await it.dds(it.home, "key link", late["content"]))["link"] == late["link"]
+    assert (await it.dds(it.home, "stat", late["content"]))["paid_until_ms"] >= late["payment"]["until_ms"]
+
+
+@pytest.mark.parametrize("is_wiped", [False, True])
+def test_the_last_day_before_a_theft_is_kept_and_an_erasure_is_not_undone(tmp_path, is_wiped):
+    play(a_laptop_is_stolen, tmp_path, is_wiped)
+
+
+async def commands_are_given_wrongly(world):
+    it, _ = await begin(world, 3)
+    root = it.home.home.identity()
+    _, file, *passphrase = backup = await back_up(it)
+    stranger = await it.users.add("stranger", other := _connected(world, "stranger"))
+    foreign = it.users.backup_options(stranger)
+    for words, why in {
+        (): "--backup FILE",
+        foreign: "does not hold this home's identity",
+        ("--backup", file, *foreign[2:]): "passphrase",
+        ("--backup", shutil.copy(file, it.home.home.root), *passphrase): "inside the home",
+        (*backup, "--name", "my laptop"): "not a name",
+    }.items():
+        assert why in await say(it, "key", "protect", *words, "--yes", status=2)
+    assert it.home.home.identity().seed == root.seed and not (await it.dds(it.home, "key status"))["keys"]
+    await it.dds(it.home, "key protect", *backup, "--yes")
+    assert "last safe" in await say(it, "key", "revoke", "main", *backup, "--yes", status=2)
+    assert "--backup FILE" in await say(it, "key", "add", "server", status=2)
+    assert "covers it" in await say(it, "key", "backup", file.with_name("again"), *passphrase, status=2)
+    line = (await it.dds(it.home, "key add server", *backup))["key"]
+    for home in (it.home, other):
+        assert "another key" in (await world.dds(home, "key use", it.users.write({"": line.encode()}, "key"))).error
+
+
+def _connected(world, name):
+    world.connect(host := world.new_host(name))
+    return host
+
+
+def test_no_key_is_replaced_without_a_backup_that_has_it(tmp_path):
+    play(commands_are_given_wrongly, tmp_path)

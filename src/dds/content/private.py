@@ -38,6 +38,7 @@ FOOTER_BYTES: Final = {1: TAIL.size, 2: TAIL.size + 32 + PIECE_EXTRA_BYTES}  # b
 TABLE_BYTES_MAX: Final = TAIL.size * BLOCKS_MAX + 128 * KIB
 ROOT_BYTES_MAX: Final = 256  # a longer block cannot be the root of private content
 SECRET_PREFIX: Final = b"private/"  # then a salt: its inherited key in the catalog, after a byte that says if it is exposed
+REVOKED_SECRETS: Final = b"revoked"  # in the catalog: the seeds of earlier working keys, concatenated
 _HEAD: Final = struct.Struct(">36sIH")  # the root's CID, the number of blocks, the name's length
 _ENTRY: Final = re.compile(rb"dds-private-([1-9][0-9]{0,3})-([0-9a-f]{48})")
 _SALT_OWN_BYTES: Final = 16  # followed by an 8-byte tag by which a home recognizes its own salt
@@ -61,7 +62,13 @@ class Keys:
 
     def key_of(self, salt: bytes) -> bytes:
         """The key for a salt; empty if the salt belongs to another home."""
-        return _derive(self._secret, b"key", salt) if self.is_own(salt) else self._inherited(SECRET_PREFIX + salt)[1:]
+        if self.is_own(salt):
+            return _derive(self._secret, b"key", salt)
+        revoked = self._inherited(REVOKED_SECRETS)
+        formers = (Keys(revoked[at : at + len(self._secret)]) for at in range(0, len(revoked), len(self._secret)))
+        return self._inherited(SECRET_PREFIX + salt)[1:] or next(
+            (each.key_of(salt) for each in formers if each.is_own(salt)), b""
+        )
 
     def is_own(self, salt: bytes) -> bool:
         return hmac.compare_digest(salt, self._marked(salt))
@@ -76,7 +83,7 @@ class Keys:
 
 
 def bequest(keys: Keys, salts: Iterable[bytes], *, is_exposed: bool) -> dict[bytes, bytes]:
-    """The keys of these salts, for an heir, who must not get the secret that they derive from."""
+    """The keys of these salts, for an heir, who must not get the root that they derive from."""
     return {SECRET_PREFIX + salt: bytes([is_exposed]) + key for salt in salts if (key := keys.key_of(salt))}
 
 

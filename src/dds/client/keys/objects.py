@@ -18,7 +18,7 @@ from dds.client.payment.books import read_books
 from dds.client.stores.catalog.points import SCOPE
 from dds.client.stores.catalog.sync import LABEL
 from dds.client.stores.packs import InternalPacks
-from dds.content.private import SECRET_PREFIX, Keys, bequest
+from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
 from dds.ledger.records import PARAMS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError
@@ -190,9 +190,17 @@ async def release_obsolete(succession: Succession) -> None:
 
 async def _pass_keys(succession: Succession, privates: Iterable[tuple[bytes, str, int] | None]) -> None:
     keys = Keys(succession.old.network.key.seed, lambda name: succession.secrets.get(name, b""))
-    salts = {each[0] for each in privates if each is not None}
-    salts |= {name.removeprefix(SECRET_PREFIX) for name in succession.secrets if name.startswith(SECRET_PREFIX)}
-    await asyncio.to_thread(succession.new.catalog.secrets.put, bequest(keys, salts, is_exposed=succession.is_revocation))
+    if succession.is_revocation:  # its seed also opens what no catalog has listed
+        salts = [name.removeprefix(SECRET_PREFIX) for name in succession.secrets if name.startswith(SECRET_PREFIX)]
+        passed = bequest(keys, salts, is_exposed=True)
+        passed[REVOKED_SECRETS] = succession.secrets.get(REVOKED_SECRETS, b"") + succession.old.network.key.seed
+    else:
+        # The heir's catalog may know better: a further home can follow after a revocation.
+        salts = await asyncio.to_thread(
+            lambda: [each[0] for each in privates if each and not succession.new.keys.key_of(each[0])]
+        )
+        passed = bequest(keys, salts, is_exposed=False)
+    await asyncio.to_thread(succession.new.catalog.secrets.put, passed)
 
 
 def _note_later(succession: Succession, names: Sequence[str]) -> None:

@@ -122,7 +122,7 @@ class Theft(Stage):
     async def _attack(self, thief: Host, *, may_fail: bool) -> None:
         for attack in ATTACKS:
             self._note(f"the thief: {attack.__module__.rpartition('.')[2]}")
-            await self._script(thief, _with_client(thief, attack))
+            await self._script(thief, with_client(thief, attack))
 
     async def _shut_out(self, user: User, thief: Host) -> None:
         """The revoked key tries everything again, and neither it nor a sibling opens what is stored from now on."""
@@ -147,7 +147,7 @@ class Theft(Stage):
         }
 
 
-async def _with_client(host: Host, attack: Attack) -> None:
+async def with_client(host: Host, attack: Attack) -> None:
     async with open_client(host.home) as client:
         await attack(client)
         await client.batching.cancel()
