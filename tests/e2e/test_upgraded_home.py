@@ -170,6 +170,11 @@ async def test_a_home_of_rules_9_moves_to_a_working_key_although_killed_after_ea
         await wait_for_newest_rules(home)
         await dds(home, "key", "backup", tmp_path / "keys.age", *passphrase)
         words = "key", "protect", "--backup", tmp_path / "keys.age", *passphrase, "--yes", "--home", home
+        wrong = "--passphrase-file", write(tmp_path / "wrong", {"": b"another passphrase"})
+        refused = await asyncio.create_subprocess_exec(
+            sys.executable, "-P", killed_protect.__file__, f"dds.client.{STEPS[0]}", *words, *wrong
+        )
+        assert await refused.wait() == 2
         for step in STEPS:
             killed = await asyncio.create_subprocess_exec(
                 sys.executable, "-P", killed_protect.__file__, f"dds.client.{step}", *words

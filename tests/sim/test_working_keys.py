@@ -189,7 +189,6 @@ async def commands_are_given_wrongly(world):
     for words, why in {
         (): "--backup FILE",
         foreign: "does not hold this home's identity",
-        ("--backup", file, *foreign[2:]): "passphrase",
         ("--backup", shutil.copy(file, it.home.home.root), *passphrase): "inside the home",
         (*backup, "--name", "my laptop"): "not a name",
     }.items():
@@ -211,3 +210,26 @@ def _connected(world, name):
 
 def test_no_key_is_replaced_without_a_backup_that_has_it(tmp_path):
     play(commands_are_given_wrongly, tmp_path)
+
+
+async def the_ledger_forgets_a_migration(world):
+    it, me = await begin(world)
+    diary = await me.put("diary", data(1), "--private", "--term", "1y")
+    snapshot = world.snapshot(world.ledger)
+    backup = await protect(it)
+    later = await me.put("later", data(2), "--term", "1y")
+    await world.leap(600)
+    world.restore_ledger(world.ledger, snapshot)
+    await world.start(world.ledger).started()
+    await world.leap(600)
+    await world.leap(600)
+    await it.dds(it.home, "key protect", *backup, "--yes")
+    await it.dds(it.home, "recover --yes")
+    await wait_days(world, 20)
+    me.home = it.home = await it.users.restore(it.owner)
+    assert {name: await me.get(name) for name in await me.names()} == {"diary": data(1), "later": data(2)}
+    assert min(await days(it, diary), await days(it, later)) > 340
+
+
+def test_protecting_is_repeated_after_a_ledger_rollback(tmp_path):
+    play(the_ledger_forgets_a_migration, tmp_path)

@@ -32,7 +32,7 @@ from dds.client.writer import ContentWriter
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
 from dds.runtime.tasks import within
@@ -384,6 +384,15 @@ class ClientSession(ContentWriter):
         return await fund_renewals(ledger, self.network.key, self._catalog, limit, self.network.now_ms())
 
 
+async def _explain_revocation(client: ClientSession, error: DDSError) -> None:
+    """A revoked key has no money, so it fails before the ledger can say why."""
+    from dds.ledger.records import WORKING_KEYS
+
+    with suppress(DDSError):
+        if (key := await client.ledger().find(WORKING_KEYS, client.network.key.public)) and key.revoked_epoch >= 0:
+            error.hint = f"the key {key.name} was revoked; 'dds key restore FILE' gives this home its successor"
+
+
 @asynccontextmanager
 async def open_client(
     home: Home, *, region: str | None = None, grant: bytes = b"", via_daemon: bool = False
@@ -402,7 +411,9 @@ async def open_client(
             if home.client_config().cache == "all":
                 client.use_disk_cache()
             yield client
-        except DDSError:  # what it has stored before must still reach the other homes, as when a gateway is replaced
+        except DDSError as error:  # what it has stored before must still reach the other homes, as when a gateway is replaced
+            if isinstance(error, InsufficientBalance):
+                await _explain_revocation(client, error)
             with suppress(TimeoutError):
                 await within(client.batching.finish(), BATCH_S)
             raise

@@ -6,6 +6,7 @@ Source: docs/spec/keys.md, "Succession".
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
@@ -13,6 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.keys.succession import Succession
+from dds.client.objects.revival import Reviver
 from dds.client.payment._executor import Executor
 from dds.client.payment.books import read_books
 from dds.client.stores.catalog.points import SCOPE
@@ -98,7 +100,12 @@ async def _read_packs(succession: Succession, packs: Sequence[CID]) -> list[Chan
 def note_unverified(succession: Succession, catalog: Changes) -> None:
     """Take only names and salts from its entries. A forged date or setting would spend the heir's money."""
     now_ms = succession.new.network.now_ms()
-    for key, raw in _rows(catalog, wire.CONTENT_KEY).items():
+    rows = _rows(catalog, wire.CONTENT_KEY)
+    for raw in _rows(catalog, wire.TOMBSTONE_KEY).values():
+        with suppress(FormatError):
+            if (removed := wire.decode_tombstone(raw)).removed_ms > (succession.since_ms or 0):
+                rows.setdefault(removed.content, wire.encode(removed.entry))
+    for key, raw in rows.items():
         if key not in succession.entries and len(succession.unverified) < UNVERIFIED_MAX:
             with suppress(FormatError, ValueError):
                 cid_text(CID(key))
@@ -130,9 +137,15 @@ async def inherit_unverified(succession: Succession) -> None:
     """List what only a later state names. Call it last, so that no forged entry takes the place of a true one."""
     state = SyncState(succession.new.catalog.database)
     unlisted = succession.unverified - (await asyncio.to_thread(state.entries, succession.unverified)).keys()
+    unlisted -= {
+        *succession.obsolete,
+        *(each.content for each in await asyncio.to_thread(succession.new.catalog.deleted.since)),
+    }
     named = {cid: [each for each in references_of(succession.entries[cid]) if not each.role.is_exclusive] for cid in unlisted}
     entries = {}
     for content, found in (await succession.inherit(sorted(cid for cid in named if named[cid]))).items():
+        if not succession.obsolete_rooms.isdisjoint(unpack_needs(found.needs or b"")):
+            continue
         said = succession.entries[content]
         private = said.private and (*said.private[:2], min(max(0, said.private[2]), found.size_bytes))
         entries[content] = with_references(replace(found, put_ms=said.put_ms, private=private), named[content])
@@ -143,19 +156,17 @@ async def inherit_unverified(succession: Succession) -> None:
 async def inherit_posts(succession: Succession) -> None:
     """Pack the old key's log of posts, as the heir."""
     log = succession.old.posts.log
+    succession.obsolete_rooms.add(log.key.anchor.segment)
     async with distrusting(succession, "the key's log of small objects"):
-        if await log.logs.read(log.key) is None and not await log.logs.revive(log.key, ""):
-            return
-        if succession.since_ms is None:
+        if succession.since_ms is None and await log.logs.read(log.key) is not None:
             await log.close()
             await log.open()  # this fences the other homes
         replay = await log.logs.read(log.key)
-        posts = log.posts_in(replay.records if replay else ())
+        posts = log.posts_in(replay.records if replay else await log.logs.glimpse_lapsed(log.key))
         await _pass_keys(succession, [each.entry.private for each in posts])
         await succession.new.posts.inherit(posts, await succession.old.posts.term.ends_ms())
         if succession.since_ms is not None:
             _note_later(succession, [each.entry.name for each in posts])
-        succession.obsolete_rooms.add(log.key.anchor.segment)
 
 
 async def inherit_unlisted(succession: Succession) -> None:
@@ -165,15 +176,28 @@ async def inherit_unlisted(succession: Succession) -> None:
     account = succession.old.network.key.public
     (params,) = await ledger.find_many([(PARAMS, b"")])
     own = set[SegmentID]()
-    released_since = set[SegmentID]()
+    since = defaultdict[str, set[SegmentID]](set)  # by event
     for contract in sorted({row.event.contract async for row in ledger.all_events(account=account) if row.event.contract}):
         async for row in ledger.all_events(contract=contract):
             if row.event.segment and (since_ms is None or row.event.epoch <= params.epoch_of(since_ms)):
                 own.add(SegmentID(row.event.segment))
-            if row.event.name == "unsponsored" and since_ms is not None and row.event.epoch >= params.epoch_of(since_ms):
-                released_since.add(SegmentID(row.event.segment))
-    await succession.move(own & released_since)
-    await succession.move(own - released_since, take_back=False)
+            if since_ms is not None and row.event.epoch >= params.epoch_of(since_ms):
+                since[row.event.name].add(SegmentID(row.event.segment))
+    await succession.move(own & since["unsponsored"])
+    await succession.move(own - since["unsponsored"], take_back=False)
+    await _revive(succession, since["refund"] | since["returned"])
+
+
+async def _revive(succession: Succession, ended: set[SegmentID]) -> None:
+    """What has expired since the theft may have lacked only the money that the thief took."""
+    new = succession.new
+    due = [cid for cid, each in succession.inherited.items() if not ended.isdisjoint(unpack_needs(each.needs or b""))]
+    listed = [
+        each.cid for each in await asyncio.to_thread(new.catalog.contents_of, due) if each.cid not in succession.unverified
+    ]
+    reviver = Reviver(new.network, new.catalog, new.ledger())
+    revived = await reviver.pay_again(await reviver.ended(listed), "", lambda offer: True)
+    succession.problems += [f"{row.name}: {row.problem}" for row in revived.contents if row.problem]
 
 
 async def release_obsolete(succession: Succession) -> None:

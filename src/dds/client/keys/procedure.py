@@ -33,11 +33,12 @@ from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
 from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
-from dds.storage.homes.working_key import derive_working_key
+from dds.storage.homes.working_key import KeyInfo, derive_working_key
 from dds.wire.catalog import Changes
 
 RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
 PROBLEMS_SHOWN_MAX: Final = 5
+ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
 SCRATCH: Final = "succession"
 
 
@@ -101,6 +102,30 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = Op
         heir = secret_of(root, name, ring.next_salt(name), home.client_config())
         outcome = await _succeed(home, network, ledger, None, heir, None, options)
     return await _install(home, outcome)
+
+
+async def register_again(home: Home, root: SigningKey, info: KeyInfo) -> bool:
+    """Repeat the ledger's part of the succession that led to a home's key, if a restored ledger has forgotten it."""
+    key = home.identity()
+    async with as_root(home, root) as (network, ledger), open_client(home) as client:
+        ring = await read_ring(ledger, root.public)
+        needed = await asyncio.to_thread(client.catalog.terms.segments)
+        has_moved = await asyncio.to_thread(client.catalog.secrets.get, ROOT_HEIR)
+        formers = [each for each, one in ring.keys.items() if one.name == info.name and one.salt < info.salt][-1:]
+        if not formers and (ring.heir == key.public or (has_moved and not ring.heir)):
+            formers = [root.public]
+        journals = {each: Journal(network, each) for each in formers}
+        if key.public in ring.keys and all([await each.finished_ms() for each in journals.values()]):
+            return False
+        executor = Executor(ledger, root)
+        await executor.add_key(key, info.name, info.salt)
+        for former, journal in journals.items():
+            await executor.revoke_key(former, key.public)
+            await executor.move_segments(former, key.public, needed, take_back=True)
+            if former == root.public and (reserve := await balance_of(ledger, key.public) // RESERVE_PART):
+                await Executor(ledger, key).transfer(root.public, reserve)
+            await journal.finish()
+    return True
 
 
 async def revoke(
@@ -212,6 +237,8 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     else:
         objects.note_unverified(succession, local)
     await objects.inherit_catalog(succession, trusted)
+    if not succession.is_revocation or ROOT_HEIR in succession.secrets:
+        await asyncio.to_thread(new.catalog.secrets.put, {ROOT_HEIR: b"1"})
     if not is_finished:
         await objects.inherit_posts(succession)
     options.on_step("taking over sites, buckets and uploads")

@@ -48,6 +48,8 @@ def protect(
 
     home = session.open_home()
     if (info := working_key_of(home)) is not None:
+        if backup is not None and run_async(procedure.register_again(home, root_key(session, backup, passphrase_file), info)):
+            session.say(f"the ledger had forgotten this key, and knows it again; now run: {command_hint('recover', session)}")
         session.result({"name": info.name, "account": info.account}, f"this home already has the working key {info.name}")
         return
     if backup is None:
