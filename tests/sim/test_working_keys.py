@@ -168,7 +168,7 @@ async def a_laptop_is_stolen(world, is_wiped):
     it.home = me.home = world.new_host("new-laptop")
     done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     await wait_days(world, 10)
-    assert await me.names() == (["first", "second"] if is_wiped else ["first", "late", "second"])
+    assert await me.names() == (["first", "second"] if is_wiped else ["first", "late", "second"]), done
     assert is_wiped or "late" in done["notes"][-1]
     assert (await me.get("first"), await me.get(late["link"])) == (data(1, 900), data(4))
     assert (await it.dds(it.home, "key link", late["content"]))["link"] == late["link"]

@@ -31,7 +31,6 @@ from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
-from dds.storage.homes.working_key import working_key_of
 from dds.storage.trees.named_path import readable
 
 if TYPE_CHECKING:
@@ -75,11 +74,15 @@ class ContentWriter(Reader):
         self.batching = SyncScheduler(self._synchronize, home)
 
     async def _synchronize(self) -> None:
-        """A copied key can truncate its log, so a working key packs its posts for each restore point."""
+        """A copied key can truncate its log, so a working key packs its posts daily, for a restore point."""
+        from dds.client.stores.catalog.points import INTERVAL_MS, POSTS_ROUND, are_posts_due
+        from dds.client.stores.catalog.sync import report
+
         with suppress(DDSError):
-            has_posts = working_key_of(self._home) and bool(await asyncio.to_thread(self._catalog.posts.unpacked, 1))
-            if has_posts and await self.catalog_sync.is_point_due():
+            if await asyncio.to_thread(are_posts_due, self._catalog, self.network.now_ms()):
                 await self.pack()
+                report(await self.catalog_sync.sync(with_point=True))
+                await asyncio.to_thread(self._catalog.care.set_due, POSTS_ROUND, self.network.now_ms() + INTERVAL_MS)
         await self.catalog_sync.sync_unattended()
 
     @cached_property

@@ -183,6 +183,8 @@ async def inherit_unlisted(succession: Succession) -> None:
                 own.add(SegmentID(row.event.segment))
             if since_ms is not None and row.event.epoch >= params.epoch_of(since_ms):
                 since[row.event.name].add(SegmentID(row.event.segment))
+    for each in await asyncio.to_thread(succession.new.catalog.deleted.since):  # the owner's, in the epoch of the theft
+        since["unsponsored"] -= {*unpack_needs(each.entry.needs or b""), *each.erased_from}
     await succession.move(own & since["unsponsored"])
     await succession.move(own - since["unsponsored"], take_back=False)
     await _revive(succession, since["refund"] | since["returned"])

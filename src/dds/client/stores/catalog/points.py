@@ -20,10 +20,12 @@ from dds.primitives.errors import FormatError
 from dds.primitives.ids import ID_BYTES
 from dds.protocol.restoring import tombstone_life_ms
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.working_key import INFO_FILE
 from dds.wire.catalog import Pack, PackPointers, Root, decode_pointers, encode
 
 SCOPE: Final = "catalog"
 ROUND: Final = "restore-point"
+POSTS_ROUND: Final = "posts-point"
 INTERVAL_MS: Final = 86_400_000
 
 
@@ -40,10 +42,9 @@ class CatalogPoints:
         if at_once:
             return has_changes or (root is not None and _differs(root, await self._points.newest()))
         now_ms = self._network.now_ms()
-        if root is None or 0 < await asyncio.to_thread(self._catalog.care.due_ms, ROUND) - now_ms <= INTERVAL_MS:
+        if root is None or (root.anchor is not None and 0 <= now_ms - root.anchor.put_ms < INTERVAL_MS):
             return False
-        if root.anchor is not None and 0 <= now_ms - root.anchor.put_ms < INTERVAL_MS:
-            await asyncio.to_thread(self._catalog.care.set_due, ROUND, root.anchor.put_ms + INTERVAL_MS)
+        if 0 < await asyncio.to_thread(self._catalog.care.due_ms, ROUND) - now_ms <= INTERVAL_MS:
             return False
         if not await self._points.is_supported():
             return False
@@ -72,6 +73,13 @@ class CatalogPoints:
         points = await self._points.read()
         ends_ms = [*(each.time_ms for each in points[1:]), self._network.now_ms()]
         return [(end_ms, _pointers(each.note)) for each, end_ms in zip(points, ends_ms, strict=False) if end_ms >= time_ms]
+
+
+def are_posts_due(catalog: Catalog, now_ms: int) -> bool:
+    """Whether a working key has posts in its log, and has packed none for a restore point within a day."""
+    if not catalog.path.with_name(INFO_FILE).exists() or 0 < catalog.care.due_ms(POSTS_ROUND) - now_ms <= INTERVAL_MS:
+        return False
+    return bool(catalog.posts.unpacked(1))
 
 
 def _differs(root: Root, newest: Point | None) -> bool:

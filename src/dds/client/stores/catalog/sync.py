@@ -102,10 +102,6 @@ class CatalogSync:
         """Count the changes that only this home has."""
         return await asyncio.to_thread(self._notes.count_missing)
 
-    async def is_point_due(self) -> bool:
-        """Whether the next change gets a restore point."""
-        return await self.points.is_due(await asyncio.to_thread(self._notes.root), has_changes=True)
-
     async def pull(self, *, is_patient: bool = False) -> None:
         """Merge what other homes have written. Writes nothing to the network. `is_patient`: wait for the home as `sync` does.
 

@@ -28,7 +28,7 @@ from dds.client.payment.quoter import Prices, Quoter
 from dds.client.replicated.log.holders import has_log_nodes
 from dds.client.replicated.log.writer import Log
 from dds.client.results import Payment, Progress, PutOptions, PutResult
-from dds.client.stores.catalog.points import ROUND
+from dds.client.stores.catalog.points import are_posts_due
 from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.client.stores.posts.choice import ANCHOR_NAME, ROOM_BYTES, may_share, noted_anchor
 from dds.client.stores.posts.post_format import NewPost, make_post
@@ -57,7 +57,6 @@ from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
-from dds.storage.homes.working_key import INFO_FILE
 from dds.storage.trees.source import SourceOptions
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX, Record, record_bytes
 from dds.wire.posts import Entry, QuotedTerm
@@ -207,14 +206,9 @@ class Posting:
         batch = self._catalog.database.batch
         notes = await asyncio.to_thread(batch, "recording posts", lambda: [self._remember(post) for post, _ in posts])
         await gather_all([self._network.announce(post.content, holders) for post, holders in posts])
-        if await asyncio.to_thread(self._is_point_due):
+        if await asyncio.to_thread(are_posts_due, self._catalog, self._network.now_ms()):
             self._batching.changed()
         return notes
-
-    def _is_point_due(self) -> bool:
-        """A working key's next synchronization then packs the log."""
-        is_working = self._catalog.path.with_name(INFO_FILE).exists()
-        return is_working and self._catalog.care.due_ms(ROUND) <= self._network.now_ms()
 
     def _remember(self, post: LoggedPost) -> tuple[list[str], int]:
         """Record the post in the home. Returns notes for the user, and the date of an earlier put of it, or 0."""
