@@ -21,6 +21,7 @@ from dds.ledger.records import (
     DEPOSITS,
     EARNINGS,
     ENDOWMENTS,
+    KEY_RINGS,
     LANES,
     MOVE_BUDGETS,
     NODES,
@@ -34,6 +35,7 @@ from dds.ledger.records import (
     RESERVATIONS,
     SEGMENTS,
     UPGRADE,
+    WORKING_KEYS,
     Assignment,
     Chain,
     Contract,
@@ -91,7 +93,7 @@ def check_state(entries: Iterable[tuple[bytes, Any]]) -> list[str]:
     if chain is None or params is None:
         return ["there is no chain entry or no parameters: genesis was not applied"]
     checks = (_supply(tables, chain, params), _ranges(tables), _numbering(tables, chain), _segments(tables, chain, params))
-    return [problem for check in (*checks, _endowments(tables), _read_funds(tables)) for problem in check]
+    return [problem for check in (*checks, _endowments(tables), _read_funds(tables), _keys(tables)) for problem in check]
 
 
 def _rules(tables: dict[bytes, dict[bytes, Any]]) -> int:
@@ -285,6 +287,16 @@ def _endowments(tables: dict[bytes, dict[bytes, Any]]) -> Problems:
             yield f"endowment {key.hex()[:16]}: there is no such contract"
         elif endowment.content and tables[CONTRACTS.prefix][key].escrow:
             yield f"endowment {key.hex()[:16]}: its contract has no key, but holds an escrow"
+
+
+def _keys(tables: dict[bytes, dict[bytes, Any]]) -> Problems:
+    for account, key in tables[WORKING_KEYS.prefix].items():
+        ring = tables[KEY_RINGS.prefix].get(key.root)
+        if ring is None or account not in ring.keys or account in tables[KEY_RINGS.prefix]:
+            yield f"working key {account.hex()[:16]}: its root does not list it, or it is a root itself"
+        purses = [table for table in (ACCOUNTS, DEPOSITS, MOVE_BUDGETS) if account in tables[table.prefix]]
+        if key.heir and any(held((table.key(account), tables[table.prefix][account]) for table in purses).values()):
+            yield f"working key {account.hex()[:16]}: it is revoked, but holds money"
 
 
 def _read_funds(tables: dict[bytes, dict[bytes, Any]]) -> Problems:

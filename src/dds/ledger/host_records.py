@@ -27,6 +27,12 @@ class Voters(Message, frozen=True):
     """Each operator's voting weight, ascending by account: its bond, or from rules 9 on the part that it has earned."""
 
     bonds: tuple[tuple[bytes, int], ...] = ()
+    signers: tuple[tuple[bytes, bytes], ...] = ()  # rules 10: for each operator that has an heir, (operator, a key that counts)
+
+    def signed_by(self, keys: Collection[bytes]) -> set[bytes]:
+        """The accounts for which these keys sign outside the ledger."""
+        replaced = {operator for operator, _ in self.signers}
+        return set(keys) - replaced | {operator for operator, key in self.signers if key in keys}
 
     @property
     def total(self) -> int:
@@ -39,6 +45,9 @@ class Voters(Message, frozen=True):
     def are_majority(self, accounts: Collection[bytes]) -> bool:
         """Whether they hold two thirds of the votes."""
         return 3 * self.bond_of(accounts) >= 2 * self.total > 0
+
+    def have_appointed(self, change: HostChange, network: str) -> bool:
+        return self.are_majority(self.signed_by(endorsers(change, network)))
 
     def approve(self, proposal: Proposal | Payout, epoch: int) -> bool:
         return self.are_majority(proposal.votes) or (self.is_unopposed(proposal) and epoch >= proposal.objections_end)

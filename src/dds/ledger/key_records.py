@@ -23,6 +23,7 @@ class WorkingKey(Message, frozen=True):
     revoked_epoch: int = -1
     heir: bytes = b""
     changes: tuple[SettingChange, ...] = ()  # oldest first
+    stolen_epoch: int = -1  # from when a thief may have used it, as its revocation says
 
 
 class KeyRing(Message, frozen=True):

@@ -477,6 +477,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode(astuple(record)[: -1 if record.relaxed else -2 if record.asks else -3])
     if type(record) is EpochRecord and not record.panel_weight:
         return _encoder.encode(astuple(record)[:-2])
+    if type(record) is Voters and not record.signers:
+        return _encoder.encode((record.bonds,))
     if type(record) is Ballot:
         return _encoder.encode(
             [[each if each.objections_end or each.against else astuple(each)[:-2] for each in record.proposals]]

@@ -135,9 +135,7 @@ def _follows(change: HostChange, before: HostChange, network: str, accepted: Col
             voters = base_of(change, before, network).voters
         except FormatError:
             return False
-        return voters.are_majority(endorsers(change, network)) or (
-            digest_of(change) in accepted and is_by_survivors(change, network)
-        )
+        return voters.have_appointed(change, network) or (digest_of(change) in accepted and is_by_survivors(change, network))
     is_next = not problem_after(before, change.hosts, is_appointment=False)
     is_next = is_next and bool(change.first_height) == starts_engine(before.hosts, change.hosts)
     return is_next and is_quorum(before.hosts, endorsers(change, network))
@@ -281,7 +279,7 @@ def _stands(trust: Trust, chain: Chain, at: int, heard: _Heard, *, is_fork: bool
 
     seen = [each for each in (trust.voters, *filter(counts, heard.shown)) if each is not None]
     newest = _newest([*seen, *filter(counts, heard.bases), None if is_fork else base])
-    if newest is None or not newest.voters.are_majority(endorsers(change, trust.network)):
+    if newest is None or not newest.voters.have_appointed(change, trust.network):
         return False
     ran_on = sum(each.head.time_ms > change.hosts.appointed_ms + LAPSE_MS for each in seen)
     return ran_on <= sum(digest_of(change) in digests for digests in heard.carried.values())

@@ -34,6 +34,7 @@ from dds.ledger.records import (
 from dds.ledger.tiering import open_lease, sponsorship_obstacle
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.heirs import account_names
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
@@ -154,13 +155,14 @@ async def sponsoring(
 
 async def sponsorship(ledger: LedgerClient, sponsor: bytes, content: CID) -> ReadSponsorship:
     """Read the account's sponsorship of `content`. Raises NotFoundError if there is none."""
-    name = read_fund_id(sponsor, content)
-    chain, fund = await ledger.find_many([(CHAIN, b""), (READ_FUNDS, name)])
+    fund = (await _funds(ledger, sponsor, [content])).get(content)
     if fund is None:
         raise NotFoundError(
             f"this account does not sponsor reads of {cid_text(content)}",
             hint="'dds wallet show' lists what it sponsors; start with: dds sponsor CONTENTID AMOUNT",
         )
+    name = read_fund_id(fund.sponsor, content)
+    (chain,) = await ledger.find_many([(CHAIN, b"")])
     left, available, by_node = 0, 0, Counter[int]()
     entries, segments = await find_all(ledger, READ_OFFERS, fund.subjects), await find_all(ledger, SEGMENTS, fund.subjects)
     for entry, segment in zip(entries, segments, strict=True):
@@ -180,7 +182,13 @@ async def sponsorship(ledger: LedgerClient, sponsor: bytes, content: CID) -> Rea
 
 async def sponsorships(ledger: LedgerClient, sponsor: bytes) -> list[ReadSponsorship]:
     """Return an account's open sponsorships, as far as the ledger host still has their events."""
-    named = {row.event.detail async for row in ledger.all_events(account=sponsor) if row.event.name == "reads-sponsored"}
+    names = await account_names(ledger, sponsor)
+    named = {
+        row.event.detail
+        for name in names
+        async for row in ledger.all_events(account=name)
+        if row.event.name == "reads-sponsored"
+    }
     funds = await _funds(ledger, sponsor, [parse_cid(text) for text in sorted(named)])
     return [await sponsorship(ledger, sponsor, content) for content in funds]
 
@@ -208,8 +216,9 @@ async def sponsorship_notes(network: Network, removed: Sequence[CID], versions: 
 
 
 async def _funds(ledger: LedgerClient, sponsor: bytes, contents: Sequence[CID]) -> dict[CID, ReadFund]:
-    found = await find_all(ledger, READ_FUNDS, [read_fund_id(sponsor, content) for content in contents])
-    return {content: fund for content, fund in zip(contents, found, strict=True) if fund is not None}
+    names = await account_names(ledger, sponsor) if contents else ()
+    found = await find_all(ledger, READ_FUNDS, [read_fund_id(name, each) for each in contents for name in reversed(names)])
+    return {CID(fund.content): fund for fund in found if fund is not None}
 
 
 async def stop(

@@ -164,7 +164,7 @@ def appoint_host(state: State, _tx: Tx, body: AppointHost) -> None:
     network = plain_name(state.chain.network)
     is_declared = state.rules >= Rules.V9 and is_by_survivors(change, network)
     require(
-        is_declared or _voters(state).are_majority(endorsers(change, network)),
+        is_declared or _voters(state).have_appointed(change, network),
         "not-approved",
         "less than two thirds of the bond have signed it",
     )

@@ -32,7 +32,7 @@ def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
     if working_key(state, tx.sender):
         chosen = state.find(NOTICES, tx.sender)
         least = default_notice_epochs(state.params) if chosen is None else chosen.epochs
-        require(body.epochs >= least, "needs-the-root", "only the root can shorten the notice period of a working key")
+        require(body.epochs >= least, "needs-the-root", "only the root can shorten the notice period: pass --backup FILE")
     ring = state.find(KEY_RINGS, tx.sender)
     for account in (tx.sender, *(ring.keys if ring else ())):
         if not is_frozen(state, account):

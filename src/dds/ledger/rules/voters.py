@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.ledger.heirs import is_frozen, last_heir
 from dds.ledger.host_records import Hosting, Voters
 from dds.ledger.records import HOSTING, OPERATORS, VERDICTS, VOTERS, Node, Standing, Verdicts
 from dds.ledger.rules.standing import is_gone
@@ -123,9 +124,19 @@ def update(state: State, account: bytes, new_nodes: int = 0) -> None:
     _store(state, bonds[:at] + own + bonds[at + is_listed :], (state.find(HOSTING) or Hosting()).nodes + new_nodes)
 
 
+def name_signers(state: State, operator: bytes) -> None:
+    """Rules 10: call this when an operator's last heir has changed. A moved root can still sign, and a revoked key cannot."""
+    before = state.find(VOTERS) or Voters()
+    own = {(operator, key) for key in (operator, last_heir(state, operator)) if not is_frozen(state, key)}
+    others = (each for each in before.signers if each[0] != operator)
+    state.put(VOTERS, b"", replace(before, signers=tuple(sorted(own.union(others)))))
+    hosting = state.find(HOSTING) or Hosting()
+    state.put(HOSTING, b"", replace(hosting, revision=hosting.revision + 1))
+
+
 def _store(state: State, bonds: tuple[tuple[bytes, int], ...], nodes: int) -> None:
     hosting, is_changed = state.find(HOSTING) or Hosting(), bonds != (state.find(VOTERS) or Voters()).bonds
     if is_changed:
-        state.put(VOTERS, b"", Voters(bonds))
+        state.put(VOTERS, b"", replace(state.find(VOTERS) or Voters(), bonds=bonds))
     if is_changed or nodes != hosting.nodes:
         state.put(HOSTING, b"", replace(hosting, revision=hosting.revision + is_changed, nodes=nodes))

@@ -32,6 +32,7 @@ from dds.ledger.records import (
     WORKING_KEYS,
     Account,
     Contract,
+    Course,
     Segment,
     SponsorEntry,
     Table,
@@ -45,6 +46,7 @@ from dds.ledger.rules.key_settings import set_back
 from dds.ledger.rules.rates import keep, missing_rent
 from dds.ledger.rules.reservations import sweep
 from dds.ledger.rules.sponsors import publishers_of, staying
+from dds.ledger.rules.voters import name_signers
 from dds.ledger.state import State
 from dds.primitives.keys import verify_tagged
 from dds.wire.ledger import KEY_CONSENT_TAG, AddKey, MoveSegments, RevokeKey, Tx
@@ -79,6 +81,7 @@ def revoke_key(state: State, tx: Tx, body: RevokeKey) -> None:
     if last_heir(state, account) == account:
         if key is not None and body.since_ms is not None:
             set_back(state, account, key, body.since_ms)
+            state.put(WORKING_KEYS, account, replace(key, stolen_epoch=max(0, state.params.epoch_of(body.since_ms))))
         _name_heir(state, tx.sender, account, body.heir)
     heir = _heir(state, account, body.heir)
     changed = [each.entry[1:] for each in (key.changes if key else ()) if each.entry[:1] == CONTRACTS.prefix]
@@ -121,6 +124,9 @@ def _name_heir(state: State, root: bytes, account: bytes, heir: bytes) -> None:
     own, inherited = (each or Predecessors() for each in state.find_all(PREDECESSORS, [heir, account]))
     state.put(PREDECESSORS, heir, Predecessors(tuple(dict.fromkeys((*own.accounts, *inherited.accounts, account)))))
     state.delete(PREDECESSORS, account)
+    for name in (*inherited.accounts, account):
+        if (operator := state.find(OPERATORS, name)) is not None and (operator.bond or operator.nodes):
+            name_signers(state, name)
     notice = state.find(NOTICES, account)
     if notice is not None and notice.epochs > notice_epochs(state.params, state.find(NOTICES, heir), state.epoch):
         state.put(NOTICES, heir, notice)
@@ -192,6 +198,8 @@ def _with_sponsors(state: State, body: MoveSegments, segment_id: bytes, segment:
         count_sponsored(state, entry.contract, -1, -size)
         count_sponsored(state, target, 1, size)
         sponsors[at] = replace(_taken_back(segment, entry) if body.take_back else entry, contract=target)
+        if _is_padding(state, body, segment, entry, sponsors[:at]):  # it runs out, or each copy would cost the heir fees
+            sponsors[at] = replace(sponsors[at], course=int(Course.LEAVING), has_notice=True)
         if segment.tiering is not None and segment.tiering.contract == entry.contract:
             segment = replace(segment, tiering=replace(segment.tiering, contract=target))
         state.emit("sponsorship-passed", contract=target, segment=segment_id)
@@ -199,6 +207,16 @@ def _with_sponsors(state: State, body: MoveSegments, segment_id: bytes, segment:
     pinning = [each for each in (body.heir, body.account) if each in sponsoring and not is_frozen(state, each)]
     pins = [pin for each in pinning for pin in pins_of(segment, each)]
     return with_pins(replace(segment, sponsors=tuple(sponsors)), body.heir, pins, sponsoring - {body.account})
+
+
+def _is_padding(state: State, body: MoveSegments, segment: Segment, entry: SponsorEntry, older: list[SponsorEntry]) -> bool:
+    """Whether it began after a theft, and adds no stripe to those that the heir keeps anyway."""
+    key = state.find(WORKING_KEYS, body.account)
+    added = entry.stripes
+    for each in older:
+        if each.course != Course.LEAVING and find_contract(state, each.contract).publisher == body.heir:
+            added &= ~each.stripes
+    return not added and key is not None and 0 <= key.stolen_epoch < entry.start_epoch + state.epoch - segment.charged
 
 
 def _taken_back(segment: Segment, entry: SponsorEntry) -> SponsorEntry:

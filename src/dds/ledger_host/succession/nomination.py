@@ -117,7 +117,7 @@ class Nominee:
             if await asyncio.to_thread(self._rules) < Rules.V9:
                 raise InputError("this ledger predates rules 9, so an appointment needs two thirds of the bond")
             *before, change = self._open().changes
-        elif not base_of(change, before[-1], network).voters.bond_of([signed.key]):
+        elif not (voters := base_of(change, before[-1], network).voters).bond_of(voters.signed_by([signed.key])):
             raise InputError("only a bonded operator that has a node can appoint a host")
         others = (each for each in change.endorsements if each.key != signed.key)
         nomination = Nomination((*before, replace(change, endorsements=(*others, signed))))

@@ -11,8 +11,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dds.ledger.records import CHAIN, DEPOSITS, PAID, UPGRADE, DepositEntry, Paid, signed_networks
+from dds.ledger.records import CHAIN, DEPOSITS, KEY_RINGS, PAID, UPGRADE, DepositEntry, Paid, signed_networks
 from dds.ledger.rules.retrieval import direct_key, grant_key
+from dds.ledger.versions import Rules
+from dds.ledger_client.heirs import last_heir
 from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
@@ -75,6 +77,8 @@ class Backings:
         if chain is None:
             raise UnavailableError("the ledger has no genesis state")
         self.networks = signed_networks(chain, upgrade)
+        if upgrade is not None and upgrade.version >= Rules.V10:
+            found[::ENTRIES] = await self._with_moved([payer[:ID_BYTES] for payer, _ in payers], found[::ENTRIES])
         at_ms = self._now_ms()
         backings = [
             _backing(grant, *found[ENTRIES * at : ENTRIES * (at + 1)], epoch=chain.epoch, at_ms=at_ms)
@@ -86,6 +90,14 @@ class Backings:
         while len(self._known) > REMEMBERED_MAX:
             del self._known[next(iter(self._known))]
         return backings
+
+    async def _with_moved(self, accounts: Sequence[bytes], deposits: list[DepositEntry | None]) -> list[DepositEntry | None]:
+        """A root that has moved to a working key pays its vouchers and grants from that key's deposit."""
+        missing = [at for at, each in enumerate(deposits) if each is None]
+        for at, ring in zip(missing, await self._ledger.find_many([(KEY_RINGS, accounts[at]) for at in missing]), strict=True):
+            if ring is not None and ring.heir:
+                (deposits[at],) = await self._ledger.find_many([(DEPOSITS, await last_heir(self._ledger, ring.heir))])
+        return deposits
 
 
 def _backing(

@@ -144,6 +144,12 @@ class LedgerSession:
 
         return len(text) == ID_TEXT_CHARS and await self.client.find(ACCOUNTS, account) is None
 
+    async def staker(self, account: bytes | None = None) -> bytes:
+        """The operator in whose name an account stakes, by default the wallet's: itself, or a key that it has replaced."""
+        from dds.ledger_client.heirs import staking_account
+
+        return await staking_account(self.client, account or self.key.public)
+
     async def payout(self, text: str | None) -> bytes:
         """Resolve the account that a node's pay goes to; the default is the operator."""
         if text is None:
@@ -385,6 +391,13 @@ def told(session: Session, done: TxDone, text: str, **data: object) -> None:
         text,
     )
     session.detail(f"transaction {id_text(done.tx_id)} in block {done.height}")
+
+
+def refunded(done: TxDone, account: bytes) -> tuple[int, str]:
+    """Return what a transaction paid out, and words to append if a working key's root got it."""
+    credits = [event for event in done.events if event.delta > 0]
+    is_roots = any(event.account != account for event in credits)
+    return sum(event.delta for event in credits), " to the root; to use it here, run: dds key fund" * is_roots
 
 
 def credited(done: TxDone, account: bytes) -> int:

@@ -33,7 +33,7 @@ def votes(session: Session, wallet: WalletOption = None) -> None:
     from dds.apps.cli.common.ledger_text import table
 
     async def work(desk: LedgerSession) -> tuple[Poll, bytes]:
-        return await read_poll(desk.client), desk.key.public
+        return await read_poll(desk.client), await desk.staker()
 
     poll, own = with_ledger(session, work, wallet=wallet)
     weights, total = sorted(poll.voters.bonds, key=lambda each: -each[1]), poll.voters.total

@@ -162,6 +162,7 @@ async def resolve(desk: LedgerSession, text: str) -> Subject:
         NotFoundError: the ledger does not know the node.
     """
     from dds.ledger.records import ACCOUNTS, CONTRACTS, NODES, NUMBERS, SEGMENTS, STANDINGS, number_key
+    from dds.ledger_client.heirs import last_heir
 
     is_id = len(text) == ID_TEXT_CHARS
     if not is_id and (len(text) > ID_TEXT_CHARS or text == IDENTITY or has_wallet(desk.home, text)):
@@ -175,7 +176,8 @@ async def resolve(desk: LedgerSession, text: str) -> Subject:
         standing = await desk.client.find(STANDINGS, number_key(node.number))
         vetting = vetting_text(node, standing, await desk.params(), (await desk.client.head()).epoch)
         name = "" if text.isdecimal() or id_text(identifier).startswith(text.lower()) or is_id else text
-        return Subject("node", identifier, name, node.number, node.payout, vetting, serving_text(standing))
+        payout = await last_heir(desk.client, node.payout)
+        return Subject("node", identifier, name, node.number, payout, vetting, serving_text(standing))
     for kind, known in (
         ("contract", await desk.client.find(CONTRACTS, identifier)),
         ("segment", await desk.client.find(SEGMENTS, identifier)),

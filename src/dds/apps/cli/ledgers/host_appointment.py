@@ -173,7 +173,7 @@ async def _sign(desk: LedgerSession, address: str, *, is_own: bool, force: bool)
     async with PeerClient(None, network=desk.client.network) as peers:
         found = await _nomination(peers, nominee)
         base = await _checked(found, nominee, follower, peers, force=force or is_own)
-        if base.voters.bond_of([desk.key.public]):
+        if base.voters.bond_of(base.voters.signed_by([desk.key.public])):
             signed = endorse(desk.key, desk.client.network, found.changes[-1])
             found = await peers.call(
                 nominee.node_id, NOMINATION_PATH, signed, Nomination, max_bytes=OFFER_BYTES_MAX, timeout_s=TIMEOUT_S
@@ -184,7 +184,7 @@ async def _sign(desk: LedgerSession, address: str, *, is_own: bool, force: bool)
                 f"account {account_text(desk.key.public)} is not a bonded operator with a node that has earned a vote",
                 hint=hint,
             )
-    signers = endorsers(found.changes[-1], desk.client.network)
+    signers = base.voters.signed_by(endorsers(found.changes[-1], desk.client.network))
     bond, total, is_done = base.voters.bond_of(signers), base.voters.total, base.voters.are_majority(signers)
     data = {"ledger": str(nominee), "height": base.head.height, "bond": bond, "total_bond": total, "appointed": is_done}
     session.result(data, str(nominee))
@@ -231,9 +231,9 @@ async def _go_on(desk: LedgerSession, address: str, *, force: bool, yes: bool) -
                     "the volunteer has not started without a majority", hint="it must run this command first"
                 )
             base = await _checked(found, nominee, follower, peers, force=force or is_later)  # nodes have its new blocks
-            signers = endorsers(found.changes[-1], network) | ({desk.key.public} if own else set())
+            signers = base.voters.signed_by(endorsers(found.changes[-1], network) | ({desk.key.public} if own else set()))
             _accept_risks(session, bond_share(base.voters.bond_of(signers), base.voters.total), nominee, yes=yes)
-            keys = [each for each in (desk.key,) if base.voters.bond_of([each.public])]
+            keys = [each for each in (desk.key,) if base.voters.bond_of(base.voters.signed_by([each.public]))]
             for each in () if own is None else keys if base.voters.are_majority(signers) else (*keys, own):
                 signed = endorse(each, network, found.changes[-1])
                 found = await peers.call(

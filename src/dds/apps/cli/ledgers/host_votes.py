@@ -137,9 +137,8 @@ def vote(
         from dds.wire.ledger import OpposeHosts, VoteHosts, VotePayout
 
         if proposal is None:
-            kept = [
-                id_text(each.identifier) for each in (await read_poll(desk.client)).payouts if desk.key.public in each.votes
-            ]
+            own = await desk.staker()
+            kept = [id_text(each.identifier) for each in (await read_poll(desk.client)).payouts if own in each.votes]
             told(session, await desk.send(VoteHosts(b"")), "your votes on hosts are withdrawn", proposal=None, payouts=kept)
             for name in kept:
                 oppose = command_hint(f"ledger vote {name[:SHORT_CHARS]} --against", session)

@@ -9,7 +9,15 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, credited, told, with_ledger
+from dds.apps.cli.common.ledger_session import (
+    LedgerSession,
+    WalletOption,
+    YesOption,
+    confirm,
+    refunded,
+    told,
+    with_ledger,
+)
 from dds.apps.cli.common.ledger_text import (
     Tokens,
     about_span,
@@ -287,10 +295,11 @@ def withdraw(session: Session, contract: ContractArgument, amount: AmountArgumen
                     "the escrow has nothing to withdraw",
                     hint="funds reserved for unfinished puts are locked until those end, and endowment funds can only pay rent",
                 )
-            units = credited(done, desk.key.public)
+            units, _ = refunded(done, desk.key.public)
         done = done or await desk.send(WithdrawEscrow(identifier, units))
         units += freed
-        told(session, done, f"withdrew {format_tokens(units)}", contract=id_text(identifier), amount=units)
+        _, where = refunded(done, desk.key.public)
+        told(session, done, f"withdrew {format_tokens(units)}{where}", contract=id_text(identifier), amount=units)
 
     with_ledger(session, work, wallet=wallet)
 

@@ -7,6 +7,7 @@ from typing import Annotated
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, with_ledger
+from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
 from dds.apps.cli.common.session import Session
 from dds.primitives.errors import InputError, UnavailableError
 
@@ -16,10 +17,13 @@ def notice(
     period: Annotated[str | None, typer.Argument(metavar="[PERIOD]", help="The new period, such as 30d; at most 1y.")] = None,
     wallet: WalletOption = None,
     yes: YesOption = False,
+    backup: BackupOption = None,
+    passphrase_file: PassphraseOption = None,
 ) -> None:
     """Show or set how long removed data stays paid and can be restored.
 
     The default is 14 days. A longer period applies to removals from now on; a shorter one begins only after the present one.
+    A working key can only lengthen its own. With --backup, the root sets the period of all its keys.
     """
     from dds.ledger.notice import notice_epochs, notice_epochs_max
     from dds.ledger.records import CHAIN, NOTICES, PARAMS, UPGRADE
@@ -29,6 +33,10 @@ def notice(
     from dds.protocol.terms import epoch_begins_ms
     from dds.runtime.dates import date_text
     from dds.wire.ledger import SetNotice
+
+    if backup is not None and wallet is not None:
+        raise InputError("--backup sets the period of the root and its working keys, not of a wallet", hint="leave out one")
+    root = None if backup is None or period is None else root_key(session, backup, passphrase_file)
 
     async def work(desk: LedgerSession) -> None:
         params, upgrade = await desk.client.find_many([(PARAMS, b""), (UPGRADE, b"")])
@@ -40,8 +48,9 @@ def notice(
                 raise InputError(f"a notice period of {period} is too long", hint="the longest is 1y")
             span = duration_text(epochs * params.epoch_ms)
             confirm(session, f"Pay for removed data for {span}, and then let nodes delete it?", yes=yes)
-            await desk.send(SetNotice(epochs))
-        chain, chosen = await desk.client.find_many([(CHAIN, b""), (NOTICES, desk.key.public)])
+            await desk.send(SetNotice(epochs), root)
+        shown = desk.key if root is None or desk.home.identity_file.exists() else root
+        chain, chosen = await desk.client.find_many([(CHAIN, b""), (NOTICES, shown.public)])
         present_ms = notice_epochs(params, chosen, chain.epoch) * params.epoch_ms
         result = {"notice_ms": present_ms, "next_notice_ms": None, "next_from_ms": None}
         text = f"removed data stays paid and can be restored for {duration_text(present_ms)}"

@@ -11,7 +11,16 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, credited, told, with_ledger
+from dds.apps.cli.common.ledger_session import (
+    LedgerSession,
+    WalletOption,
+    YesOption,
+    confirm,
+    credited,
+    refunded,
+    told,
+    with_ledger,
+)
 from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_warning, span_text, table
 from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.money.wallet import positive_tokens
@@ -78,7 +87,7 @@ def bond(
     units, named = parse_tokens(amount), sorted({checked(each, Label) for each in region or ()})
 
     async def work(desk: LedgerSession) -> None:
-        params, known = await desk.params(), await desk.client.find(OPERATORS, desk.key.public)
+        params, known = await desk.params(), await desk.client.find(OPERATORS, await desk.staker())
         have = known.bond if known else 0
         if have + units < params.bond_min:
             need = format_tokens(params.bond_min)
@@ -89,7 +98,7 @@ def bond(
         await desk.warn_of_draining(units)
         confirm(session, question, yes=yes or units == 0)
         done = await desk.send(Bond(units, regions))
-        total = found.bond if (found := await desk.client.find(OPERATORS, desk.key.public)) else 0
+        total = found.bond if (found := await desk.client.find(OPERATORS, await desk.staker())) else 0
         where = f", regions {', '.join(regions)}" if regions else ""
         told(session, done, f"bond {format_tokens(total)}{where}", bond=total, regions=regions)
 
@@ -109,7 +118,7 @@ def unbond(session: Session, amount: AmountArgument, wallet: WalletOption = None
     async def work(desk: LedgerSession) -> None:
         params, units, done = await desk.params(), asked, None
         if units is None:
-            found = await desk.client.find(OPERATORS, desk.key.public)
+            found = await desk.client.find(OPERATORS, await desk.staker())
             units = found.bond if found else 0
             if not units:
                 done = await desk.left(lambda body: isinstance(body, Unbond))
@@ -131,8 +140,8 @@ def release(session: Session, wallet: WalletOption = None) -> None:
 
     async def work(desk: LedgerSession) -> None:
         done = await desk.send(ReleaseBond())
-        amount = credited(done, desk.key.public)
-        told(session, done, f"{format_tokens(amount)} released", amount=amount)
+        amount, where = refunded(done, desk.key.public)
+        told(session, done, f"{format_tokens(amount)} released{where}", amount=amount)
 
     with_ledger(session, work, wallet=wallet)
 
@@ -149,6 +158,7 @@ def show(
 
     async def work(desk: LedgerSession) -> None:
         account = desk.key.public if operator is None else await desk.operator(operator) or desk.account(operator)
+        account = await desk.staker(account)
         found = await desk.client.find(OPERATORS, account)
         if found is None:
             raise NotFoundError(
@@ -206,7 +216,7 @@ def register(
         question = f"Register {config.name} ({', '.join(roles)}) with {format_tokens(units)} of collateral: {terms}?"
         await desk.warn_of_draining(units)
         confirm(session, question, yes=yes or units == 0)
-        consent = node_key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], desk.key.public)
+        consent = node_key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], await desk.staker())
         body = RegisterNode(
             node_key.public, consent, list(roles), config.region, config.subnet, size, pays, price, epochs, units
         )

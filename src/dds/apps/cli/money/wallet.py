@@ -326,7 +326,7 @@ async def holdings(desk: LedgerSession, account: bytes) -> Holdings:
     entry, deposit, operator = (
         await client.find(ACCOUNTS, account),
         await client.find(DEPOSITS, account),
-        await client.find(OPERATORS, account),
+        await client.find(OPERATORS, await desk.staker(account)),
     )
     contracts = await desk.find_many(CONTRACTS, await desk.contract_ids(account))
     nodes = await desk.find_many(NODES, [number_key(number) for number in (operator.nodes if operator else ())])

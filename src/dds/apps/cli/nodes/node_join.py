@@ -147,7 +147,7 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     )
     epochs = parse_span(terms.term or TERM_DEFAULT, params)
     payout = await desk.payout(terms.payout)
-    operator: Operator | None = await desk.client.find(OPERATORS, desk.key.public)
+    operator: Operator | None = await desk.client.find(OPERATORS, await desk.staker())
     siblings = await desk.find_many(NODES, [number_key(number) for number in (operator.nodes if operator else ())])
     stores = not STORAGE_ROLES.isdisjoint(roles)
     offered = offered_bytes(siblings) + config.capacity_bytes * stores
@@ -166,7 +166,7 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
         regions = list(operator.regions)
     if bond or operator is None or regions != list(operator.regions):
         await desk.send(Bond(bond, regions))
-    consent = key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], desk.key.public)
+    consent = key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], await desk.staker())
     await desk.send(
         RegisterNode(
             key.public, consent, list(roles), config.region, config.subnet, config.capacity_bytes, payout, price, epochs, pool
@@ -188,7 +188,7 @@ async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes
     if not bond + pool:
         return
     stake = " and ".join(f"{format_tokens(each)} more {name}" for name, each in (("bond", bond), ("collateral", pool)) if each)
-    if desk.key.public != node.operator:
+    if await desk.staker() != node.operator:
         desk.session.say(f"to fill the space, operator {short_id(node.operator)} needs {stake}: dds stake bond, dds stake fund")
         return
     await _require_money(desk, bond, pool, "the larger capacity")
