@@ -17,6 +17,7 @@ ANYWHERE = {
     "it answers a question": "--yes",
 }
 LEFT_OUT = {
+    "it chooses who signs; test_stolen_account.py runs it": {"wallet notice": "--backup --passphrase-file"},
     "it changes only what is shown": {
         "endow": "--show",
         "fund propose": "--for",
