@@ -400,7 +400,7 @@ class Changes(Owners):
                 if blob.size > CHUNK_BYTES:
                     self._set(_DIGEST + blob.content.hex(), None)
 
-    def recount(self, tag: bytes) -> None:
+    def recount(self, tag: bytes, *, keeps_deletions: bool = False) -> None:
         """After a loss of rows, derive all counts from the owners and records that are left, and begin a new prefix.
 
         A blob without a known owner loses its row: a lost change may have added one, so it must not count as deleted.
@@ -422,6 +422,8 @@ class Changes(Owners):
         for name, raw in rows.settings(_RECORD).items():
             self._count(name.removeprefix(_RECORD), charged_bytes(len(decode(raw, KeptRecord).raw)), 1, in_total=True)
         for digest, blob in list(self.blobs()):
+            if keeps_deletions and not (blob.owners or owners[digest]):
+                continue
             self._set(_BLOB + digest, replace(blob, owners=owners[digest], deleted_ms=0) if owners[digest] else None)
         rows.set_setting(_TAG, tag)
 

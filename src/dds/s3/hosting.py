@@ -22,7 +22,6 @@ from dds.client.undo.watch import watching
 from dds.ledger.records import PARAMS
 from dds.primitives._forwarding import or_released_fields
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
-from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Outdated
 from dds.protocol.buckets.frames import under
@@ -37,7 +36,7 @@ from dds.s3.keys import Keys
 from dds.s3.server import REQUESTS_MAX, S3Server
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
-from dds.wire.buckets import BUCKET, PART, SETTING, TOTALS, UPLOAD
+from dds.wire.buckets import BUCKET, OWNER_SETTING, PART, SETTING, TOTALS, UPLOAD, owner_of
 
 CHECK_EVERY_S: Final = 1.0  # for changed keys and new warnings
 TAKE_OVER_EVERY_S: Final = 5.0  # between the attempts of a server that is not the writer
@@ -290,7 +289,8 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
             with suppress(*TRANSIENT):  # `supervise` tries again
                 await keys.mirror(store)
         domains = ("localhost", *(name.lower().strip(".") for name in settings.domains))
-        server.set_result(S3Server(store, keys, owner_id(client), domains, proxies=proxies, is_replica=settings.is_replica))
+        owner = (store.setting(OWNER_SETTING) or b"").hex() or owner_id(client)
+        server.set_result(S3Server(store, keys, owner, domains, proxies=proxies, is_replica=settings.is_replica))
         if port is None:
             port = await listener.enter_async_context(listen)
         hosted = Hosted(port, server.result(), keys, default_key, stores, obstacle, gate)
@@ -318,5 +318,5 @@ async def _ledger_failure(client: ClientSession) -> DDSError | None:
 
 
 def owner_id(client: ClientSession) -> str:
-    """The canonical user ID. Anonymous listings show it, so it does not reveal the account."""
-    return tagged_hash(b"dds/s3-owner/v1", client.network.key.seed).hex()
+    """The canonical user ID, unless the store is inherited."""
+    return owner_of(client.network.key.seed).hex()

@@ -24,6 +24,7 @@ from dds.s3.core.rights import AccessKey, Rights
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
 from dds.storage.homes.server_lock import KEYS_DIRECTORY, is_served, server_lock
+from dds.wire.buckets import ACCESS_KEY_SETTING
 
 if TYPE_CHECKING:
     from dds.client.buckets.store import Store
@@ -32,7 +33,6 @@ DEFAULT_NAME: Final = "default"
 KEYS_MAX: Final = 1000
 BUCKETS_PER_KEY_MAX: Final = 100
 
-_SETTING: Final = "key/"
 _UNSAVED: Final = "unsaved-"  # and the key's ID
 _ID: Final = re.compile(r"DDS[A-Z2-7]{17}")
 _ID_LENGTH: Final = 20
@@ -130,7 +130,7 @@ class Keys:
     async def mirror(self, store: Store) -> None:
         """Copies keys and revocations from the files to the store."""
         for key in _news(self._all(), _stored(store)):
-            await store.set_setting(_SETTING + key.id, msgspec.json.encode(key))
+            await store.set_setting(ACCESS_KEY_SETTING + key.id, msgspec.json.encode(key))
         if unsaved := self.unsaved():
             with disk_errors(f"writing to {self._directory}"):
                 for key_id in unsaved & {key.id for key in _stored(store) if not key.secret}:
@@ -138,7 +138,7 @@ class Keys:
 
 
 def _stored(store: Store) -> list[AccessKey]:
-    return [_DECODER.decode(value) for value in store.settings(_SETTING).values()]
+    return [_DECODER.decode(value) for value in store.settings(ACCESS_KEY_SETTING).values()]
 
 
 def _news(source: Sequence[AccessKey], target: Sequence[AccessKey]) -> list[AccessKey]:

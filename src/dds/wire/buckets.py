@@ -25,8 +25,10 @@ from dds.wire.codec import UPGRADE_HINT, building_lock, newer
 T = TypeVar("T")
 VERSION: Final = 1
 SHORT_VERSION: Final = 2  # of a ShortCommit: an older reader must refuse it, because it would skip its versions
+INHERITED_VERSION: Final = 2  # of such a Root: an older reader would ignore the pieces' secrets
 MESSAGE_BYTES_MAX: Final = 256 * MIB  # before compression
 ID_BYTES: Final = 16  # of a piece
+PIECE_BYTES_MAX: Final = 64 * MIB
 CATALOG_PREFIX: Final = "bucket/"  # of the names of packs; no file that is put has such a name
 LABEL_ENDING: Final = ".buckets"  # of the log, after the store's name
 FRAME_LENGTH_BYTES: Final = 4
@@ -45,6 +47,9 @@ PACK: Final = b"k"  # then its ContentID
 TOTALS: Final = b"t"
 FORMER: Final = b"x"  # then the key of a removed bucket, piece or pack; for an object, see `version_key`
 FORGOTTEN: Final = b"f"  # the value is the time of the latest such row that was dropped
+COMPACTED: Final = b"c"  # never has a value; a commit that names it moves pieces that the last restore point needs
+ACCESS_KEY_SETTING: Final = "key/"  # then its ID
+OWNER_SETTING: Final = "owner-id"  # of the store's first key, once another has inherited it
 TIME_BYTES: Final = 6
 SERIAL_BYTES: Final = 4
 
@@ -96,6 +101,7 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, gc=False):
     pack: bytes = b""
     block: bytes = b""  # its CID
     position: int = 0  # of that block in the pack's DAG; without one, the piece's offset in the pack
+    secret: bytes = b""  # the seed of the log that it was written to, if that was an earlier key's
 
 
 class Pack(msgspec.Struct, frozen=True, array_like=True):
@@ -125,6 +131,8 @@ class PointNote(msgspec.Struct, frozen=True, array_like=True):
 
     stored_ms: int  # of the newest layer
     layers: list[bytes]  # ContentIDs, oldest first
+    store: bytes = b""  # as in Root
+    until_ms: int = 0  # the log's prepaid end, for a working key
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True):
@@ -155,6 +163,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     layers: list[Layer] = []  # each holds length-prefixed encrypted commits
     is_narrow: bool = False  # as in Pack, of any layer
     directories: dict[bytes, tuple[int, int]] = {}  # offset and size, by sorted layer; an older writer drops them
+    is_inherited: bool = False  # from or by another key
 
 
 class Progress(msgspec.Struct, frozen=True, array_like=True):
@@ -224,7 +233,8 @@ def seal(secret: bytes, salt: bytes, value: Commit | Root) -> bytes:
         LimitError: the value is too large for readers.
     """
     plain = encode(value)
-    header = bytes([SHORT_VERSION if isinstance(value, ShortCommit) else VERSION]) + salt
+    version = SHORT_VERSION if isinstance(value, ShortCommit) else VERSION
+    header = bytes([INHERITED_VERSION if isinstance(value, Root) and value.is_inherited else version]) + salt
     if len(plain) > MESSAGE_BYTES_MAX:
         raise LimitError(f"this change takes {len(plain):,} bytes of the bucket index", hint="change fewer objects at once")
     return header + _cipher(secret, header, type(value)).encrypt(_NONCE, zstandard.compress(plain, 1), None)
@@ -236,7 +246,7 @@ def unseal(secret: bytes, kind: type[T], sealed: bytes) -> T:
         UnsupportedVersion, IntegrityError, FormatError
     """
     header, body = sealed[: 1 + SALT_BYTES], sealed[1 + SALT_BYTES :]
-    newest = SHORT_VERSION if kind is ShortCommit else VERSION
+    newest = SHORT_VERSION if kind is ShortCommit else INHERITED_VERSION if kind is Root else VERSION
     if header and header[0] > newest:
         raise UnsupportedVersion(newer("the bucket index", header[0], newest), hint=UPGRADE_HINT)
     try:
@@ -278,6 +288,11 @@ def from_records(records: Iterable[bytes]) -> Iterator[bytes]:
         if flags & _LAST:
             yield b"".join(parts)
             parts = []
+
+
+def owner_of(seed: bytes) -> bytes:
+    """An identity's canonical user ID. Anonymous listings show it, so it does not reveal the account."""
+    return tagged_hash(b"dds/s3-owner/v1", seed)
 
 
 def piece_cipher(secret: bytes, piece: bytes, offset: int = 0) -> CipherContext:

@@ -24,8 +24,8 @@ from dds.protocol.buckets.view import View
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire.buckets import ID_BYTES, PIECE, Extent, Piece, piece_cipher
+from dds.wire.buckets import PIECE_BYTES_MAX as PIECE_BYTES_MAX
 
-PIECE_BYTES_MAX: Final = 64 * MIB
 PACK_BYTES_MAX: Final = 16 * MIB  # for a pack of small pieces
 READS_AT_ONCE: Final = 8
 LOST_DATA: Final = "the data of an object"
@@ -99,24 +99,24 @@ class Bodies:
         Raises:
             NoSuchKey: the pieces are gone. NotLoaded.
         """
-        sources: dict[bytes, Piece | bytes] = {}
+        sources: dict[bytes, tuple[bytes, Piece | bytes]] = {}  # each with its secret
         needed = cut(extents, start, stop)
         self._index.require(PIECE + extent.piece for extent in needed)
         for extent in needed:
             if extent.piece not in sources:  # copied parts may name a piece many times
                 if (piece := self._view.piece(extent.piece)) is None:
                     raise NoSuchKey("the object was deleted or replaced")
-                sources[extent.piece] = piece if piece.pack else self.logged(extent.piece)
-        return lambda at, until: self._stream([(each, sources[each.piece]) for each in cut(extents, at, until)])
+                sources[extent.piece] = piece.secret or self._secret, piece if piece.pack else self.logged(extent.piece)
+        return lambda at, until: self._stream([(each, *sources[each.piece]) for each in cut(extents, at, until)])
 
     def logged(self, piece: bytes) -> bytes:
         if not (body := self._index.body(piece)):
             raise Damaged([LOST_DATA])
         return body
 
-    async def _stream(self, sources: Sequence[tuple[Extent, Piece | bytes]]) -> AsyncGenerator[bytes, None]:
-        for extent, source in sources:
-            cipher, stop = piece_cipher(self._secret, extent.piece, extent.offset), extent.offset + extent.size
+    async def _stream(self, sources: Sequence[tuple[Extent, bytes, Piece | bytes]]) -> AsyncGenerator[bytes, None]:
+        for extent, secret, source in sources:
+            cipher, stop = piece_cipher(secret, extent.piece, extent.offset), extent.offset + extent.size
             if isinstance(source, bytes) or source.block:
                 whole = source if isinstance(source, bytes) else await self._packs.block(source)
                 yield cipher.update(whole[extent.offset : stop])

@@ -15,8 +15,10 @@ from dds.client.replicated.log.holders import Holders
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain
 from dds.client.session import ClientSession
+from dds.ledger.records import KEY_RINGS, WORKING_KEYS
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
+    ConfigError,
     FormatError,
     InputError,
     LedgerRefused,
@@ -122,6 +124,15 @@ class Finder:
         await asyncio.to_thread(self.progress.write, self.reached)
         with paying():
             await self._client.logs.keep(self._key, self._packs.options, None)
+
+    async def require_current_key(self) -> None:
+        """Raises ConfigError if the key has an heir, which would never see this writer's changes."""
+        account = self._client.network.key.public
+        key, ring = await self._client.ledger().find_many([(WORKING_KEYS, account), (KEY_RINGS, account)])
+        if key is not None and key.revoked_epoch >= 0:
+            raise ConfigError("this home's key is revoked", hint="to get the new one, run: dds key restore FILE")
+        if ring is not None and ring.heir:
+            raise ConfigError("this identity has moved to a working key", hint="run here too: dds key protect")
 
     async def _is_still_held(self) -> bool:
         if self._client.network.configured_ledger() is None or (holders := await self._claimants()) is None:

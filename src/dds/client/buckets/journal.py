@@ -28,7 +28,7 @@ from dds.protocol.buckets.continuity import InDoubt, Stretch, Verdict, compare, 
 from dds.protocol.buckets.errors import Fenced, Outdated
 from dds.protocol.buckets.short_commits import expand, shorten
 from dds.storage.client_state.bucket_index import BucketIndex
-from dds.wire.buckets import BUCKET, OBJECT, SETTING, Commit, Root, root_of, seal, to_records
+from dds.wire.buckets import BUCKET, COMPACTED, OBJECT, SETTING, Commit, Root, root_of, seal, to_records
 from dds.wire.catalog import SALT_BYTES
 from dds.wire.log import RECORD_BYTES_MAX
 
@@ -86,6 +86,7 @@ class Journal:
         self._in_doubt, self._contested_until = InDoubt(), 0
         self.is_out_of_money = False  # the last checkpoint could not be paid for
         self.changed_stamp = 0  # of the last change to an object, bucket or setting that only the log has; 0: there is none
+        self.compacted_stamp = 0  # the same for the row COMPACTED
         self.history_since_ms: int | None = None  # commits may name the versions that ended later; None: they name none
 
     @property
@@ -159,6 +160,8 @@ class Journal:
             self.start = self._contested_until = cut.position
             if self.changed_stamp <= cut.stamp:
                 self.changed_stamp = 0
+            if self.compacted_stamp <= cut.stamp:
+                self.compacted_stamp = 0
             self.advanced.set()
 
     async def _settle(self) -> None:
@@ -278,6 +281,8 @@ class Journal:
         self._logged += len(commit.bodies)
         if any(row.startswith((OBJECT, BUCKET, SETTING)) for row in changes):
             self.changed_stamp = self._index.stamp
+        if COMPACTED in changes:
+            self.compacted_stamp = self._index.stamp
         return missing
 
     async def _reopen(self, *, may_be_fenced: bool = False) -> bool:

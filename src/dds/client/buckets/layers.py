@@ -16,9 +16,10 @@ from dds.primitives.errors import FormatError, RemoteError, UnavailableError, Un
 from dds.primitives.units import KIB
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import ALL_KEYS, KeyRange, cut_frames
+from dds.protocol.buckets.view import View
 from dds.protocol.catalog import packs_kept
 from dds.storage.client_state.bucket_index import BucketIndex
-from dds.wire.buckets import FORMER, FRAME_LENGTH_BYTES, VERSION, Commit, Directory, Root, seal, unseal
+from dds.wire.buckets import FORMER, FRAME_LENGTH_BYTES, OWNER_SETTING, VERSION, Commit, Directory, Root, seal, unseal
 from dds.wire.catalog import SALT_BYTES, Changes
 from dds.wire.catalog import Pack as Layer
 
@@ -141,6 +142,16 @@ class Layers:
             return kept, await self._write_staged(draft)
         finally:
             self._index.drop_staged()
+
+    async def store_whole(self, until_ms: int) -> Root:
+        """Store the index as one layer, and return the root for the packs' writer. Raises as `BucketPacks.store`."""
+        with self._packs.draft() as draft:
+            _, count = await self.write(draft, Root(), self._index.stamp, merge_all=True)
+            pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
+        writer = self._packs.writer
+        layers = [Layer(draft.content, count, pack.entry)]
+        is_inherited = View(self._index).setting(OWNER_SETTING) is not None
+        return Root(writer.store, writer.turn, layers, pack.is_narrow, directories_with(draft, Root(), []), is_inherited)
 
     async def _write_staged(self, draft: Draft) -> int:
         first, last = ALL_KEYS

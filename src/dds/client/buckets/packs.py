@@ -247,6 +247,9 @@ class BucketPacks:
                     raise
                 left &= listed
 
+    def is_pack_name(self, name: str) -> bool:
+        return name.startswith(f"{CATALOG_PREFIX}{self._name}/")
+
     def _prefix(self) -> str:
         return f"{CATALOG_PREFIX}{self._name}/{self.writer.store.hex()}-"
 

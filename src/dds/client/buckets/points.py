@@ -10,22 +10,32 @@ from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing, suppress
 from typing import Final
 
+from msgspec.structs import replace
+
 from dds.client.buckets.journal import Journal
 from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
 from dds.client.objects.restore_points import RestorePoints, undo_period
+from dds.client.replicated.log.keys import LogKey
 from dds.client.session import ClientSession
+from dds.client.stores.packs import anchor_ends_ms
 from dds.ledger.records import CHAIN, PARAMS
-from dds.primitives.errors import FormatError, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, UnavailableError
 from dds.protocol.buckets.history import History
 from dds.protocol.terms import epoch_begins_ms
+from dds.protocol.uploads import STORE_NAME
 from dds.runtime.dates import date_text
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.home import private_directory
-from dds.wire.buckets import FORGOTTEN, FORMER, OBJECT, TIME_BYTES, PointNote, decode, encode
+from dds.storage.homes.working_key import working_key_of
+from dds.wire.buckets import FORGOTTEN, FORMER, LABEL_ENDING, OBJECT, TIME_BYTES, PointNote, decode, encode
 
 SCAN_ROWS_MAX: Final = 500  # between yields to the event loop
+
+
+def scope_of(key: LogKey) -> str:
+    return f"{key.label}/{key.room_bytes}"
 
 
 class StorePoints:
@@ -36,8 +46,9 @@ class StorePoints:
         self._index = index
         self._journal = journal
         self._packs = packs
-        self._series = RestorePoints(client.network, f"{journal.key.label}/{journal.key.room_bytes}")
-        self._marked = b""
+        self._series = RestorePoints(client.network, scope_of(journal.key))
+        self.is_of_working_key = working_key_of(client.home) is not None  # a revocation trusts only the points
+        self._marked: PointNote | None = None
         self._started_ms = client.network.now_ms()
         self._pruned_ms = 0
 
@@ -45,7 +56,9 @@ class StorePoints:
         return await self._series.is_supported()
 
     async def needs_checkpoint(self) -> bool:
-        """Whether only the log has some change, and the last checkpoint is a day old."""
+        """Whether only the log has some change, and the last checkpoint is a day old, or a working key lacks a point."""
+        if self.is_of_working_key and (self._journal.compacted_stamp or not self._journal.root.layers):
+            return await self.is_supported()
         if not self._journal.changed_stamp:
             return False
         if layers := self._journal.root.layers:
@@ -58,12 +71,18 @@ class StorePoints:
         """Record the root's layers on the ledger, unless the newest point has them. Also raises LedgerRefused."""
         if not (layers := self._journal.root.layers):
             return
-        note = encode(PointNote(layers[-1].entry.put_ms, [each.content for each in layers]))
+        note = PointNote(layers[-1].entry.put_ms, [each.content for each in layers], self._journal.root.store)
         if note == self._marked or not await self.is_supported():
             return
+        key = self._journal.key
+        until_ms = (await anchor_ends_ms(self._client.network, key.anchor.segment))[0] if self.is_of_working_key else 0
+        encoded = encode(replace(note, until_ms=until_ms))
         newest = await self._series.newest()
-        if newest is None or newest.note != note:
-            await self._series.mark(note)
+        if newest is None or newest.note != encoded:
+            if self.is_of_working_key and key.label == STORE_NAME + LABEL_ENDING:
+                with suppress(DDSError):  # the point is needed all the same
+                    await self._client.pack()  # the key can truncate the log of posts, which has the small blobs
+            await self._series.mark(encoded)
         self._marked = note
 
     async def prune(self) -> bool:

@@ -15,7 +15,7 @@ from typing import Final
 
 from dds.client.buckets.bodies import READS_AT_ONCE, Bodies
 from dds.client.buckets.finding import Finder, Found
-from dds.client.buckets.layers import Layers, directories_with
+from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks, Health, paying, writer_of
 from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
 from dds.client.buckets.terms import Terms
@@ -40,7 +40,6 @@ from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.homes.home import private_directory
 from dds.wire.buckets import LABEL_ENDING, PACK, PIECE, Piece, Progress, Root, encode, seal
 from dds.wire.catalog import SALT_BYTES, Changes
-from dds.wire.catalog import Pack as Layer
 
 NO_LOG: Final = Found(Stretch(Root(), 0, 0), [], ["the log"])
 
@@ -260,7 +259,8 @@ class _Repair:
                 except UnavailableError as error:
                     self._require_lost("a small object in a lost pack", after_failure(error))
                     continue
-                self._index.apply({PIECE + piece_id: encode(Piece(piece.size, piece.uses))}, {piece_id: body})
+                rescued = Piece(piece.size, piece.uses, secret=piece.secret)
+                self._index.apply({PIECE + piece_id: encode(rescued)}, {piece_id: body})
                 self._rescued.add(piece_id)
 
         await gather_all([rescue() for _ in range(READS_AT_ONCE)])
@@ -276,7 +276,7 @@ class _Repair:
 
     async def publish(self, amend: Callable[[Transaction], None]) -> None:
         """Store the repaired index. New packs are named after the next turn, so a running writer does not release them."""
-        index, before = self._index, self._found.stretch.root
+        before = self._found.stretch.root
         logged = [(each, piece) for each, piece in self._view.pieces() if not piece.pack]
         unpaid = [(each, piece) for each, piece in self._endangered() if piece.pack]
         until_ms = await Terms(self._client, self._key, self._packs.options).log_end_ms()
@@ -285,12 +285,7 @@ class _Repair:
                 self._change(change)
         self._change(amend)
         self._change(lambda change: change.retire_layers(before.layers))
-        with self._packs.draft() as draft:
-            _, count = await self._layers.write(draft, Root(), index.stamp, merge_all=True)
-            pack = await self._packs.store(draft, until_ms, is_urgent=True, is_layer=True)
-        writer = self._packs.writer
-        layers = [Layer(draft.content, count, pack.entry)]
-        await self._replace_root(Root(writer.store, writer.turn, layers, pack.is_narrow, directories_with(draft, before, [])))
+        await self._replace_root(await self._layers.store_whole(until_ms))
 
     def _removed_from_log(self) -> list[tuple[bytes, Piece]]:
         """The removed pieces that only the log has. A restore needs them after the truncation."""

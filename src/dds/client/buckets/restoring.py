@@ -10,7 +10,7 @@ protocol/buckets/restoring.py decides. Source: docs/spec/buckets.md, "Restoring"
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -30,6 +30,7 @@ from dds.protocol.buckets.history import History
 from dds.protocol.buckets.restoring import Plan, Planner, Selection, is_shared
 from dds.runtime.dates import date_text
 from dds.storage.homes.server_lock import is_served
+from dds.wire.buckets import Pack
 
 T = TypeVar("T")
 CHANGES_AT_ONCE: Final = 500  # in one commit
@@ -123,7 +124,7 @@ class Restore:
             offer = self._sponsoring.offer
             if offer is not None and offer.shortens_others:
                 self._notes.append(offer.shortens_others)
-            self._options = _options_like(plan)
+            self._options = options_like(plan.packs.values())
             self.planned = self._summary(store, plan, offer.total if offer else 0)
 
     def require_no_server(self) -> None:
@@ -217,10 +218,10 @@ def _require_known(planner: Planner) -> list[str]:
     return names
 
 
-def _options_like(plan: Plan) -> PutOptions:
-    """If the log fills up, its checkpoint gets the class that the server was given for the newest of these packs."""
-    entry = max((pack.entry for pack in plan.packs.values() if not pack.is_narrow), key=lambda each: each.put_ms, default=None)
-    if entry is not None and entry.class_name == CUSTOM_CLASS:
+def options_like(packs: Iterable[Pack]) -> PutOptions:
+    """For a checkpoint without a server: the class that the server was given for the newest of these packs."""
+    entry = max((pack.entry for pack in packs if not pack.is_narrow), key=lambda each: each.put_ms, default=None)
+    if entry is not None and entry.class_name == CUSTOM_CLASS and entry.tier[0]:
         return PutOptions(class_name=CUSTOM_CLASS, k=entry.tier[0], m=entry.tier[1])
     if entry is not None and entry.class_name in (HOT_CLASS, ARCHIVE_CLASS):
         return PutOptions(class_name=entry.class_name)

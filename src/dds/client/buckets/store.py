@@ -242,6 +242,8 @@ class Store(View):
         found = finder.examine(Salvage(opened.start, opened.end, opened.note, [], [], 0))
         await self._load_complete(found, preload)  # reloads only if the last writer has just made a checkpoint
         root = found.stretch.root
+        if root.is_inherited:  # after the log is open, so that a succession either shows here or fences this writer
+            await finder.require_current_key()
         turn = max(root.turn, finder.reached.turn if finder.reached.store == root.store else 0) + 1
         self._packs.writer = replace(root, store=root.store or os.urandom(RANDOM_ID_BYTES), turn=turn)
         # Do this before reading the records: the last writer waits only briefly for it. It needs no room in the log.

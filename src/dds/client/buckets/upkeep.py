@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Final
 
 from dds.client.buckets.bodies import PACK_BYTES_MAX as PACK_BYTES_MAX
@@ -24,7 +25,7 @@ from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
 from dds.protocol.buckets.frames import ALL_KEYS, under
 from dds.protocol.buckets.view import View
-from dds.wire.buckets import FORMER, PIECE, Piece
+from dds.wire.buckets import COMPACTED, FORMER, PIECE, Piece
 
 log = logging.getLogger(__name__)
 
@@ -164,6 +165,9 @@ class Upkeep:
             """Runs as a commit, so no other commit is in doubt and nothing can use these packs again."""
             if journal.lacks_changes:
                 return set(), True
+            # The last restore point needs the compacted packs until there is another.
+            if journal.compacted_stamp and not journal.is_out_of_money:
+                return set(), True
             packs = change.packs()
             dead = {content for content, pack in packs.items() if not pack.live} - self._layers()
             stray = listed - packs.keys() - self._packs.drafted() - self._layers()
@@ -210,7 +214,12 @@ class Upkeep:
             if not count % SCAN_PIECES_MAX:
                 await asyncio.sleep(0)
         async for change in self._bodies.move(moving, self._pieces_max):
-            await self._checkpoints.commit(change)
+            await self._checkpoints.commit(partial(self._move, change))
+
+    def _move(self, change: Callable[[Transaction], None], transaction: Transaction) -> None:
+        change(transaction)
+        if self._points is not None and self._points.is_of_working_key:
+            transaction.changes[COMPACTED] = None
 
     async def _choose_packs(self, *, widen: bool) -> set[bytes]:
         """An endowed pack stays, because a copy would not have the endowment."""

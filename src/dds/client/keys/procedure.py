@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
-from dds.client.keys import objects
+from dds.client.keys import objects, stores
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, read_ring, secret_of
 from dds.client.keys.succession import Succession
@@ -199,7 +199,7 @@ async def _succeed(
         money = await balance_of(ledger, new_key.public)
         unlimited = replace(heir.config, unattended_limit=max(money, heir.config.unattended_limit))
         new = await stack.enter_async_context(_scratch(home, "new", BuildSecret("", heir.seed, unlimited, heir.info)))
-        succession = Succession(root, old, new, since_ms)
+        succession = Succession(root, old, new, since_ms, options.give_up_unreachable)
         try:
             await _run_steps(home, succession, options, is_finished=is_finished)
         except DDSError as error:
@@ -230,6 +230,8 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     new = succession.new
     await new.catalog_sync.pull(is_patient=True)
     options.on_step("taking over the objects")
+    if not is_finished:
+        await stores.stop_uploads(succession)
     local = await asyncio.to_thread(_local_catalog, home, succession.old.network.key, only_pending=is_finished)
     trusted = Changes() if is_finished else await objects.read_catalog(succession)
     if succession.since_ms is None:
@@ -242,6 +244,7 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     if not is_finished:
         await objects.inherit_posts(succession)
     options.on_step("taking over sites, buckets and uploads")
+    await stores.inherit_stores(succession, is_finished=is_finished)
     await objects.inherit_unverified(succession)
     await objects.inherit_unlisted(succession)
     options.on_step("storing the catalog")

@@ -17,6 +17,7 @@ from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import IDENTITY, Backup
+from dds.storage.homes.server_lock import KEYS_DIRECTORY, PAGE_KEY_FILE
 from dds.storage.homes.working_key import KeyInfo, working_key_of, write_key_info
 
 
@@ -77,6 +78,10 @@ def _switch(home: Home, catalog: Catalog, secret: BuildSecret) -> None:
     if home.identity_file.exists() and home.identity().seed == secret.seed:
         write_key_info(home, secret.info)
         return
+    if home.identity_file.exists() and home.identity().public != secret.info.root:
+        with disk_errors(f"cleaning {home.root}"):  # a thief knows these too, and a server would copy them to the new store
+            for credential in *home.root.glob(f"{KEYS_DIRECTORY}/*"), home.root / PAGE_KEY_FILE:
+                credential.unlink(missing_ok=True)
     set_catalog_mode(home, CatalogMode.RESTORING)
     SyncState(catalog.database).forget_identity()
     write_key_info(home, secret.info)

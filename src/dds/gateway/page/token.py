@@ -13,8 +13,9 @@ from dds.primitives.ids import id_text
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import Home
 from dds.storage.homes.keyfile import load_key, load_or_create_key
+from dds.storage.homes.server_lock import PAGE_KEY_FILE
 
-FILE: Final = "gateway.key"
+FILE: Final = PAGE_KEY_FILE
 
 
 def make_token(home: Home) -> str:

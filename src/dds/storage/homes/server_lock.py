@@ -12,6 +12,7 @@ from dds.storage.disk.fileops import close_locked, disk_errors
 from dds.storage.homes.home import Home, private_directory
 
 KEYS_DIRECTORY: Final = "s3-keys"
+PAGE_KEY_FILE: Final = "gateway.key"  # the gateway's credential, for its own page
 
 
 def is_served(home: Home) -> bool:

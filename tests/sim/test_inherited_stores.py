@@ -1,0 +1,149 @@
+"""Buckets and uploads pass from key to key, also after a theft: on the real programs in virtual time."""
+
+import asyncio
+
+import pytest
+
+from dds.client.keys import stores
+from dds.client.session import open_client
+from dds.harness.sim.tester.theft import stores as thief
+from dds.harness.sim.tester.uploads import KEYS, Uploads
+from dds.harness.sim.tester.world import HOUR_S
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.hashing import sha256
+from dds.runtime.dates import iso_text
+from dds.s3.keys import Keys
+from tests.sim.test_bucket_undo import FILES, LATE, PACKED, RESTORE, served, write
+from tests.sim.test_carrying_over import begin
+from tests.sim.test_restore import wait_days
+from tests.sim.test_working_keys import back_up, protect
+from tests.support.network.bucket_kit import everything, noise
+from tests.support.virtual_time import play
+
+BLOBS = [noise("post", 900), noise("photo", 100_000)]
+
+
+async def start(it):
+    server = await it.buckets.start(it.home)
+    return server.hosted.store, server.program.call
+
+
+async def with_client(world, host, work):
+    async def main():
+        async with open_client(host.home) as client:
+            await work(client)
+        return 0
+
+    assert await world.spawn(host, "thief", lambda _: asyncio.run(main())).exited == 0
+
+
+async def check_uploads(it, me):
+    gateway = await it.uploads._start(it.home)
+    uploads = await gateway.program.call(gateway.hosted.keeper.writer())
+    assert await gateway.program.call(uploads.sweep()) == 0
+    assert not uploads.owners.refused()
+    for data in BLOBS:
+        found = await gateway.program.call(uploads.find(KEYS[0], sha256(data).hex()))
+        assert await me.get(cid_text(CID(found.blob.content))) == data
+    await it.uploads.stop()
+
+
+async def stores_outlast_two_keys(world):
+    async def interrupted(*_):
+        raise UnavailableError("interrupted")
+
+    it, me = await begin(world)
+    it.uploads = Uploads(it.users, it.owner)
+    it.buckets.term = "1y"
+    store, call = await start(it)
+    await call(store.create_bucket("media", {"acl": b"public-read"}))
+    await call(write(store, PACKED))
+    await call(store.maintain())
+    await call(write(store, LATE))
+    objects = store.list("media").items
+    await call(store.delete("media", ["logged", "large"]))
+    await call(store._upkeep.round())
+    for data in BLOBS:
+        await it.uploads.upload_blob(KEYS[0], data)
+    pack = store.piece(store.head("media", "packed/0").extents[0].piece).pack
+    owner = it.buckets.server.hosted.server._owner
+    keys = Keys(it.home.home).active()
+    forgotten = me.other_home("forgotten")
+    backup = await back_up(it)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(stores._Store, "_list", interrupted)
+        assert "interrupted" in (await world.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")).stderr
+    with pytest.raises(DDSError):
+        await call(write(store, {"missed": b"missed"}))
+    assert "moved to a working key" in (await world.dds(forgotten, "s3 run")).stderr
+    await it.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")
+
+    store, call = await start(it)
+    assert Keys(it.home.home).active() == keys
+    await call(write(store, {"second": b"second"}))
+    assert not store.piece(store.head("media", "second").extents[0].piece).secret
+    await it.buckets.stop()
+    assert stores.NEW_CREDENTIALS in (await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes"))["notes"]
+    await it.dds(it.home, *RESTORE)
+    store, call = await start(it)
+    assert store.list("media").items[:-1] == objects and store.pack(pack).live
+    assert store.bucket("media").settings == {"acl": b"public-read"}
+    assert it.buckets.server.hosted.server._owner == owner
+    assert Keys(it.home.home).active() and not Keys(it.home.home).find(keys[0].id)
+    assert await call(store._terms.log_end_ms()) >= it.buckets._bucket.until_ms
+    await call(store.delete("media", [*PACKED][:4]))
+    await call(store.maintain())
+    assert store.pack(pack) is None  # it was compacted
+    await it.buckets.stop()
+    await wait_days(world, 16)
+    assert await served(it) == dict([*FILES.items()][4:]) | {"second": b"second"}
+    await check_uploads(it, me)
+    await it.dds(it.home, "catalog check")
+
+
+async def stores_come_back_after_a_theft(world):
+    it, me = await begin(world)
+    it.uploads = Uploads(it.users, it.owner)
+    await me.put("photo", noise("own", 100_000), "--term", "1y")
+    backup = await protect(it)
+    it.buckets.term = "1y"
+    store, call = await start(it)
+    await call(store._upkeep.round())
+    assert len(await call(store.points.read())) == 1
+    await call(store.create_bucket("media"))
+    await call(store.create_bucket("shown", {"acl": b"public-read"}))
+    await call(write(store, FILES | {"dead": noise("dead", 200_000)}))
+    await call(store.maintain())
+    await call(store.delete("media", ["dead"]))
+    await call(store.maintain())  # compacts after its checkpoint
+    await it.buckets.stop()
+    await wait_days(world, 3)  # so the compacted pack is gone on day 13
+    for data in BLOBS:
+        await it.uploads.upload_blob(KEYS[0], data)
+    assert await it.uploads._request("checkpoint", lambda uploads: uploads.store.maintain())
+    await it.uploads.stop()
+    await world.leap(2 * HOUR_S)
+    since = iso_text(world.now_ms())
+    await with_client(world, it.home, thief.attack)
+    await wait_days(world, 13)
+    it.home = me.home = world.new_host("new-server")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await wait_days(world, 3)
+    store, call = await start(it)
+    assert await call(everything(store)) == FILES | {"planted": thief.FORGED, "dead": thief.FORGED}
+    assert not store.bucket("media").settings and not store.head("media", "planted").meta
+    assert not store.list("shown").items and len(store.buckets()) == 4
+    assert thief.FORGED not in store.settings().values()
+    await call(store.maintain())
+    assert not store.status().warnings
+    await it.buckets.stop()
+    await check_uploads(it, me)
+
+
+def test_objects_history_and_uploads_outlast_two_keys(tmp_path):
+    play(stores_outlast_two_keys, tmp_path)
+
+
+def test_the_last_restore_point_comes_back_after_a_theft(tmp_path):
+    play(stores_come_back_after_a_theft, tmp_path)
