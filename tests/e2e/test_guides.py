@@ -129,6 +129,7 @@ def store_through_s3(village: Village, machine: Machine) -> None:
     page.left = [block for block in page.left if block is not start and block.heading not in missing]
     inherited = {name: value for name, value in machine.variables.items() if not name.startswith(("AWS_", "RCLONE_"))}
     machine.variables = inherited | {"AWS_EC2_METADATA_DISABLED": "true", "no_proxy": "*"}
+    assert "now has working key server" in page.follow(machine, "Use a working key")
     with machine.dds.start("s3", "run", "--port", 0) as server:
         try:
             printed = dict(server.stdout.readline().decode().strip().split("=") for _ in range(4))

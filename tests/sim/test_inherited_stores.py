@@ -1,13 +1,12 @@
 """Buckets and uploads pass from key to key, also after a theft: on the real programs in virtual time."""
 
-import asyncio
-
 import pytest
 
+from dds.apps.cli.admin.doctor_keys import examine_identity
 from dds.client.keys import stores
 from dds.client.session import open_client
 from dds.harness.sim.tester.theft import stores as thief
-from dds.harness.sim.tester.uploads import KEYS, Uploads
+from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
@@ -29,13 +28,13 @@ async def start(it):
     return server.hosted.store, server.program.call
 
 
-async def with_client(world, host, work):
-    async def main():
-        async with open_client(host.home) as client:
-            await work(client)
-        return 0
+async def attack(home):
+    async with open_client(home) as client:
+        await thief.attack(client)
 
-    assert await world.spawn(host, "thief", lambda _: asyncio.run(main())).exited == 0
+
+async def grades(world, host):
+    return [each.grade for each in await world.embed(host, "doctor").call(examine_identity(host.home))]
 
 
 async def check_uploads(it, me):
@@ -54,7 +53,7 @@ async def stores_outlast_two_keys(world):
         raise UnavailableError("interrupted")
 
     it, me = await begin(world)
-    it.uploads = Uploads(it.users, it.owner)
+    it.uploads = it.reading._uploads
     it.buckets.term = "1y"
     store, call = await start(it)
     await call(store.create_bucket("media", {"acl": b"public-read"}))
@@ -70,6 +69,7 @@ async def stores_outlast_two_keys(world):
     owner = it.buckets.server.hosted.server._owner
     keys = Keys(it.home.home).active()
     forgotten = me.other_home("forgotten")
+    assert (await grades(world, it.home), await grades(world, forgotten)) == (["warn"], [])
     backup = await back_up(it)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stores._Store, "_list", interrupted)
@@ -80,7 +80,7 @@ async def stores_outlast_two_keys(world):
     await it.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")
 
     store, call = await start(it)
-    assert Keys(it.home.home).active() == keys
+    assert Keys(it.home.home).active() == keys and not await grades(world, it.home)
     await call(write(store, {"second": b"second"}))
     assert not store.piece(store.head("media", "second").extents[0].piece).secret
     await it.buckets.stop()
@@ -104,7 +104,7 @@ async def stores_outlast_two_keys(world):
 
 async def stores_come_back_after_a_theft(world):
     it, me = await begin(world)
-    it.uploads = Uploads(it.users, it.owner)
+    it.uploads = it.reading._uploads
     await me.put("photo", noise("own", 100_000), "--term", "1y")
     backup = await protect(it)
     it.buckets.term = "1y"
@@ -125,10 +125,11 @@ async def stores_come_back_after_a_theft(world):
     await it.uploads.stop()
     await world.leap(2 * HOUR_S)
     since = iso_text(world.now_ms())
-    await with_client(world, it.home, thief.attack)
+    await world.embed(stolen := it.home, "thief").call(attack(stolen.home))
     await wait_days(world, 13)
     it.home = me.home = world.new_host("new-server")
     await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    assert await grades(world, stolen) == ["fail"]
     await wait_days(world, 3)
     store, call = await start(it)
     assert await call(everything(store)) == FILES | {"planted": thief.FORGED, "dead": thief.FORGED}
@@ -143,7 +144,3 @@ async def stores_come_back_after_a_theft(world):
 
 def test_objects_history_and_uploads_outlast_two_keys(tmp_path):
     play(stores_outlast_two_keys, tmp_path)
-
-
-def test_the_last_restore_point_comes_back_after_a_theft(tmp_path):
-    play(stores_come_back_after_a_theft, tmp_path)

@@ -16,6 +16,7 @@ from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain
 from dds.client.session import ClientSession
 from dds.ledger.records import KEY_RINGS, WORKING_KEYS
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
     ConfigError,
@@ -125,15 +126,6 @@ class Finder:
         with paying():
             await self._client.logs.keep(self._key, self._packs.options, None)
 
-    async def require_current_key(self) -> None:
-        """Raises ConfigError if the key has an heir, which would never see this writer's changes."""
-        account = self._client.network.key.public
-        key, ring = await self._client.ledger().find_many([(WORKING_KEYS, account), (KEY_RINGS, account)])
-        if key is not None and key.revoked_epoch >= 0:
-            raise ConfigError("this home's key is revoked", hint="to get the new one, run: dds key restore FILE")
-        if ring is not None and ring.heir:
-            raise ConfigError("this identity has moved to a working key", hint="run here too: dds key protect")
-
     async def _is_still_held(self) -> bool:
         if self._client.network.configured_ledger() is None or (holders := await self._claimants()) is None:
             return False
@@ -143,6 +135,16 @@ class Finder:
         key = self._key
         holders = Holders(self._client.network, None, key.anchor.segment, key.signer.public, key.room_bytes)
         return holders if await holders.find() else None
+
+
+async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError | None:
+    """Why a key must no longer write: its heir would never see the changes."""
+    key, ring = await ledger.find_many([(WORKING_KEYS, account), (KEY_RINGS, account)])
+    if key is not None and key.revoked_epoch >= 0:
+        return ConfigError("this home's key is revoked", hint="to get the new one, run: dds key restore FILE")
+    if ring is not None and ring.heir:
+        return ConfigError("this identity has moved to a working key", hint="run here too: dds key protect --backup FILE")
+    return None
 
 
 async def read_what_is_left(client: ClientSession, key: LogKey, fetched: Fetched | None = None) -> Salvage | None:

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from dds.client.buckets.bodies import Bodies, Body
 from dds.client.buckets.checkpoints import Checkpoints
-from dds.client.buckets.finding import Finder, Found
+from dds.client.buckets.finding import Finder, Found, succession_error
 from dds.client.buckets.health import StoreHealth
 from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import Layers
@@ -242,8 +242,9 @@ class Store(View):
         found = finder.examine(Salvage(opened.start, opened.end, opened.note, [], [], 0))
         await self._load_complete(found, preload)  # reloads only if the last writer has just made a checkpoint
         root = found.stretch.root
-        if root.is_inherited:  # after the log is open, so that a succession either shows here or fences this writer
-            await finder.require_current_key()
+        # After the log is open, so that a succession either shows here or fences this writer.
+        if root.is_inherited and (error := await succession_error(self._client.ledger(), self._client.network.key.public)):
+            raise error
         turn = max(root.turn, finder.reached.turn if finder.reached.store == root.store else 0) + 1
         self._packs.writer = replace(root, store=root.store or os.urandom(RANDOM_ID_BYTES), turn=turn)
         # Do this before reading the records: the last writer waits only briefly for it. It needs no room in the log.

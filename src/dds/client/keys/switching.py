@@ -78,7 +78,7 @@ def _switch(home: Home, catalog: Catalog, secret: BuildSecret) -> None:
     if home.identity_file.exists() and home.identity().seed == secret.seed:
         write_key_info(home, secret.info)
         return
-    if home.identity_file.exists() and home.identity().public != secret.info.root:
+    if any(secret.info.salt):  # an earlier generation was revoked
         with disk_errors(f"cleaning {home.root}"):  # a thief knows these too, and a server would copy them to the new store
             for credential in *home.root.glob(f"{KEYS_DIRECTORY}/*"), home.root / PAGE_KEY_FILE:
                 credential.unlink(missing_ok=True)

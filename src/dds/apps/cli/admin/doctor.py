@@ -79,6 +79,7 @@ def doctor(
 
 def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     """Run all checks, cheap ones first, skipping those that depend on a failed one."""
+    from dds.apps.cli.admin.doctor_keys import examine_identity
     from dds.apps.cli.admin.doctor_node import examine_node
     from dds.apps.cli.admin.doctor_releases import examine_releases
     from dds.storage.homes.home import NodeHome
@@ -97,6 +98,7 @@ def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
         yield from examine_node(session, NodeHome(home.root), must_run=False)
         return
     yield from check_keys(home)
+    yield from run_async(examine_identity(home))
     yield check_disk(home)
     yield from examine_releases(home)  # first, because it may change the terms
     yield from check_contents(home)

@@ -188,10 +188,12 @@ def _install(
     names: list[str],
     options: Mapping[str, Any],
 ) -> None:
+    from dds.apps.cli.admin.doctor_keys import PROTECT, ROOT_ON_SERVER
     from dds.runtime.caddyfile import caddyfile
     from dds.runtime.services import services_of
     from dds.storage.disk.config_file import write_config
     from dds.storage.homes.server_config import gateway_config, s3_config, server_file
+    from dds.storage.homes.working_key import working_key_of
 
     other = s3_config(home) if server == "gateway" else gateway_config(home)
     if other is not None and (other.port == config.port or set(other.domain) & set(config.domain)):
@@ -224,6 +226,8 @@ def _install(
     steps.append(command_hint("doctor", session))
     data = {"config": str(path), "caddyfile": str(proxy), "units": [*map(str, units)], "dns_names": names, "next": steps}
     session.result({**data, "url": config.public_url(config.domain[0])}, [*map(str, (path, proxy, *units))])
+    if home.client_config().ledger and working_key_of(home) is None:
+        session.say(f"first: {ROOT_ON_SERVER}; {PROTECT}")
     if is_proxy_new or options["public_name"]:
         session.say(
             f"next: in the DNS, point {', '.join(names)} to this machine, and open TCP ports 80 and {config.https_port}"
