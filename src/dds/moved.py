@@ -103,6 +103,7 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.client.read.held": "dds.client.read.handles",
     "dds.client.read.home_stat": "dds.client.objects.home_stat",
     "dds.client.read.shelf": "dds.client.read.memory_cache",
+    "dds.client.sites.build_keys": "dds.client.keys.build_keys",
     "dds.client.storing": "dds.client.write.storing",
     "dds.client.write.committing": "dds.client.transfer.manifest",
     "dds.client.write.held": "dds.client.write.local_puts",

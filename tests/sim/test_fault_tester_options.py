@@ -57,6 +57,7 @@ LEFT_OUT = {
         "sponsor": "--edge --edge-share",
     },
     "it needs ledger rules 1": {"endow": "--spend"},
+    "it only opens the backup": {"site key": "--backup --passphrase-file", "site revoke": "--backup --passphrase-file"},
     "it only fills in an operator's transaction": {
         "ledger vote": "--withdraw --against",
         "node join": "--bond --pool --ask --term --payout",

@@ -14,6 +14,7 @@ from dds.client.discovery.connections import Connections
 from dds.client.discovery.directory import Directory
 from dds.client.discovery.network import Network
 from dds.client.discovery.providers import IndexClient, ProviderSearch
+from dds.client.keys.build_keys import BuildKey
 from dds.client.maintenance.compaction.usage import Job, Live
 from dds.client.objects.home_terms import all_contents
 from dds.client.objects.renewal import RenewalResult
@@ -24,7 +25,6 @@ from dds.client.replicated.heads.keys import derive_key
 from dds.client.replicated.log.holders import Holders
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import open_client
-from dds.client.sites.build_keys import BuildKey
 from dds.client.sites.sites import Site
 from dds.client.stores.catalog.packs import ANCHOR_NAME, CatalogPacks
 from dds.client.stores.catalog.sync import LABEL

@@ -489,12 +489,12 @@ class Client:
             InputError: neither a site nor a ContentID.
             NotFoundError: nothing is published there. UnavailableError: too few holders of the name answer.
         """
-        from dds.client.sites.site_head import label_of
+        from dds.client.sites.site_head import site_address
         from dds.client.sites.sites import site_names
 
         client, _ = self._opened()
         if "/" not in content and content in await site_names(client):
-            content = client.heads.key(label_of(content)).name
+            content = (await site_address(client, content)).name
         text, named = await self._follow(content), find_name(content)
         link = parse_path(text)
         if named is None or not (named.before or named.host):

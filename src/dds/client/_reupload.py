@@ -16,10 +16,19 @@ from dds.client.objects.recovery import RecoveryResult
 from dds.client.objects.renewal import RenewalOffer, Renewed
 from dds.client.payment.offers import Confirm, accept
 from dds.client.replicated.heads.anchors import is_anchor
-from dds.client.replicated.heads.keys import HeadKey
+from dds.client.replicated.heads.keys import HeadKey, PublicHead
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import SiteHead, build_head_key, label_of, read_head, recall_head, write_head
+from dds.client.sites.site_head import (
+    SiteHead,
+    anchors_of,
+    build_head_key,
+    find_site,
+    label_of,
+    read_head,
+    recall_head,
+    write_head,
+)
 from dds.client.sites.site_parts import site_parts
 from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger_client.spending import counting
@@ -29,6 +38,7 @@ from dds.protocol._references import ADDRESS_PREFIX, Role, foremost
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import private_directory
+from dds.storage.homes.working_key import working_key_of
 from dds.wire.rooms import Room
 
 NOT_COPIED_HINT: Final = "publish a site again; for buckets: dds s3 repair; for the catalog: dds catalog sync --rebuild"
@@ -95,6 +105,9 @@ async def _site_head(client: ClientSession, anchor: ContentNote) -> SiteHead | N
 
     if (name := anchor.references[0].owner).startswith(ADDRESS_PREFIX):
         return None
+    if working_key_of(client.home) is not None:
+        head = await find_site(client, name, lambda _, key: newest(key))
+        return head if anchor.cid in anchors_of(head) and head.record is not None else None
     head = await newest(client.heads.key(label_of(name)))
     if head.key.anchor.content != anchor.cid and head.history.build_salt:
         head = await newest(build_head_key(client, name, head.history.build_salt))
@@ -105,6 +118,10 @@ async def _store_address(
     client: ClientSession, anchor: ContentNote, head: SiteHead, options: PutOptions, confirm: Confirm
 ) -> PutResult:
     options = replace(options, version_name="", dedup="off", private=False)
+    if head.delegation is not None and anchor.cid != head.key.anchor.content:
+        stored = await client.put_anchor(anchor.name, Room(head.delegation.address), options, confirm)
+        await client.heads.offer(PublicHead(head.key.label, head.delegation.address), head.delegation.record)
+        return stored
     stored = await client.put_anchor(anchor.name, Room(head.key.signer.public), options, confirm)
     now = await read_head(client, head.key)
     head = head if now.record is None else now

@@ -14,7 +14,7 @@ from dds.client.links import parse_link
 from dds.client.read.by_digest import listed_upload, search_file
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import find_site, label_of
+from dds.client.sites.site_head import find_site, known_heads, site_address
 from dds.client.target_links import TargetLink, listed_names, parse_target
 from dds.client.undo.removed import Removed, find_removed
 from dds.client.write.local_puts import held_here, notes_of
@@ -163,7 +163,7 @@ class Targets:
             return _Target([large or cid_from_digest(bytes.fromhex(link.digest), RAW)])
         for site in await self._sites():
             with suppress(InputError):  # a file that is only named like an address
-                if self._client.heads.key(label_of(site)).name == link.address:
+                if (await site_address(self._client, site)).name == link.address:
                     return replace(await self._site(site), paths=link.paths)
         anchors, versions, value = await self._look_up(link.address)
         further = parse_target(value)
@@ -230,17 +230,17 @@ class Targets:
         removed = [CID(each.content) for each in await self._tombstones() if site_of(each) == site]
         versions = []
         try:
-            history = (await find_site(self._client, site)).history
-            versions = [CID(each.content) for each in history.versions]
-            if history.parent:
+            head = await find_site(self._client, site)
+            versions = [CID(each.content) for each in head.history.versions]
+            if head.has_build_key:
                 self.notes.append(f"{site} has a build key, which pays for its own versions: repeat this in a home that has it")
         except DDSError as error:
             self.notes.append(f"versions of {site} that this home has not stored may stay readable: {error.message}")
         # A build server's version that this home has renewed is listed by its ContentID.
         notes = await asyncio.to_thread(catalog.contents_of, versions)
         adopted = [note.cid for note in notes if all(each.name == cid_text(note.cid) for each in note.references)]
-        anchor = self._client.heads.key(label_of(site)).anchor.content
-        return _Target(_united([listed, adopted]), _united([removed, versions]), [anchor], site)
+        anchors = [each.anchor.content for each in await known_heads(self._client, site)]
+        return _Target(_united([listed, adopted]), _united([removed, versions]), anchors, site)
 
     def _listed(self, site: str) -> list[CID]:
         return [note.cid for role in (Role.VERSION, Role.ADDRESS) for note in self._client.catalog.referred(role, site)]

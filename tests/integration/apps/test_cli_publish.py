@@ -20,10 +20,10 @@ from dds import InputError, SyncClient
 from dds.api.filesystem import DDSFileSystem
 from dds.api.sync import LoopThread
 from dds.apps.cli.main import run
+from dds.client.keys.build_keys import create_build_key, revoke_build_key
 from dds.client.objects.home_terms import contract_of
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import open_client
-from dds.client.sites.build_keys import create_build_key, revoke_build_key
 from dds.client.sites.site_head import change_site, find_site
 from dds.client.sites.sites import publish, show_site
 from dds.gateway.hosting import Settings, hosting

@@ -12,12 +12,12 @@ import pytest
 from dds.client import _removing as removing
 from dds.client._catalog_check import check_catalog
 from dds.client.buckets.store import open_store
+from dds.client.keys.build_keys import create_build_key
 from dds.client.payment._executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites import sites
-from dds.client.sites.build_keys import create_build_key
 from dds.client.sites.sites import publish, rollback, site_contents
 from dds.client.uploads.store import Received, open_uploads
 from dds.client.write._earlier_copy import Replacement

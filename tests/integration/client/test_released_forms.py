@@ -11,8 +11,8 @@ from dds.client.move.usage import Job, Live
 from dds.client.pay.put_escrow import PutEscrow
 from dds.protocol.lacking import is_eager
 
+from dds.client.keys.build_keys import BuildKey
 from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.sites.build_keys import BuildKey
 from dds.content.block import child_positions
 from dds.content.dagpb import PBLink
 from dds.gateway.errors import Refusal

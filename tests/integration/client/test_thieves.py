@@ -4,9 +4,9 @@ from contextlib import closing
 
 import pytest
 
+from dds.client.keys.build_keys import create_build_key, revoke_build_key
 from dds.client.read.private import PlainContents
 from dds.client.session import open_client
-from dds.client.sites.build_keys import create_build_key, revoke_build_key
 from dds.client.sites.site_head import label_of
 from dds.client.sites.sites import publish
 from dds.primitives.errors import LedgerRefused, PrivateError

@@ -17,9 +17,9 @@ import pytest
 
 from dds.apps.cli.admin.doctor_servers import examine_servers
 from dds.apps.cli.main import run
+from dds.client.keys.build_keys import create_build_key
 from dds.client.results import PutOptions
 from dds.client.session import open_client
-from dds.client.sites.build_keys import create_build_key
 from dds.client.sites.sites import publish
 from dds.node.node import open_node
 from dds.primitives.cid import cid_text

@@ -6,9 +6,8 @@ Source: docs/spec/keys.md.
 from __future__ import annotations
 
 import asyncio
-import shutil
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from collections.abc import Callable
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -17,12 +16,13 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.keys import objects, stores
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, read_ring, secret_of
-from dds.client.keys.succession import Succession
+from dds.client.keys.sites import inherit_sites
+from dds.client.keys.succession import SCRATCH, Succession, scratch_client
 from dds.client.keys.switching import switch_home
 from dds.client.objects.home_terms import all_contents
 from dds.client.payment._executor import Executor
 from dds.client.payment._holds import locked
-from dds.client.session import ClientSession, open_client
+from dds.client.session import open_client
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import account_text
@@ -32,14 +32,12 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
-from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
 from dds.storage.homes.working_key import KeyInfo, derive_working_key
 from dds.wire.catalog import Changes
 
 RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
 PROBLEMS_SHOWN_MAX: Final = 5
 ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
-SCRATCH: Final = "succession"
 
 
 @dataclass(frozen=True, slots=True)
@@ -182,7 +180,7 @@ async def _succeed(
     is_finished = await journal.finished_ms() is not None
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(locked(home.root / f"{SCRATCH}.lock", 0, "this home is changing a key", shared=False))
-        old = await stack.enter_async_context(open_client(home) if former is None else _scratch(home, "old", former))
+        old = await stack.enter_async_context(open_client(home) if former is None else scratch_client(home, "old", former))
         if former is None and not is_finished and await old.catalog_sync.is_on():
             await old.catalog_sync.pull(is_patient=True)
         if former is None and (jobs := await asyncio.to_thread(old.catalog.jobs.resumable, network.now_ms())):
@@ -198,7 +196,7 @@ async def _succeed(
                 await executor.transfer(new_key.public, lent)
         money = await balance_of(ledger, new_key.public)
         unlimited = replace(heir.config, unattended_limit=max(money, heir.config.unattended_limit))
-        new = await stack.enter_async_context(_scratch(home, "new", BuildSecret("", heir.seed, unlimited, heir.info)))
+        new = await stack.enter_async_context(scratch_client(home, "new", BuildSecret("", heir.seed, unlimited, heir.info)))
         succession = Succession(root, old, new, since_ms, options.give_up_unreachable)
         try:
             await _run_steps(home, succession, options, is_finished=is_finished)
@@ -244,6 +242,7 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     if not is_finished:
         await objects.inherit_posts(succession)
     options.on_step("taking over sites, buckets and uploads")
+    await inherit_sites(succession, is_finished=is_finished)
     await stores.inherit_stores(succession, is_finished=is_finished)
     await objects.inherit_unverified(succession)
     await objects.inherit_unlisted(succession)
@@ -267,20 +266,6 @@ def _local_catalog(home: Home, key: SigningKey, *, only_pending: bool) -> Change
     with Catalog(home.catalog_file) as catalog:
         state = SyncState(catalog.database)
         return ({} if only_pending else state.synchronized()) | state.pending(with_pins=True)
-
-
-@asynccontextmanager
-async def _scratch(home: Home, name: str, secret: BuildSecret) -> AsyncIterator[ClientSession]:
-    """A session in a temporary home. Only what reaches the network lasts, so another machine can finish the work."""
-    directory = home.root / f"{SCRATCH}-{name}"
-    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-    try:
-        made = await asyncio.to_thread(secret.make_home, directory)
-        await asyncio.to_thread(lambda: save_known_nodes(made.known_nodes_file, load_known_nodes(home.known_nodes_file)))
-        async with open_client(made) as client:
-            yield client
-    finally:
-        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
 async def _install(home: Home, outcome: Outcome) -> Outcome:

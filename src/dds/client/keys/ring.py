@@ -11,6 +11,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network, open_network
 from dds.client.payment.books import find_all
+from dds.client.sites.delegation import spare_addresses
 from dds.ledger.key_records import WorkingKey
 from dds.ledger.records import ACCOUNTS, KEY_RINGS, UPGRADE, WORKING_KEYS
 from dds.ledger.versions import Rules
@@ -30,6 +31,7 @@ _NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
 class Ring:
     keys: dict[bytes, WorkingKey]  # by account, oldest first
     heir: bytes  # the key to which the root itself has moved, if any
+    build_keys: dict[bytes, WorkingKey]  # not among `keys`: they have their sites' names, and no generations
 
     def named(self, name: str) -> list[bytes]:
         """All generations. Raises NotFoundError."""
@@ -65,8 +67,10 @@ def key_name(text: str) -> str:
 async def read_ring(ledger: LedgerClient, root: bytes) -> Ring:
     """Empty before rules 10."""
     if (ring := await ledger.find(KEY_RINGS, root)) is None:
-        return Ring({}, b"")
-    return Ring(dict(zip(ring.keys, await find_all(ledger, WORKING_KEYS, ring.keys), strict=True)), ring.heir)
+        return Ring({}, b"", {})
+    keys = dict(zip(ring.keys, await find_all(ledger, WORKING_KEYS, ring.keys), strict=True))
+    build_keys = {account: key for account, key in keys.items() if any(key.salt[: SALT_BYTES // 2])}  # random, not a number
+    return Ring({account: key for account, key in keys.items() if account not in build_keys}, ring.heir, build_keys)
 
 
 async def balance_of(ledger: LedgerClient, account: bytes) -> int:
@@ -79,7 +83,9 @@ def secret_of(root: SigningKey, name: str, salt: bytes, config: ClientConfig) ->
     key = derive_working_key(root, name, salt)
     default = ClientConfig(config.network)
     config = replace(config, host=default.host, lan_host=default.lan_host)
-    return BuildSecret("", key.seed, config, KeyInfo(root.public, name, salt, key.public))
+    return BuildSecret(
+        "", key.seed, config, KeyInfo(root.public, name, salt, key.public, spare_addresses(root, key, config.network))
+    )
 
 
 @asynccontextmanager

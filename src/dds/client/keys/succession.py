@@ -6,21 +6,43 @@ Source: docs/spec/keys.md, "Succession".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+import shutil
+from collections.abc import AsyncIterator, Collection, Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from typing import Final
 
 from msgspec.structs import replace
 
 from dds.client.keys.manifests import inherit_objects
 from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment._executor import Executor
-from dds.client.session import ClientSession
+from dds.client.session import ClientSession, open_client
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.storage.client_state.sync_state import SyncState
+from dds.storage.homes.build_home import BuildSecret
+from dds.storage.homes.home import Home
+from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
 from dds.wire.catalog import Entry
+
+SCRATCH: Final = "succession"
+
+
+@asynccontextmanager
+async def scratch_client(home: Home, name: str, secret: BuildSecret) -> AsyncIterator[ClientSession]:
+    """A session in a temporary home. Only what reaches the network lasts, so another machine can finish the work."""
+    directory = home.root / f"{SCRATCH}-{name}"
+    await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
+    try:
+        made = await asyncio.to_thread(secret.make_home, directory)
+        await asyncio.to_thread(lambda: save_known_nodes(made.known_nodes_file, load_known_nodes(home.known_nodes_file)))
+        async with open_client(made) as client:
+            yield client
+    finally:
+        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
 @dataclass(slots=True)

@@ -19,6 +19,7 @@ from dds.ledger.records import PARAMS, PAUSES, POINT_SERIES, RESTORE_POINTS, UPG
 from dds.ledger.versions import Rules
 from dds.primitives.errors import InputError, LimitError
 from dds.primitives.hashing import tagged_hash
+from dds.primitives.keys import SigningKey
 from dds.protocol.restoring import UndoPeriod, notice_period
 from dds.protocol.terms import epoch_begins_ms
 from dds.wire.ledger import MarkRestorePoint
@@ -52,11 +53,12 @@ async def undo_period(network: Network) -> UndoPeriod:
 class RestorePoints:
     """One series. All methods raise RemoteError or UnavailableError if the ledger is unreachable."""
 
-    def __init__(self, network: Network, scope: str) -> None:
+    def __init__(self, network: Network, scope: str, key: SigningKey | None = None) -> None:
         self._network = network
-        self._secret = tagged_hash(b"dds/restore-secret/v1", network.key.seed, scope.encode())
+        self._key = key or network.key
+        self._secret = tagged_hash(b"dds/restore-secret/v1", self._key.seed, scope.encode())
         self._scope = tagged_hash(b"dds/restore-scope/v1", self._secret)
-        self._series = series_id(network.key.public, self._scope)
+        self._series = series_id(self._key.public, self._scope)
 
     async def is_supported(self) -> bool:
         ledger = self._network.configured_ledger()
@@ -72,7 +74,7 @@ class RestorePoints:
         salt = os.urandom(SALT_BYTES)
         plain = self._network.now_ms().to_bytes(TIME_BYTES, "big") + note
         sealed = salt + self._cipher(salt).encrypt(_NONCE, plain, None)
-        await ledger.submit(self._network.key, MarkRestorePoint(self._scope, sealed))
+        await ledger.submit(self._key, MarkRestorePoint(self._scope, sealed))
 
     async def newest(self) -> Point | None:
         return next(iter(await self._read(slice(-1, None))), None)

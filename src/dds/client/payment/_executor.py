@@ -272,9 +272,9 @@ class Executor:
             self.key, AddKey(key.public, key.sign_tagged(KEY_CONSENT_TAG, network, self.key.public), name, salt)
         )
 
-    async def revoke_key(self, account: bytes, heir: bytes, since_ms: int | None = None) -> None:
+    async def revoke_key(self, account: bytes, heir: bytes, since_ms: int | None = None, *, passes_budget: bool = True) -> None:
         """The heir gets the account's settings as they were at `since_ms`."""
-        await self.ledger.submit(self.key, RevokeKey(account, heir, built_in_contracts(), since_ms))
+        await self.ledger.submit(self.key, RevokeKey(account, heir, built_in_contracts(), since_ms, passes_budget))
 
     async def move_segments(self, account: bytes, heir: bytes, segments: Collection[SegmentID], take_back: bool) -> None:
         """Segments that have ended are not revived."""

@@ -24,10 +24,10 @@ _written_off: Final = ContextVar[tuple[SegmentID, ...]]("written_off", default=(
 
 
 @contextmanager
-def writing_off(anchor: SegmentID) -> Iterator[None]:
+def writing_off(anchor: SegmentID, *more: SegmentID) -> Iterator[None]:
     """On the owner's word: if this anchor has expired, nothing inside the block waits for its holders."""
     before = _written_off.get()
-    _written_off.set((*before, anchor))
+    _written_off.set((*before, anchor, *more))
     try:
         yield
     finally:

@@ -70,7 +70,7 @@ async def _built_sites(
     for name in sorted(each for each in owners if not each.startswith(ADDRESS_PREFIX)):
         try:
             head = await find_site(client, name)
-            if not (head.history.parent and head.history.versions):
+            if not (head.has_build_key and head.history.versions):
                 continue
             live = CID(head.history.versions[0].content)
             if live not in chosen and not any(each in listed for each in anchors_of(head)):

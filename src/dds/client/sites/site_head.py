@@ -11,19 +11,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.client.objects.restore_points import RestorePoints
 from dds.client.replicated.expired import writing_off
-from dds.client.replicated.heads.keys import HeadKey, derive_key
+from dds.client.replicated.heads.keys import HeadKey, PublicHead, derive_key
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
+from dds.client.sites.delegation import find_delegation, next_spare
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import HeadConflict, InputError, NotFoundError
-from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.keys import SigningKey
+from dds.storage.homes.working_key import derive_working_key, working_key_of
 from dds.wire.codec import encode
 from dds.wire.heads import anchor_of
 from dds.wire.ipns import Record
-from dds.wire.site_history import History, decode_history
+from dds.wire.site_history import Delegation, History, SitePoint, decode_history
 
 LABEL_ENDING: Final = ".site"
 CONFLICTS_MAX: Final = 16
@@ -35,6 +37,11 @@ class SiteHead:
     key: HeadKey
     record: Record | None
     history: History
+    delegation: Delegation | None = None  # in a working home
+
+    @property
+    def has_build_key(self) -> bool:
+        return bool(self.history.parent if self.delegation is None else self.delegation.build_head)
 
     @property
     def address(self) -> str:
@@ -46,25 +53,52 @@ class SiteHead:
         return TTL_S if self.record is None else self.record.ttl_s
 
 
+def is_site_name(text: str) -> bool:
+    return bool(_NAME.fullmatch(text))
+
+
 def label_of(name: str) -> str:
     """Return the label of a site's head. Raises InputError if the name is invalid."""
-    if not _NAME.fullmatch(name):
+    if not is_site_name(name):
         raise InputError(f"not a name for a site: {name[:80]!r}", hint="use up to 63 of a-z, 0-9, '.', '_' and '-', as in blog")
     return name + LABEL_ENDING
 
 
 def build_identity(client: ClientSession, name: str, salt: bytes) -> SigningKey:
     """Derive a build key. The owner can do so at any time, to publish with it or to recover its budget."""
-    return SigningKey(tagged_hash(b"dds/build-key/v1", client.network.key.seed, salt, name.encode()))
+    return derive_working_key(client.network.key, name, salt)
 
 
 def build_head_key(client: ClientSession, name: str, salt: bytes) -> HeadKey:
     return derive_key(build_identity(client, name, salt), client.network.name, label_of(name))
 
 
-def writing_off_site(client: ClientSession, name: str) -> AbstractContextManager[None]:
+def site_key(client: ClientSession, identity: SigningKey, name: str, label: str) -> HeadKey:
+    """An identity's head for the address with `label`. Its anchor is listed under the site's name."""
+    return HeadKey(label_of(name), derive_key(identity, client.network.name, label).signer)
+
+
+def _delegated_key(client: ClientSession, name: str, delegation: Delegation) -> HeadKey:
+    if delegation.build_head is not None:
+        return HeadKey(label_of(name), SigningKey(delegation.build_head))
+    return site_key(client, client.network.key, name, delegation.label)
+
+
+async def known_heads(client: ClientSession, name: str) -> list[HeadKey | PublicHead]:
+    """A site's address, and in a working home the head that it points at. Asks no holder."""
+    own = client.heads.key(label_of(name))
+    if working_key_of(client.home) is None or (delegation := await find_delegation(client, name, ask=False)) is None:
+        return [own]
+    return [PublicHead(own.label, delegation.address), _delegated_key(client, name, delegation)]
+
+
+async def site_address(client: ClientSession, name: str) -> HeadKey | PublicHead:
+    return (await known_heads(client, name))[0]
+
+
+def writing_off_site(client: ClientSession, name: str, *known: HeadKey | PublicHead) -> AbstractContextManager[None]:
     """Inside the block, an expired address whose holders do not answer starts again, without its history."""
-    return writing_off(client.heads.key(label_of(name)).anchor.segment)
+    return writing_off(client.heads.key(label_of(name)).anchor.segment, *(each.anchor.segment for each in known))
 
 
 async def read_head(client: ClientSession, key: HeadKey) -> SiteHead:
@@ -81,7 +115,7 @@ def _head_of(key: HeadKey, record: Record | None) -> SiteHead:
 
 
 def anchors_of(head: SiteHead) -> list[CID]:
-    """The objects that keep a site's address alive: the head's anchor, and the owner's if the head is a build key's."""
+    """The objects that keep a site's address alive: the head's anchor, and that of the address that points at it."""
     parent = ed25519_public(head.history.parent)
     return [head.key.anchor.content, *([anchor_of(parent).content] if parent else [])]
 
@@ -94,7 +128,14 @@ async def find_site(
     Raises:
         InputError, UnavailableError, FormatError
     """
-    own = await read(client, client.heads.key(label_of(name)))
+    label = label_of(name)
+    if working_key_of(client.home) is not None:
+        delegation = await find_delegation(client, name, ask=read is not recall_head) or await next_spare(client, name)
+        if delegation is not None:
+            head = await read(client, _delegated_key(client, name, delegation))
+            history = replace(head.history, parent=PublicHead(label, delegation.address).name)
+            return SiteHead(head.key, head.record, history, delegation)
+    own = await read(client, client.heads.key(label))
     if not own.history.build_salt or own.history.is_revoked:
         return own
     built = await read(client, build_head_key(client, name, own.history.build_salt))
@@ -110,9 +151,16 @@ def require_published(head: SiteHead, name: str) -> SiteHead:
     return head
 
 
+def require_unmoved(head: SiteHead, name: str) -> SiteHead:
+    """Raise InputError if this is an address that the root has delegated."""
+    if head.history.parent == head.key.name:
+        raise InputError(f"the site {name} has moved to a working key", hint="move this home too: dds key protect")
+    return head
+
+
 def require_unrevoked(head: SiteHead, name: str) -> SiteHead:
     """Raise InputError if this is the head of a build key that is revoked, or is being revoked."""
-    if head.history.is_revoked:
+    if require_unmoved(head, name).history.is_revoked:
         raise InputError(
             f"the build key of {name} has been revoked, so nothing was published",
             hint=f"a build server needs a new key; the owner completes an interrupted revocation with: dds site revoke {name}",
@@ -126,7 +174,22 @@ async def write_head(
     """Point at the newest version, or at `path`. Raises as `Heads.update`."""
     path = path or f"/ipfs/{cid_text(CID(history.versions[0].content))}"
     record = await client.heads.update(head.key, head.record, path, note=encode(history), ttl_s=ttl_s or head.ttl_s)
-    return SiteHead(head.key, record, history)
+    return SiteHead(head.key, record, history, head.delegation)
+
+
+async def commit_head(client: ClientSession, head: SiteHead, history: History, ttl_s: int | None = None) -> SiteHead:
+    """As `write_head`. A head that a revocable key signs also gets a restore point, which the ledger refuses to a revoked key.
+    So a publication is either included in a revocation or fails.
+    """
+    after = await write_head(client, head, history, ttl_s)
+    assert after.record is not None
+    if history.parent and await (points := RestorePoints(client.network, head.key.name)).is_supported():
+        await points.mark(encode(SitePoint(after.record.sequence, after.ttl_s, history.abridged)))
+    if head.delegation is not None:  # the address may be new, or have new holders
+        address = await client.heads.offer(PublicHead(head.key.label, head.delegation.address), head.delegation.record)
+        if address.path != f"/ipns/{head.key.name}":
+            raise HeadConflict(f"the address of {head.key.label} now leads to another key", hint="publish it again")
+    return after
 
 
 async def note_rollbacks(client: ClientSession, history: History, dropped: Collection[CID]) -> None:
@@ -146,7 +209,7 @@ async def change_site(
     """Apply `change` to the newest history, retrying after each conflict. Returns the head before and after."""
     for _ in range(CONFLICTS_MAX - 1):
         try:
-            return head, await write_head(client, head, await change(require_unrevoked(head, name)), ttl_s)
+            return head, await commit_head(client, head, await change(require_unrevoked(head, name)), ttl_s)
         except HeadConflict:
             head = await find_site(client, name)
-    return head, await write_head(client, head, await change(require_unrevoked(head, name)), ttl_s)
+    return head, await commit_head(client, head, await change(require_unrevoked(head, name)), ttl_s)

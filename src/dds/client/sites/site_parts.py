@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import SiteHead, anchors_of, find_site, label_of, recall_head
+from dds.client.sites.site_head import SiteHead, anchors_of, find_site, recall_head, site_address
 from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
@@ -31,7 +31,7 @@ async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePar
     parts: list[SitePart] = []
     for name in await site_names(client):
         try:
-            parts.append(SitePart(client.heads.key(label_of(name)).anchor.content, name, "address"))
+            parts.append(SitePart((await site_address(client, name)).anchor.content, name, "address"))
         except InputError:  # a file that is only named like an address
             continue
         head, is_current = await _head(client, name, ask=ask)

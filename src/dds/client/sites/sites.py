@@ -25,10 +25,12 @@ from dds.client.payment.put_terms import TERM
 from dds.client.reader import silent
 from dds.client.replicated.heads.anchors import ANCHOR_ENDING
 from dds.client.replicated.heads.holders import ledger_group
+from dds.client.replicated.heads.keys import PublicHead
 from dds.client.replicated.heads.names import TTL_S_MAX
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import address_until_ms, with_address
+from dds.client.sites.delegation import claim, require_address
 from dds.client.sites.endowed_term import (
     copies_kept,
     endowed_among,
@@ -107,7 +109,7 @@ class Publication:
 
 
 def site_of(name: str, head: SiteHead) -> Site:
-    return Site(name, head.address, head.ttl_s, head.history.keep, head.history.versions, bool(head.history.parent))
+    return Site(name, head.address, head.ttl_s, head.history.keep, head.history.versions, head.has_build_key)
 
 
 def catalog_names(name: str) -> tuple[str, str]:
@@ -140,9 +142,7 @@ async def _dates(client: ClientSession, head: SiteHead) -> tuple[int, int]:
 
     def end_of(books: LedgerSnapshot) -> int:
         return min(
-            max(
-                (each.end_epoch for each in paying(entry) if head.history.parent or each.contract in books.contracts), default=0
-            )
+            max((each.end_epoch for each in paying(entry) if head.has_build_key or each.contract in books.contracts), default=0)
             for entry in books.segments.values()
         )
 
@@ -215,6 +215,7 @@ async def publish(
         raise InputError(f"this build key publishes only the site {only}, not {name}", hint=f"pass --name {only}")
     await client.refresh_catalog()
     head = require_unrevoked(await find_site(client, name), name)
+    require_address(client, head.delegation)
     await _use_build_catalog(client, head)
     replaced = CID(head.history.versions[0].content) if head.history.versions else None
     may_be_empty = allow_empty or replaced is None or not head.history.versions[0].size_bytes
@@ -275,7 +276,7 @@ async def _store_as_long(
 
 async def _use_build_catalog(client: ClientSession, head: SiteHead) -> None:
     """A build server may start clean each time, so only a catalog on the network tells it which versions it pays for."""
-    is_builder = head.history.parent and head.key.name == client.heads.key(head.key.label).name
+    is_builder = head.has_build_key and head.key.name == client.heads.key(head.key.label).name
     if is_builder and catalog_mode(client.home) == CatalogMode.UNSET:
         await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
         await client.refresh_catalog()
@@ -458,9 +459,12 @@ async def pay_for(
 
 async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, until_ms: int | None) -> None:
     """Keep the address paid as long as the version. A build server also renews the owner's head."""
+    if head.delegation is not None:
+        await claim(client, head.key.label.removesuffix(LABEL_ENDING), head.delegation)
+        await client.heads.keep(PublicHead(head.key.label, head.delegation.address), like, until_ms)
     await client.heads.keep(head.key, like, until_ms)
     parent = ed25519_public(head.history.parent)
-    if parent is None or (ledger := client.network.configured_ledger()) is None:
+    if parent is None or head.delegation is not None or (ledger := client.network.configured_ledger()) is None:
         return
     own = client.heads.key(head.key.label)
     if own.signer.public != parent or await ledger_group(ledger, own.anchor.segment) is not None:

@@ -17,7 +17,7 @@ from typing import Final
 from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import find_site, label_of
+from dds.client.sites.site_head import find_site, site_address
 from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.posts import choice as posts
 from dds.client.uploads import store as uploads
@@ -153,16 +153,15 @@ class LiveObjects:
             yield [anchor, *(part(CID(each.content)) for each in packs)]
 
     async def _of_site(self, name: str) -> AsyncGenerator[list[Live], None]:
-        if not await self._is_kept(self._client.heads.key(label_of(name)).anchor):
+        if not await self._is_kept((await site_address(self._client, name)).anchor):
             return
-        history = (await find_site(self._client, name)).history
+        head = await find_site(self._client, name)
+        history = head.history
         if history.parent and history.is_revoked:  # a build key's home, whose owner has taken the site back
             return
         self.sites += 1
         yield [
-            Live(
-                CID(each.content), f"version {each.number} of {name}", may_be_gone=at > 0, has_other_payer=bool(history.parent)
-            )
+            Live(CID(each.content), f"version {each.number} of {name}", may_be_gone=at > 0, has_other_payer=head.has_build_key)
             for at, each in enumerate(history.versions)
         ]
 

@@ -13,7 +13,7 @@ from typing import Final
 from dds.client.replicated.heads.anchors import ANCHOR_ENDING
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import label_of
+from dds.client.sites.site_head import known_heads, label_of
 from dds.client.sites.sites import Site, show_site, site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
@@ -121,5 +121,5 @@ async def address_cost(client: ClientSession, name: str, term: str) -> list[str]
         found = await client.explain(path, PutOptions(term=term, private=False))
     if found.offer is None:
         return [f"The address may need paying too, and cannot be quoted: {found.no_offer}."]
-    cost = short_tokens(found.offer.quote.total, up=True)
+    cost = short_tokens(found.offer.quote.total * len(await known_heads(client, name)), up=True)
     return [f"The address costs about {cost} extra, unless it is already paid for as long as this version."]

@@ -33,6 +33,7 @@ from dds.ledger.records import (
     Account,
     Contract,
     Course,
+    RenewalBudget,
     Segment,
     SponsorEntry,
     Table,
@@ -88,7 +89,10 @@ def revoke_key(state: State, tx: Tx, body: RevokeKey) -> None:
     for identifier in dict.fromkeys([*(contract_id(account, name) for name in body.classes), *changed]):
         if state.find(CONTRACTS, identifier) is not None:
             _pass_contract(state, identifier, heir)
-    _pass_entry(state, RENEWAL_BUDGETS, account, heir)
+    if body.passes_budget:
+        _pass_entry(state, RENEWAL_BUDGETS, account, heir)
+    else:
+        state.put(RENEWAL_BUDGETS, account, RenewalBudget())
     _pass_entry(state, MOVE_BUDGETS, account, heir, "pool", "spent", "moves")
     if (deposit := state.find(DEPOSITS, account)) is not None:  # a withdrawal must not take over the heir's earlier date
         state.put(DEPOSITS, account, replace(deposit, amount=deposit.amount + deposit.leaving, leaving=0, release_epoch=0))

@@ -27,6 +27,7 @@ class RevokeKey(Body, frozen=True, tag=3):
     heir: ID
     classes: Annotated[list[Label], Meta(max_length=BATCH_MAX)]  # of contracts, which the ledger cannot list
     since_ms: Amount | None = None  # settings that the key has changed since then are set back
+    passes_budget: bool = True  # False: its renewal budget ends, as a build key's must not become its owner's
 
 
 class MoveSegments(Body, frozen=True, tag=4):

@@ -87,7 +87,9 @@ def revoke(
     Undoes what a thief has done within the notice period, 14 days by default. The new key has the same name. A new home gets it
     at once, as does one that had the old key.
     """
+    from dds.apps.cli.content.site import take_back
     from dds.client.keys import procedure
+    from dds.client.keys.build_keys import is_build_key
     from dds.primitives.moments import parse_moment
     from dds.runtime.dates import date_text
     from dds.storage.disk.clock import wall_clock_ms
@@ -100,6 +102,9 @@ def revoke(
     home = session.open_home()
     undoing = "" if since_ms is None else f", and undo its changes since the last restore point before {date_text(since_ms)}"
     confirm(session, f"Revoke {name} on all machines{undoing}?", yes=yes)
+    if run_async(is_build_key(home, root, name), verbose=session.verbose):
+        take_back(session, name, root, since_ms, discard=False, yes=yes)
+        return
     _succeed(session, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
     session.say(f"the old key is revoked; for another machine, this prints the new one: dds key add {name} --backup FILE")
 
@@ -192,6 +197,7 @@ def fund(
 
 def status(session: Session, backup: BackupOption = None, passphrase_file: PassphraseOption = None) -> None:
     """List your working keys with their balance and last transaction."""
+    from dds.client.keys.build_keys import unlisted_keys
     from dds.client.keys.ring import as_root, balance_of, read_ring
     from dds.ledger.records import PARAMS
     from dds.storage.homes.working_key import working_key_of
@@ -206,13 +212,15 @@ def status(session: Session, backup: BackupOption = None, passphrase_file: Passp
         async with as_root(home, key) as (_, ledger):
             (params,) = await ledger.find_many([(PARAMS, b"")])
             ring = await read_ring(ledger, root)
-            money = {account: await balance_of(ledger, account) for account in (root, *ring.keys)}
+            build_keys = await unlisted_keys(home, root) | ring.build_keys
+            money = {account: await balance_of(ledger, account) for account in (root, *ring.keys, *build_keys)}
         rows = [("(root)", "in this home" if here == root else "", short_tokens(money[root]), "", account_text(root))]
         keys = []
-        for account, each in ring.keys.items():
+        for account, each in (ring.keys | build_keys).items():
             is_revoked = each.revoked_epoch >= 0
             state = ("revoked" if is_revoked else "active") + ", in this home" * (account == here)
-            last = epoch_date(each.active_epoch, params)
+            state += ", build key" * (account in build_keys)
+            last = epoch_date(each.active_epoch, params) if each.active_epoch >= 0 else ""
             rows.append((each.name, state, short_tokens(money[account]), last, account_text(account)))
             facts = {"balance": money[account], "active_epoch": each.active_epoch, "is_here": account == here}
             keys.append({"name": each.name, "account": account, "is_revoked": is_revoked, **facts})

@@ -90,9 +90,10 @@ def publish(
     async def work(client: ClientSession) -> Publication:
         from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.sites import sites
-        from dds.client.sites.site_head import writing_off_site
+        from dds.client.sites.site_head import known_heads, writing_off_site
 
-        with progress_on(session) as report, writing_off_site(client, name) if give_up_unreachable else nullcontext():
+        giving_up = writing_off_site(client, name, *await known_heads(client, name)) if give_up_unreachable else nullcontext()
+        with progress_on(session) as report, giving_up:
             done = await sites.publish(
                 client,
                 path,

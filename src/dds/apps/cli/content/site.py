@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
 from dds.apps.cli.common.session import Session, command, command_hint, group, with_client
 from dds.apps.cli.content.publish import dnslink_line, site_fields, tell_publication, with_build_key
 from dds.apps.cli.content.renew import quote_prompt
@@ -22,6 +23,7 @@ if TYPE_CHECKING:
     from dds.client.objects.listing import ContentRow
     from dds.client.session import ClientSession
     from dds.client.sites.sites import Site
+    from dds.primitives.keys import SigningKey
 
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The site, as given to 'dds publish --name'.")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")]
@@ -40,7 +42,7 @@ def list_sites(session: Session) -> None:
     from dds.client.objects.stored_until import first_to_end, until_fields
 
     async def work(client: ClientSession) -> list[tuple[str, str, ContentRow | None]]:
-        from dds.client.sites.site_head import label_of
+        from dds.client.sites.site_head import site_address
         from dds.client.sites.site_parts import site_parts
         from dds.client.sites.sites import site_names
 
@@ -50,7 +52,7 @@ def list_sites(session: Session) -> None:
         return [
             (
                 name,
-                f"/ipns/{client.heads.key(label_of(name)).name}",
+                f"/ipns/{(await site_address(client, name)).name}",
                 first_to_end(dates[part.content] for part in needed if part.site == name and part.content in dates),
             )
             for name in names
@@ -138,16 +140,19 @@ def key(
         typer.Option("--out", "-o", metavar="DIR", help="Write a home for the build server instead of printing the key."),
     ] = None,
     budget: Annotated[str, typer.Option(metavar="AMOUNT", help="Tokens to move to its account; it can spend no more.")] = "0",
+    backup: BackupOption = None,
+    passphrase_file: PassphraseOption = None,
 ) -> None:
     """Make a key that lets a build server publish this site.
 
     Prints one line, for the CI secret DDS_BUILD_KEY. The key cannot touch your other sites, your content or your account.
     'dds site revoke' ends it.
     """
-    from dds.client.sites.build_keys import create_build_key
+    from dds.client.keys.build_keys import create_build_key
 
     units, config = parse_tokens(budget), session.open_home().client_config()
-    made = with_client(session, lambda client: create_build_key(client, name, units, config, out))
+    root = None if backup is None else root_key(session, backup, passphrase_file)
+    made = with_client(session, lambda client: create_build_key(client, name, units, config, out, root=root))
     home, secret = (None, made.secret.text()) if out is None else (str(out), None)
     data = {**site_fields(made.site), "home": home, "key": secret, "account": made.account, "budget": units}
     session.result(data, home or secret or "")
@@ -166,15 +171,25 @@ def revoke(
         bool, typer.Option("--discard", help="Ignore what the key has published: go back to the versions from before it.")
     ] = False,
     yes: YesOption = False,
+    backup: BackupOption = None,
+    passphrase_file: PassphraseOption = None,
 ) -> None:
     """Revoke a site's build key and take back its budget.
 
     The site stays at its newest version, which this home pays for from now on.
     """
-    from dds.client.sites.build_keys import revoke_build_key
+    take_back(
+        session, name, None if backup is None else root_key(session, backup, passphrase_file), None, discard=discard, yes=yes
+    )
+
+
+def take_back(session: Session, name: str, root: SigningKey | None, since_ms: int | None, *, discard: bool, yes: bool) -> None:
+    from dds.client.keys.build_keys import revoke_build_key
 
     confirm = quote_prompt(session, "Pay for the newest version and revoke the key?", accept=yes)
-    done = with_client(session, lambda client: revoke_build_key(client, name, discard=discard, confirm=confirm))
+    done = with_client(
+        session, lambda client: revoke_build_key(client, name, discard=discard, confirm=confirm, root=root, since_ms=since_ms)
+    )
     returned = f"; {format_tokens(done.returned)} came back" if done.returned else ""
     text = f"revoked the build key of {name}, which is at version {done.site.versions[0].number}{returned}"
     session.result({**site_fields(done.site), "returned": done.returned}, text)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from dds.client.discovery.network import Network
 from dds.client.replicated.expired import expired_presence, unanswered
 from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
-from dds.client.replicated.heads.keys import HeadKey
+from dds.client.replicated.heads.keys import HeadKey, PublicHead
 from dds.client.results import PutOptions, PutResult
 from dds.content.anchors import find_anchor
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
@@ -54,14 +54,14 @@ class Anchors:
     def __init__(self, network: Network, catalog: Catalog, payer: Payer) -> None:
         self._network, self._catalog, self._payer = network, catalog, payer
 
-    async def keep(self, key: HeadKey, like: PutOptions, until_ms: int | None) -> None:
+    async def keep(self, key: HeadKey | PublicHead, like: PutOptions, until_ms: int | None) -> None:
         """See `Heads.keep`."""
         ledger, anchor = self._network.configured_ledger(), key.anchor
         if ledger is None:
-            if (await self.claimed(anchor.segment, like, key.signer.public)).certain() is None:
+            if (await self.claimed(anchor.segment, like, key.public)).certain() is None:
                 await self._put(key, like)
         elif await ledger_group(ledger, anchor.segment) is None:
-            if not await self.revive(key.label + ANCHOR_ENDING, Room(key.signer.public), like.term, until_ms):
+            if not await self.revive(key.label + ANCHOR_ENDING, Room(key.public), like.term, until_ms):
                 await self._put(key, like)
         else:
             await self.extend(key.label, anchor.content, like.term, until_ms)
@@ -131,10 +131,10 @@ class Anchors:
         ledger = self._network.configured_ledger()
         return ledger is not None and await Reviver(self._network, self._catalog, ledger).was_removed(content)
 
-    async def _put(self, key: HeadKey, like: PutOptions) -> None:
+    async def _put(self, key: HeadKey | PublicHead, like: PutOptions) -> None:
         options = PutOptions(
             term=like.term, until_ms_min=like.until_ms_min, price_max=like.price_max, dedup="off", private=False
         )
         if like.class_name == CUSTOM_CLASS:  # for a network too small for the default, with no ledger to say so
             options = replace(options, class_name=CUSTOM_CLASS, k=like.k, m=like.m)
-        await self._payer.put_anchor(key.label + ANCHOR_ENDING, Room(key.signer.public), options)
+        await self._payer.put_anchor(key.label + ANCHOR_ENDING, Room(key.public), options)

@@ -15,10 +15,10 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.replicated.heads.anchors import Anchors, Payer
-from dds.client.replicated.heads.keys import HeadKey, derive_key
+from dds.client.replicated.heads.keys import HeadKey, PublicHead, derive_key
 from dds.client.replicated.heads.names import TTL_S, TTL_S_MAX, NameCache
 from dds.client.replicated.heads.resolving import Resolver
-from dds.client.replicated.heads.updating import Update
+from dds.client.replicated.heads.updating import Update, offer
 from dds.client.replicated.heads.uploaded import UploadedNames
 from dds.client.results import PutOptions
 from dds.primitives.errors import InputError, LimitError
@@ -76,7 +76,7 @@ class Heads:
         found = await self._resolver.remembered(key.signer.public)
         return None if found == NOTHING else open_record(ed25519_key(key.signer.public), found.raw)
 
-    async def keep(self, key: HeadKey, like: PutOptions | None = None, until_ms: int | None = None) -> None:
+    async def keep(self, key: HeadKey | PublicHead, like: PutOptions | None = None, until_ms: int | None = None) -> None:
         """Store the head's anchor if it has none; renew it if it ends before `until_ms`, or if this home does not pay for it
         yet. `like` gives the term, price limit and a custom geometry. No quote is shown: it costs as much as 40 KiB.
 
@@ -110,6 +110,12 @@ class Heads:
         await self._resolver.remember(public, record)
         self.names.forget(key.name)
         return open_record(ed25519_key(public), record.raw)
+
+    async def offer(self, head: PublicHead, raw: bytes) -> Record:
+        """Give the holders a record that somebody else has signed. Returns their newest. Raises as `update`."""
+        newest = await offer(self._network, head, verify_record(head.public, raw))
+        self.names.forget(head.name)
+        return open_record(ed25519_key(head.public), newest.raw)
 
     async def close(self) -> None:
         await self.names.close()

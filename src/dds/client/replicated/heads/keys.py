@@ -16,9 +16,29 @@ _LABEL: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,99}")
 
 
 @dataclass(frozen=True, slots=True)
+class PublicHead:
+    """A head that this home can store and pay for, but not sign."""
+
+    label: str
+    public: bytes
+
+    @property
+    def name(self) -> str:
+        return key_text(ed25519_key(self.public))
+
+    @property
+    def anchor(self) -> Anchor:
+        return anchor_of(self.public)
+
+
+@dataclass(frozen=True, slots=True)
 class HeadKey:
     label: str
     signer: SigningKey
+
+    @property
+    def public(self) -> bytes:
+        return self.signer.public
 
     @property
     def name(self) -> str:

@@ -13,7 +13,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.replicated.heads.holders import Poll, ledger_group
-from dds.client.replicated.heads.keys import HeadKey
+from dds.client.replicated.heads.keys import HeadKey, PublicHead
 from dds.primitives.errors import HeadConflict, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.protocol.group import Group
 from dds.protocol.heads import (
@@ -35,6 +35,22 @@ BACKOFF_S_MAX: Final = 4.0
 NONCE_BYTES: Final = 16
 
 Judge = Callable[[Group, Answers, Numbered], Outcome]
+
+
+async def offer(network: Network, head: PublicHead, record: Numbered) -> Numbered:
+    """See `Heads.offer`."""
+    ledger = network.configured_ledger()
+    if ledger is None or (group := await ledger_group(ledger, head.anchor.segment)) is None:
+        raise NotFoundError(f"no node holds the anchor of {head.label}", hint="store it first, with `heads.keep`")
+    poll = Poll(network, head.anchor.segment, head.public, Replica(record=record))
+
+    def is_stored() -> bool:
+        return group.votes(poll.answers, lambda replica: replica.record >= record) >= write_quorum(group.width)
+
+    await poll.ask_group(group, is_stored)
+    if not is_stored():
+        raise NotEnoughNodes(f"too few holders of {head.label} answer", hint="try again when more nodes are online")
+    return poll.newest
 
 
 class Update:

@@ -1,0 +1,117 @@
+"""Tells a working key which address each of its sites has, and gives a new site a spare one.
+
+Only the root signs an address's record. The key keeps a copy, to hand to new holders. Source: docs/spec/keys.md, "Sites".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from dds.client.objects.restore_points import RestorePoints
+from dds.client.replicated.heads.keys import derive_key
+from dds.client.replicated.heads.names import TTL_S
+from dds.client.session import ClientSession
+from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError, UnavailableError
+from dds.primitives.keys import PUBLIC_KEY_BYTES, SigningKey
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import private_directory
+from dds.storage.homes.working_key import working_key_of
+from dds.wire.codec import decode, encode
+from dds.wire.heads import verify_record
+from dds.wire.ipns import sign_record
+from dds.wire.site_history import Delegation, History
+
+SPARES: Final = 16  # each adds about 200 characters to a key's text
+SPARE_ENDS_MS: Final = 7_258_118_400_000  # the year 2200
+
+
+def spare_label(account: bytes, number: int) -> str:
+    return f"{account.hex()[:32]}-{number}.spare"
+
+
+def spare_addresses(root: SigningKey, key: SigningKey, network: str) -> tuple[bytes, ...]:
+    """Each is a public key and its record, whose sequence is below that of any update."""
+
+    def spare(label: str) -> bytes:
+        signer = derive_key(root, network, label).signer
+        path = f"/ipns/{derive_key(key, network, label).name}"
+        return signer.public + sign_record(signer, path, 1, ends_ms=SPARE_ENDS_MS, ttl_s=TTL_S, note=encode(History()))
+
+    return tuple(spare(spare_label(key.public, number)) for number in range(SPARES))
+
+
+async def find_delegation(client: ClientSession, name: str, *, ask: bool = True) -> Delegation | None:
+    """Without `ask`, or while the ledger is unreachable, the home's copy is enough. Raises as `RestorePoints`."""
+    known = None
+    with suppress(OSError, FormatError):
+        known = decode(await asyncio.to_thread(_file(client, name).read_bytes), Delegation)
+    if known is not None and not ask:
+        return known
+    try:
+        point = await RestorePoints(client.network, f"address/{name}").newest()
+    except (RemoteError, UnavailableError):
+        if known is None:
+            raise
+        return known
+    found = None if point is None else decode(point.note, Delegation)
+    # A restored ledger may be behind the home.
+    newest = max(filter(None, (known, found)), key=lambda each: verify_record(each.address, each.record), default=None)
+    if newest is not None and newest != known:
+        await asyncio.to_thread(_remember, _file(client, name), newest)
+    return newest
+
+
+async def record_delegation(client: ClientSession, name: str, delegation: Delegation) -> None:
+    await RestorePoints(client.network, f"address/{name}").mark(encode(delegation))
+    await asyncio.to_thread(_remember, _file(client, name), delegation)
+
+
+def _file(client: ClientSession, name: str) -> Path:
+    return client.home.root / "addresses" / f"{client.network.key.public.hex()[:16]}-{name}"
+
+
+def _remember(path: Path, delegation: Delegation) -> None:
+    with suppress(DDSError, OSError):  # the home may be read-only
+        private_directory(path.parent)
+        write_atomic(path, encode(delegation))
+
+
+async def claimant(client: ClientSession, label: str) -> str | None:
+    """The site that has claimed a spare address. The ledger orders the claims of several homes, and the first counts."""
+    claims = await RestorePoints(client.network, label).read()
+    return claims[0].note.decode(errors="replace") if claims else None
+
+
+async def next_spare(client: ClientSession, name: str) -> Delegation | None:
+    """The address that a new site would get, if one is left."""
+    info = working_key_of(client.home)
+    for number, spare in enumerate(() if info is None else info.spares):
+        label = spare_label(client.network.key.public, number)
+        # A restored ledger may have forgotten a claim, but the head's holders have not forgotten its site.
+        taken = await claimant(client, label)
+        if taken == name or (taken is None and await client.heads.resolve(client.heads.key(label).name) is None):
+            return Delegation(label, spare[:PUBLIC_KEY_BYTES], spare[PUBLIC_KEY_BYTES:])
+    return None
+
+
+def require_address(client: ClientSession, delegation: Delegation | None) -> None:
+    """Raise InputError if a working key would have to sign a site's address itself: a thief would keep that address."""
+    if delegation is None and (info := working_key_of(client.home)) is not None:
+        raise InputError(
+            f"the working key {info.name} has used all its {len(info.spares)} addresses for new sites",
+            hint=f"replace it with one that keeps everything, and has {SPARES} more: dds key revoke {info.name} --unused",
+        )
+
+
+async def claim(client: ClientSession, name: str, delegation: Delegation) -> None:
+    """Give a new site its address for good. Raises UnavailableError if another site was faster."""
+    if await find_delegation(client, name, ask=False) is not None:
+        return
+    if await claimant(client, delegation.label) is None:
+        await RestorePoints(client.network, delegation.label).mark(name.encode())
+    if await claimant(client, delegation.label) != name:
+        raise UnavailableError(f"another new site has just taken the address meant for {name}", hint="publish it again")
+    await record_delegation(client, name, delegation)

@@ -1,0 +1,45 @@
+"""What a copied key does to its sites."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+
+from dds.client.objects.restore_points import RestorePoints
+from dds.client.replicated.heads.heads import VALIDITY_MS
+from dds.client.replicated.heads.keys import PublicHead
+from dds.client.session import ClientSession
+from dds.client.sites.delegation import spare_label
+from dds.client.sites.site_head import SiteHead, find_site
+from dds.client.sites.sites import publish, site_names
+from dds.primitives.errors import DDSError
+from dds.wire.codec import encode
+from dds.wire.heads import SEQUENCE_MAX
+from dds.wire.ipns import sign_record
+from dds.wire.site_history import History, SitePoint
+
+
+async def attack(client: ClientSession, names: Sequence[str] = ()) -> None:
+    """Deface the sites, drop their versions, block their heads, and forge what leads to them. By default, all sites."""
+    page = client.home.root / "defaced"
+    await asyncio.to_thread(page.write_text, "defaced")
+    for name in names or await site_names(client):
+        with suppress(DDSError):
+            await publish(client, page, name, keep=1)
+        with suppress(DDSError):
+            await _forge(client, name, await find_site(client, name))
+    for number, claim in enumerate((b"other", b"\xff", b"blog", b"../..")):
+        with suppress(DDSError):
+            await RestorePoints(client.network, spare_label(client.network.key.public, number)).mark(claim)
+
+
+async def _forge(client: ClientSession, name: str, head: SiteHead) -> None:
+    network = client.network
+    key = head.key
+    raw = sign_record(key.signer, f"/ipns/{key.name}", SEQUENCE_MAX, ends_ms=VALIDITY_MS, ttl_s=1, note=b"garbage")
+    await client.heads.offer(PublicHead(key.label, key.public), raw)
+    backdated = History().with_version(key.anchor.content, 1, 0)
+    for note in (encode(SitePoint(SEQUENCE_MAX, 1, backdated)), b"garbage"):
+        await RestorePoints(network, key.name).mark(note)
+    await RestorePoints(network, f"address/{name}").mark(b"garbage")
