@@ -1,6 +1,5 @@
 """What the ledger holds for an identity outlasts its move to a working key, and that key's theft."""
 
-import asyncio
 import shutil
 from typing import get_args
 
@@ -13,7 +12,7 @@ from dds.protocol._keeping import running
 from dds.wire import ledger as wire
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_own_terms import contracts, fund
-from tests.sim.test_restore import data
+from tests.sim.test_restore import data, now
 from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
 
@@ -45,14 +44,14 @@ async def every_kind_is_sent(world):
     backup = await protect(it)
     (terms,) = await contracts(it)
     before = await ends(world, it.home, photo)
-    await asyncio.sleep(DAY_S / 12)
+    since = await now(world)
     stolen = it.home
     accepted = await steal(world, stolen)
     assert set(accepted) == set(get_args(wire.AnyBody))
     assert all(accepted[each] for each in (wire.Pay, wire.EraseSegments, wire.WithdrawEscrow, wire.SetContract, wire.Transfer))
-    await asyncio.sleep(DAY_S / 6)  # an erasure without a notice would be over
+    await world.pass_epochs(4)  # an erasure without a notice would be over
     it.home = me.home = world.new_host("new-laptop")
-    await it.dds(it.home, "key revoke laptop --since", "5 hours ago", *backup, "--yes")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     assert not any((await steal(world, stolen)).values())
     (inherited,) = [each for each in await contracts(it) if each["escrow"] >= terms["escrow"]]
     assert all(inherited[name] == terms[name] for name in ("term_epochs", "price_max", "renews"))
