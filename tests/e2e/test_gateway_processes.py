@@ -273,6 +273,7 @@ def test_a_reload_waits_for_no_paused_video_and_loses_no_upload(dds, tmp_path):
             file.write_text('name = "second"')
             process.send_signal(signal.SIGHUP)
             assert process.stdout.readline() and name_of(port) == "second"
+            assert any(b"reloaded: a new process" in line for line in process.stderr)
             assert once(port, "DELETE", f"/{digest(gone)}", **FIRST.token("delete", digest(gone)))[0] == 200
             assert ask(kept_alive, "GET", f"/{digest(gone)}")[0] == 404, "the predecessor had it in its cache"
             assert paused.read() == film

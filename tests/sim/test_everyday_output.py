@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+from functools import partial
 from random import Random
 
 import pytest
@@ -18,15 +19,16 @@ SHORTENS = "other objects may end earlier"
 DATE = re.compile(r"stored until (after the year \d+|about [\d-]+|[\d-]+ [\d:]+ \w+( or later)?)")
 
 
-async def everyday_commands(world, rules):
-    async def say(command, *words, status=0):
-        argv = [*command.split(), *map(str, words), "--home", str(v.home.home.root)]
-        program = world.begin(v.home, f"dds {command}", words, lambda _: cli.run(argv))
-        await asyncio.wait([program.exited])
-        text = program.process.stdout.getvalue() + program.process.stderr.getvalue()
-        assert program.exited.result() == status and not JARGON.search(text), text
-        return text
+async def run(v, command, *words, status=0):
+    argv = [*command.split(), *map(str, words), "--home", str(v.home.home.root)]
+    program = v.world.begin(v.home, f"dds {command}", words, lambda _: cli.run(argv))
+    await asyncio.wait([program.exited])
+    text = program.process.stdout.getvalue() + program.process.stderr.getvalue()
+    assert program.exited.result() == status and not JARGON.search(text), text
+    return text
 
+
+async def everyday_commands(world, rules):
     async def balance():
         return (await v.dds(v.home, "wallet show"))["balance"]
 
@@ -47,6 +49,7 @@ async def everyday_commands(world, rules):
         return v.users.write({"": Random(name).randbytes(size)}, name)
 
     v = await small.village(world, 4, with_content=False, rules=rules)
+    say = partial(run, v)
     await v.dds(v.home, "catalog off")  # its cost is reported separately
     assert "quote: at most" in await say("put", file("photo"), status=2)
     await say("put", file("photo"), "--explain")
@@ -95,3 +98,57 @@ async def everyday_commands(world, rules):
 @pytest.mark.parametrize("rules", [9, 10])
 def test_commands_print_what_left_the_account_and_one_date_in_plain_words(tmp_path, rules):
     play(everyday_commands, tmp_path, rules)
+
+
+async def five_nodes_of_two_owners(world):
+    world.operators = 2
+    v = await small.village(world, 5, with_content=False)
+    say = partial(run, v)
+    await v.dds(v.home, "catalog off")
+    world.nodes[3].machine.is_connected = False  # which leaves three and one
+    folder = v.users.write({"photo": small.PHOTO}, "album")
+    (folder / "link").symlink_to("photo")
+    for _ in "new", "reused":
+        text = await say("put", folder, "--yes")
+        _, size, safety, cost, *more = text.splitlines()
+        exception = safety.partition("survives the loss of any 2 nodes")[2]
+        assert "operator" in exception and f"any 2 more nodes{exception}\n" in await say("stat", folder.name), text
+        assert size.startswith("stored 1 file, ") and "stored until" in cost
+        assert len(more) <= 2 and not re.search("survive|los[se]|fragment|nines", str(more)), text
+    got = await v.dds(v.home, "get", folder.name, "-o", world.root / "copy")
+    assert (got["files"], got["symlinks"]) == (2, 1)
+    assert " for 30 days: " in await say("put", folder, "--explain")
+
+
+async def advice_follows_what_was_done(world):
+    v = await small.village(world, 4, with_content=False)
+    say = partial(run, v)
+    await v.dds(v.home, "catalog off")
+    site = v.users.write({"index.html": b"mine"}, "site")
+    address = (await say("publish", site, "--name", "blog", "--yes")).split()[0]
+    assert "  # blog: a notice\n" in await say("gateway refuse", "blog", "--why", "a notice")
+    assert set((await v.dds(v.home, "gateway refuse", "--list"))["comments"].values()) == {"blog: a notice"}
+    assert "served again" in await say("gateway refuse", "blog", "--remove")
+    await v.dds(v.home, "rm", "blog", "--erase", "--force", "--yes")
+    assert await say("list") == "this home has no objects\n"
+    await world.pass_epochs(3)
+    assert "removed" in await say("get", address, "-o", world.root / "gone", status=3)
+
+    put = partial(say, "put", v.users.write({"a": b"text"}, "diary"), "--private")
+    (v.home.home.root / "backed-up").unlink()  # the village has made one
+    assert "key backup" in await put("--yes", "--preserve-mtime", "--preserve-mode")
+    (phrase := world.root / "phrase").write_text("correct horse battery staple")
+    await v.dds(v.home, "key backup", world.root / "keys.age", "--passphrase-file", phrase)
+    assert "had --preserve-mode --preserve-mtime." in await put("--explain")
+    assert "had --preserve-mode." in await put("--preserve-mtime", status=2)
+    assert "had --preserve-mode --preserve-mtime." in await put("--yes")
+    text = await put("--yes")
+    assert "--preserve" not in text and "key backup" not in text
+    link = text[text.index("baf") :].split()[0]
+    await world.dds(v.home, "gateway refuse", link.replace("#", "/a#"))
+    assert link.partition("#")[2] not in (v.home.home.node.root / "refused").read_text()
+
+
+@pytest.mark.parametrize("scenario", [five_nodes_of_two_owners, advice_follows_what_was_done])
+def test_messages_are_short_and_true(tmp_path, scenario):
+    play(scenario, tmp_path)

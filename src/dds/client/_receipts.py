@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.client.objects.stored_until import at_least_text, explained_text
 from dds.client.results import Payment
+from dds.primitives.amounts import YEAR_MS, duration_text
 from dds.primitives.errors import DDSError
 from dds.primitives.money import short_tokens
 from dds.runtime.dates import date_text
@@ -19,6 +20,7 @@ from dds.runtime.dates import date_text
 if TYPE_CHECKING:
     from dds.client.objects.listing import ContentRow
     from dds.client.objects.removal import RemovalPlan
+    from dds.client.payment.offers import Offer
     from dds.client.session import ClientSession
     from dds.primitives.cid import CID
     from dds.wire import origin
@@ -41,6 +43,14 @@ def cost_text(payment: origin.Payment, tokens: Callable[[int], str] = short_toke
 def sources_text(total: int, debited: int, tokens: Callable[[int], str] = short_tokens) -> str:
     rest = f" and {tokens(total - debited)} that was {SET_ASIDE}" if debited < total else ""
     return f"{tokens(debited)} from your account{rest}"
+
+
+def term_length(offer: Offer) -> str:
+    term_ms = offer.quote.term_epochs * offer.epoch_ms
+    if term_ms >= YEAR_MS:
+        return duration_text(term_ms)
+    hours = term_ms / 3_600_000
+    return f"{hours / 24:.0f} days" if hours >= 48 else f"{hours:.1f} hours"
 
 
 def refund_text(plan: RemovalPlan) -> str:

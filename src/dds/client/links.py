@@ -223,7 +223,10 @@ def _of_parts(text: str, *, literal_first: bool | None = None, has_fragment: boo
     literal = _joined(behind.split("/")) if behind.startswith("/") and literal_first is not None else decoded
     readings = [each for each in ((literal, decoded) if literal_first else (decoded, literal)) if each is not None]
     if not readings:
-        raise InputError("a path inside content has no '..', and no name in it a slash")
+        raise InputError(
+            "a path inside content cannot contain '..' or an encoded slash (%2F)",
+            hint="give the path from the top directory, as in CONTENTID/photos/a.jpg",
+        )
     return Link(cid, readings[0], next((each for each in readings if each != readings[0]), None), filename, spelled)
 
 

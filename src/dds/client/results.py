@@ -125,6 +125,7 @@ class PutResult:
     unread_files: int = 0  # taken as unchanged since an earlier put, and not read in full
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
+    fatal_losses: list[str] | None = None  # of "subnet", "operator", "region": losing one can lose data. None: not known
 
     @property
     def warnings(self) -> list[str]:
@@ -182,6 +183,7 @@ class GetResult:
     cached_bytes: int = 0  # block bytes from the home's disk cache
     present_bytes: int = 0  # found in the destination's own files
     missing: list[LeftOut] = field(default_factory=list)  # unavailable entries, if the get kept going
+    symlinks: int = 0  # the part of `files` that are symbolic links
 
     def require_complete(self) -> None:
         """Raise UnavailableError, with the paths as its field `missing`, if entries were unavailable."""

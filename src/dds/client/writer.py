@@ -237,6 +237,7 @@ class ContentWriter(Reader):
         from dds.client.stores.posts.choice import groupable_bytes
         from dds.client.write.class_choice import check_exclusions
         from dds.client.write.job import Job
+        from dds.client.write.preserving import note_preserved, warn_of_dropped
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
         from dds.wire.log import LOGGED_CLASS
@@ -263,7 +264,10 @@ class ContentWriter(Reader):
             if path is None and options.keep_key:
                 raise InputError("only a file or directory can keep its key", hint="use --key-of (in Python: key_of)")
             if path is not None:
+                warn_of_dropped(self._catalog, path, options)
+                note_preserved(self._catalog, path, options, is_done=False)
                 result = await Job(self._catalog.jobs, path, options).run(self.keys, confirm, attempt)
+                note_preserved(self._catalog, path, options, is_done=True)
             else:
                 result = await attempt(confirm)
         if path is not None:
@@ -361,9 +365,12 @@ class ContentWriter(Reader):
             ConfigError: the home's class policy file is invalid.
         """
         from dds.client.write.class_choice import check_exclusions
+        from dds.client.write.preserving import warn_of_dropped
 
         options = _with_key_choice(options or PutOptions())
         await check_exclusions(source, options)
+        if isinstance(source, Path):
+            warn_of_dropped(self._catalog, source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:
             return await self.posting.explain(source, options, may_pay=may_pay)

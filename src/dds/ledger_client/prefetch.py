@@ -57,6 +57,7 @@ class NodeNumbers:
         self.ids: dict[int, NodeID] = {}
         self.held: dict[int, int] = {}  # the bytes assigned to each, when it was last read
         self.capacities: dict[int, int] = {}  # in bytes, as last read
+        self.locations: dict[NodeID, tuple[str, str]] = {}  # region and subnet, as last read
         self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
 
     @property

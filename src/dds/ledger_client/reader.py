@@ -214,6 +214,7 @@ class LedgerReader:
                 self.numbers.ids[values[-1].number] = NodeID(values[-1].node_id)
                 self.numbers.held[values[-1].number] = values[-1].promised_bytes
                 self.numbers.capacities[values[-1].number] = values[-1].capacity_bytes
+                self.numbers.locations[NodeID(values[-1].node_id)] = values[-1].region, values[-1].subnet
         if is_shown:
             self._looked_height = max(self._looked_height, head.height)
         return values

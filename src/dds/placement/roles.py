@@ -25,12 +25,17 @@ def too_few(class_name: str, needed: int, known: int) -> NotEnoughNodes:
     """The error for a network with fewer than `needed` nodes of the class's role."""
     role = storage_role(class_name)
     return NotEnoughNodes(
-        f"class {class_name} needs {needed} {role} nodes, but only {known} are known",
+        f"class {class_name} needs {needed} {role_word(role)} nodes, but only {known} are known",
         hint="; or ".join(filter(None, (more_nodes(role, needed), fitting_class(known) if role == SSN else ""))),
         needed=needed,
         known=known,
         role=role,
     )
+
+
+def role_word(role: str) -> str:
+    """A storing role, as the manual calls it."""
+    return "archive" if role == ASN else "storage"
 
 
 def more_nodes(role: str, needed: int) -> str:

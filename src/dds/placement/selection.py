@@ -67,6 +67,7 @@ class SpreadLimits:
 
 
 Rules = SpreadLimits  # released name
+FATAL_BEND: Final = "its loss alone loses data"  # ledgers record `Bend.describe`, so its words must never change
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +79,7 @@ class Bend:
     worst: int  # fragments under the fullest label
 
     def describe(self, m: int) -> str:
-        risk = "its loss alone loses data" if self.worst > m else f"its loss leaves {m - self.worst} more losses to survive"
+        risk = FATAL_BEND if self.worst > m else f"its loss leaves {m - self.worst} more losses to survive"
         return f"too few {self.rule}s: {self.worst} fragments share one (rule: at most {self.limit}); {risk}"
 
 

@@ -28,11 +28,12 @@ if TYPE_CHECKING:
     from dds.primitives.hashing import Buffer
 
 __all__ = [
-    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
-    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "is_foreign", "link", "lock", "lstat",
-    "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files",
-    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "set_mode", "set_mtime",
-    "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_readable",
+    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns",
+    "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt",
+    "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread",
+    "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking",
+    "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_for_typing",
+    "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = os.O_DIRECTORY
@@ -214,6 +215,19 @@ def readiness(loop: AbstractEventLoop) -> AbstractEventLoop:
 
 def socket_error(code: int) -> OSError:
     return OSError(code, os.strerror(code))
+
+
+def discard_typed() -> None:
+    """Drop what waits at the terminal on standard input."""
+    import termios
+
+    with suppress(termios.error):  # it has closed
+        termios.tcflush(sys.stdin, termios.TCIFLUSH)
+
+
+def wait_for_typing(timeout_s: float) -> bool:
+    """Whether somebody answers at that terminal in time."""
+    return bool(select.select([sys.stdin], [], [], timeout_s)[0])
 
 
 def interrupt() -> None:

@@ -35,11 +35,12 @@ if TYPE_CHECKING:
     from dds.primitives.hashing import Buffer
 
 __all__ = [
-    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "entry_mode",
-    "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt", "is_foreign", "link", "lock", "lstat",
-    "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread", "pread_into", "pwritev", "raise_open_files",
-    "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking", "set_direct", "set_mode", "set_mtime",
-    "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_readable",
+    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns",
+    "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt",
+    "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread",
+    "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking",
+    "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_for_typing",
+    "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = 1 << 28  # bits that the C runtime does not use
@@ -421,6 +422,18 @@ def readiness(loop: AbstractEventLoop) -> Readiness:
 
 def socket_error(code: int) -> OSError:
     return OSError(code, ctypes.FormatError(code))
+
+
+def discard_typed() -> None:
+    while msvcrt.kbhit():
+        msvcrt.getwch()
+
+
+def wait_for_typing(timeout_s: float) -> bool:
+    deadline_s = time.monotonic() + timeout_s
+    while not msvcrt.kbhit() and time.monotonic() < deadline_s:
+        time.sleep(0.1)
+    return bool(msvcrt.kbhit())
 
 
 def interrupt() -> None:

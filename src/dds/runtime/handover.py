@@ -124,6 +124,7 @@ class Gate:
                     self.is_released = False
                     self._admit_all()
             port.is_handed_over = True
+            logging.getLogger(TOLD).warning("reloaded: a new process serves with the present settings")
         finally:
             self._admit_all()
             await cancel_all(self._supervising)

@@ -26,7 +26,7 @@ async def test_the_stated_saving_is_what_a_removal_saves(tmp_path, capsys, monke
             job = UnfinishedPut(str(folder), False, False, MIB, 3 * MIB, 0, 0, 0)
             patch.setattr(unfinished, "unfinished_puts", lambda _: [job])
             text = await listed()
-        assert f"unfinished put of {folder}" in text and "resume" in text and "nothing has been stored" not in text
+        assert f"unfinished put of {folder}" in text and "resume" in text and "has no objects" not in text
         for name, size in ("a", 3 * MIB), ("b", 200_000):
             (folder / name).write_bytes(noise(name, size))
             content = (await client.put(folder, OPTIONS)).content

@@ -62,7 +62,7 @@ async def test_only_the_default_is_fitted_and_an_outage_lowers_it_by_a_fifth_at_
         source, home, quotes = connect(paid), paid.desk.home, []
         source.write_bytes(DATA)
         async with open_client(home) as client:
-            with pytest.raises(LedgerRefused, match="class custom needs 16 ssn nodes, but the network has 7"):
+            with pytest.raises(LedgerRefused, match="class custom needs 16 storage nodes, but the network has 7"):
                 await client.put(source, PutOptions(class_name="custom", k=8, m=8), confirm=quotes.append)
             home.policy_file.write_text('[[rule]]\nclass = "standard"')
             with pytest.raises(LedgerRefused, match=r"class standard: .*16"):
@@ -97,7 +97,7 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
         old, new = (contract_id(CREATOR.public, name) for name in ("small-1-2", "small-3-5"))
         async with open_client(paid.desk.home) as client:
             await resize(paid, 2)
-            with pytest.raises(LedgerRefused, match=r"(?s)needs 3 ssn nodes, but the network has 2.*-k 1 -m 1"):
+            with pytest.raises(LedgerRefused, match=r"(?s)needs 3 storage nodes, but the network has 2.*-k 1 -m 1"):
                 await client.put(site)
             await resize(paid, 3)
             puts = [await client.put(each, PutOptions(term="5y")) for each in (site, site / "film")]

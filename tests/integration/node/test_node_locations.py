@@ -99,7 +99,9 @@ async def test_a_segment_on_one_lan_is_reported_and_spread_once_there_are_other_
             put = await client.put(io.BytesIO(data), CODED)
             stat = await client.stat(put.content)
             assert "too few subnets: 4 fragments share one (rule: at most 1); its loss alone loses data" in put.notes
-            assert "1, as witnesses observe them; 4 fragments share one, and its loss" in str(describe(stat, verbose=False))
+            assert "1, as witnesses observe them; one holds 4 fragments of a segment" in str(describe(stat, verbose=False))
+            again = await client.put(io.BytesIO(data), CODED)
+            assert "subnet" in put.fatal_losses and (again.fatal_losses, again.nines) == (put.fatal_losses, put.nines)
             assert put.nines == stat.nines and (stat.nines or 9) <= 2 and not stat.is_crowded
             assert "the loss of one subnet would destroy" in str((await client.contents()).notes)
             if repairer == "user":

@@ -230,7 +230,7 @@ def test_a_rebuilt_catalog_is_not_forgotten_while_the_damaged_one_is_kept(
     create_key(home.identity_file, bytes(32))
     assert run(["--home", str(home.root), "list"]) == 0
     out, err = capsys.readouterr()
-    assert "nothing has been stored" not in out and "this list may be incomplete" in err
+    assert "this home has no objects" not in out and "this list may be incomplete" in err
 
 
 async def test_a_node_starts_with_all_its_databases_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -8,12 +8,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dds.apps.cli.common.ledger_text import Tokens, table
+from dds.apps.cli.content import get
 from dds.apps.cli.content.put import summary
 from dds.apps.cli.nodes.node_status import health_facts
-from dds.client.results import PutResult
+from dds.client.results import GetResult, PutResult
+from dds.placement.selection import Bend
 from dds.primitives.cid import cid_of
 from dds.primitives.money import AMOUNT_MAX, MILLION, TOKEN, about_tokens, short_tokens
 from dds.primitives.units import GIB, MIB
+from dds.protocol.safety import Place, fatal_losses
 from dds.runtime.dates import date_text
 from dds.wire.origin import Payment
 
@@ -100,3 +103,25 @@ def test_a_nodes_health_is_one_readable_fact_per_line() -> None:
         ("free", "1.0 GiB"),
     ]
     assert health_facts({}) == []
+
+
+def test_a_daemons_put_takes_its_exception_from_the_relaxed_rules() -> None:
+    put = replace(PUT, notes=[Bend("subnet", 1, 7).describe(6), Bend("region", 5, 6).describe(6)])
+    _, safety, _ = summary(put)
+    assert safety.endswith("any 6 nodes, but not a whole subnet")
+    assert "few subnets, so one was chosen for 7 fragments of a segment, and losing it" in summary(put, verbose=True)[-2]
+
+
+@pytest.mark.parametrize(("owners", "fatal"), [("aabb", []), ("aaab", ["operator"])])
+def test_a_loss_is_fatal_if_it_leaves_fewer_fragments_than_are_needed(owners: str, fatal: list[str]) -> None:
+    assert fatal_losses([(2, [Place(str(at), owner, str(at)) for at, owner in enumerate(owners)])]) == fatal
+
+
+def test_the_rate_of_a_resumed_get_counts_only_this_run() -> None:
+    got = GetResult(PUT.content, "file", 1, 100 * MIB, 4 * MIB, 2.0, 0, resumed_bytes=90 * MIB, present_bytes=6 * MIB)
+    assert "(2.0 MiB/s)" in get.summary(got)[0]
+
+
+def test_a_get_counts_files_as_a_put_does() -> None:
+    got = GetResult(PUT.content, "directory", 13, MIB, MIB, 2.0, 0, symlinks=1)
+    assert get.summary(got)[0].startswith("12 files, 1 symbolic link, ")

@@ -113,7 +113,7 @@ async def test_without_a_ledger_a_class_is_offered_to_nodes_of_its_role_with_roo
 
 def test_too_few_nodes_of_a_role_are_told_with_what_to_do() -> None:
     error = too_few("archive", 12, 3)
-    assert error.message == "class archive needs 12 asn nodes, but only 3 are known"
+    assert error.message == "class archive needs 12 archive nodes, but only 3 are known"
     assert error.hint is not None and "dds devnet up --asn 12" in error.hint
 
 

@@ -156,8 +156,8 @@ def run(argv: Sequence[str]) -> int:
         code = _dispatch(argv)
         sys.stdout.flush()
         return code if isinstance(code, int) else exits.OK
-    except (KeyboardInterrupt, exits.Interrupted):
-        return exits.tell("interrupted", code="interrupted", exit_code=exits.INTERRUPTED, as_json=as_json)
+    except (KeyboardInterrupt, exits.Interrupted) as error:
+        return exits.tell_interrupted(error, as_json=as_json)
     except Exception as error:
         if exits.is_reader_gone(error):
             _drop_output()

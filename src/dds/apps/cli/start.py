@@ -35,6 +35,19 @@ _READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "OPENSSL")
 
 
 def main() -> None:
+    try:
+        _run()
+    except (KeyboardInterrupt, RuntimeError) as error:  # while loading, before main.py handles it
+        cause = error.__cause__ if isinstance(error, RuntimeError) else error  # Python 3.11 wraps one in a class definition
+        if not isinstance(cause, KeyboardInterrupt):
+            raise
+        signal.signal(signal.SIGINT, signal.SIG_IGN)
+        from dds.apps.cli.common import exits
+
+        sys.exit(exits.tell_interrupted(cause, as_json="--json" in sys.argv))
+
+
+def _run() -> None:
     code = hand_over(sys.argv[1:]) if sys.platform == "linux" else None
     if code is None:
         _run_here()

@@ -281,8 +281,8 @@ def _not_found_error(content: CID, asked: set[NodeID], answered: set[NodeID]) ->
     more = f"; {silent} could not be reached" if silent else ""
     return NotFoundError(
         f"none of {len(asked)} nodes queried has {cid_text(content)}{more}",
-        hint="for an entry in a directory, use the directory's CONTENTID/PATH. Otherwise check the ContentID, and that this "
-        "home is on the right network (dds doctor)",
+        hint="it may have been removed, or its term may have ended. For an entry in a directory, use the directory's "
+        "CONTENTID/PATH. Otherwise check the ContentID, and that this home is on the right network (dds doctor)",
     )
 
 

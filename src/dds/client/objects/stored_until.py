@@ -37,7 +37,8 @@ def explained_text(item: ContentRow | ContentStat, now_ms: int) -> str:
     until = until_text(item, now_ms)
     if item.paid_until_ms is None or not is_estimate(item):
         return until
-    needed = ", when its address, log or catalog ends" if (item.stored_until_ms or 0) < (item.kept_until_ms or 0) else ""
+    is_limited = (item.stored_until_ms or 0) < (item.kept_until_ms or 0) and not until.startswith("after")
+    needed = ", when its address, log or catalog ends" if is_limited else ""
     return f"{until}{needed}, with renewals at today's price; {date_text(item.paid_until_ms)} without them"
 
 

@@ -86,6 +86,7 @@ class Reading:
     _moved_before: int = 0
     _written: int = 0
     _files: int = 0
+    _symlinks: int = field(default=0, init=False)
     _file_bytes: int = 0  # the full size of the last file read
     _left_out: list[LeftOut] = field(default_factory=list)
     _missing: dict[str, LeftOut] = field(default_factory=dict, init=False)
@@ -327,6 +328,7 @@ class Reading:
         total = None if isinstance(writer, StreamWriter) else blocks.content_bytes
         if not isinstance(writer, StreamWriter):
             self._written = self._files = 0
+            self._symlinks = 0
             self._left_out.clear()
             self._missing.clear()
         self.fetcher.is_sequential = True
@@ -375,6 +377,7 @@ class Reading:
                         shown.wrote(self._written)
                     case Symlink():
                         self._files += 1
+                        self._symlinks += 1
                     case Missing():
                         is_torn = event.is_part
                         self._missing.setdefault(_path_text(event.path), LeftOut(_path_text(event.path), event.why))
@@ -386,6 +389,7 @@ class Reading:
             content=self.content,
             kind=self._kind,
             files=self._files,
+            symlinks=self._symlinks,
             content_bytes=self._written,
             moved_bytes=self.network.received_bytes() - self._moved_before,
             seconds=time.monotonic() - self._started,

@@ -31,7 +31,7 @@ from dds.erasure.geometry import (
     loss_probability,
 )
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
-from dds.placement.roles import SSN, fitting_class, more_nodes, storage_role
+from dds.placement.roles import SSN, fitting_class, more_nodes, role_word, storage_role
 from dds.placement.sizing import NODES_MIN, STANDARD_NODES_MIN, class_within, default_geometry, nodes_in_outage
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.protocol.nines import stated_nines
@@ -42,6 +42,8 @@ from dds.storage.trees.source import MeasuredTree, SourceOptions, measure_dag
 from dds.storage.trees.source_facts import STREAM, check_patterns, may_have_patterns, measure_source, notes_on
 
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
+SMALL_NOTE: Final = f"class {SMALL_CLASS}, because the network has"  # summaries know these two notes by their beginnings
+NARROWED_NOTE: Final = "some nodes cannot take data now, so new data is spread over fewer than usual"
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
 
 
@@ -199,15 +201,15 @@ async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: in
         advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "omit the class to use the best one that fits"
         raise LedgerRefused(
             NO_NODES,
-            f"{what} needs {needed} {role} nodes, but the network has {nodes}",
+            f"{what} needs {needed} {role_word(role)} nodes, but the network has {nodes}",
             hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
             needed=needed,
             known=nodes,
             role=role,
         )
     sized = (
-        f"class {SMALL_CLASS} ({small}) survives the loss of any {small.m} nodes; the network has {nodes} of the "
-        f"{STANDARD_NODES_MIN} for class standard. As it grows, the home's daemon or 'dds tier upgrade' re-encodes the content"
+        f"{SMALL_NOTE} {nodes} nodes and class standard needs {STANDARD_NODES_MIN}: new data survives the loss of any "
+        f"{small.m} nodes. When more join, the home's daemon or 'dds tier upgrade' spreads it further"
     )
     return replace(choice, options=replace(options, class_name=SMALL_CLASS, k=small.k, m=small.m), sized=sized)
 
@@ -241,7 +243,7 @@ def narrow(choice: Choice, nodes: int, geometries: Sequence[Geometry], width_max
 def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -> Choice:
     nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual))
     sized = (
-        f"{geometry} instead of {usual}, because too few nodes can take data now: it survives the loss of any {geometry.m} "
+        f"{NARROWED_NOTE}: at {geometry} instead of {usual} fragments it survives the loss of any {geometry.m} "
         f"nodes, and a full segment has {nines} nines a year instead of {usual_nines}"
     )
     return replace(choice, sized=sized, is_narrowed=True)

@@ -257,8 +257,7 @@ def _put_result(job: OriginJob) -> PutResult:
     assert job.result is not None
     values = _values(job.result)
     unfinished = "the origin daemon finishes the rest, so keep this machine on until 'dds daemon send' returns"
-    rest = "all receipts have arrived" if job.state == DONE else unfinished
-    note = f"every segment survives the loss of any {job.result.losses_survived} of its nodes now; {rest}"
+    note = "all receipts have arrived" if job.state == DONE else unfinished
     return PutResult(**{**values, "content": CID(job.result.content), "notes": [note, *job.result.notes]})
 
 

@@ -21,13 +21,16 @@ from dds.client.results import Payment, PutOptions, PutResult, noted_class, note
 from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.anchor_source import has_rooms
 from dds.client.write.dedup import HOME
+from dds.client.write.holder_places import places_of
 from dds.client.write.put import Put
 from dds.client.write.put_source import KeptPack, KeptSource, Packed, listed_name, stated_references
 from dds.content.block import Block
+from dds.erasure.geometry import class_geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, PublisherID
 from dds.protocol._references import promising
+from dds.protocol.safety import fatal_losses
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
@@ -77,7 +80,10 @@ class PackPut:
         return await gather_all([outcome(*each) for each in objects])
 
     def _result(self, manifest: Manifest, payment: Payment | None) -> PutResult:
-        regions, operators = zip(*map(self.put.network.labels, manifest.body.segments[0].holders), strict=True)
+        holders = manifest.body.segments[0].holders
+        regions, operators = zip(*map(self.put.network.labels, holders), strict=True)
+        options = self.put.options
+        needed = max(1, len(holders) - class_geometry(options.class_name, options.k, options.m).m)
         return PutResult(
             content=manifest.content,
             kind=manifest.kind,
@@ -96,6 +102,7 @@ class PackPut:
             seconds=0.0,
             payment=payment,
             class_name=manifest.class_name,
+            fatal_losses=fatal_losses([(needed, places_of(self.put.network, holders))]),
         )
 
 

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -34,6 +35,7 @@ from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.changing_source import reading_options, with_changes
 from dds.client.write.dedup import NETWORK, Reuse
+from dds.client.write.holder_places import places_of
 from dds.client.write.job import Job
 from dds.client.write.job_attempt import JobAttempt
 from dds.client.write.lookahead import LookAhead
@@ -61,6 +63,7 @@ from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, G
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
 from dds.ledger_client.outage import surviving_outages
+from dds.placement.subnet import counted_subnets
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, OverLimit, SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
@@ -69,6 +72,7 @@ from dds.primitives.units import MIB, human_bytes
 from dds.protocol._references import Role, puts
 from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
+from dds.protocol.safety import fatal_losses
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees._file_cache import Unread
@@ -547,7 +551,12 @@ class Put:
         m = self._geometry().m if parity is None else parity
         params = None if self.desk is None else self.desk.terms.params
         shapes = [self._reused.get(key) or Geometry(max(1, len(row.holders) - m), m) for key, row in self._rows.items()]
-        subnets = (bent_subnets(self._segments.bends, each.n) for each in shapes)
+        places = [places_of(self.network, holders) for holders in live.values()]
+        subnets = (  # no selection, and so no relaxed rule, describes a reused segment
+            bent_subnets(self._segments.bends, shape.n)
+            or Counter(counted_subnets([each.subnet for each in held]) if key in self._reused else ())
+            for key, shape, held in zip(live, shapes, places, strict=True)
+        )
         health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]
         held_bytes = 0 if self.desk is None else self.desk.ledger.numbers.held_bytes
         losses = self._segments.stored.losses_survived(self._rows, m)
@@ -576,6 +585,7 @@ class Put:
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=losses,
+            fatal_losses=fatal_losses(zip((each.k for each in shapes), places, strict=True)),
             unread_files=self.unread.files,
             nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets, held_bytes),
         )

@@ -44,6 +44,7 @@ from dds.wire.manifest import SegmentRow
 from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord
 
+REPLACED: Final = "was replaced for fragment"
 SEGMENTS_IN_FLIGHT_MAX: Final = 2
 KEPT_BYTES_MIN: Final = 16 * MIB  # a failed upload with less than this is cheaper to repeat than to keep reserved
 KEPT_S_MIN: Final = 3.0  # the same limit as upload time, if that is lower
@@ -235,7 +236,7 @@ class NewSegments:
         finally:
             await self._end_sender(segment, sender)
         for index, node, why in outcome.replaced:
-            note = f"node {self.network.describe(node)} was replaced for fragment {index}: {why.value}"
+            note = f"node {self.network.describe(node)} {REPLACED} {index}: {why.value}"
             if note not in self.notes:
                 self.notes.append(note)
         await self._placing.remember(closed, outcome.holders, encoding, sender.upload_id)

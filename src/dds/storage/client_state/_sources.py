@@ -19,6 +19,7 @@ TABLE: Final = "CREATE TABLE IF NOT EXISTS sources(cid BLOB, path BLOB, PRIMARY 
 # The paths that release 0.3 or later has put. Digests, because a row outlasts its objects.
 CHECKED_TABLE: Final = "CREATE TABLE IF NOT EXISTS checked_sources(digest BLOB PRIMARY KEY) WITHOUT ROWID"
 DIGEST_BYTES: Final = 16
+PRESERVED_TABLE: Final = "CREATE TABLE IF NOT EXISTS preserved(path_hash BLOB PRIMARY KEY, what TEXT) WITHOUT ROWID"
 
 
 def source_of(path: str | Path) -> str:
@@ -66,6 +67,21 @@ class Sources:
         for cid, path in self._db.run("looking up sources", lambda: self._db.rows_of("SELECT * FROM sources", "cid", found)):
             found[cid].add(os.fsdecode(path))
         return found
+
+    def preserved(self, path: Path) -> set[str]:
+        """Which of "mode" and "mtime" the last put of `path` stored."""
+        keys = [_hashed(path)]
+        rows = self._db.run("looking up sources", lambda: self._db.rows_of("SELECT what FROM preserved", "path_hash", keys))
+        return {word for (what,) in rows for word in what.split()}
+
+    def note_preserved(self, path: Path, what: set[str]) -> None:
+        row = _hashed(path), " ".join(sorted(what))
+        self._db.run("recording a source", lambda: self._db.execute("INSERT OR REPLACE INTO preserved VALUES (?, ?)", row))
+
+
+def _hashed(path: Path) -> bytes:
+    """The row outlives an erasure, so it must not hold the name."""
+    return _digest(os.fsencode(source_of(path)))
 
 
 class Keyed(NamedTuple):

@@ -16,7 +16,7 @@ from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
 from dds.storage.client_state import _removed, check_records, put_jobs, secret_records, tombstones
-from dds.storage.client_state._sources import CHECKED_TABLE, Sources
+from dds.storage.client_state._sources import CHECKED_TABLE, PRESERVED_TABLE, Sources
 from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
@@ -111,6 +111,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *put_jobs.TABLES,
         tombstones.TABLE,
         secret_records.TABLE,
+        PRESERVED_TABLE,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)

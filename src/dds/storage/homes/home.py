@@ -39,7 +39,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import msgspec
 
 from dds import platforms
-from dds.primitives.errors import ConfigError, InputError
+from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.config_file import (
@@ -337,6 +337,18 @@ class Home:
     @property
     def catalog_mode_file(self) -> Path:
         return self.root / "catalog-sync"
+
+    def note_backed_up(self) -> None:
+        """Only advice depends on it, so a failure is ignored."""
+        with suppress(OSError, DDSError):
+            write_atomic(self.root / "backed-up", self.identity().public)
+
+    def is_backed_up(self) -> bool:
+        """Whether the present identity was written to a key backup, or came from one."""
+        try:
+            return (self.root / "backed-up").read_bytes() == self.identity().public
+        except OSError:
+            return False
 
     @property
     def known_nodes_file(self) -> Path:

@@ -14,6 +14,7 @@ import os
 import re
 import threading
 from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
@@ -42,6 +43,8 @@ HEADING: Final = """\
 # The denylist: one ContentID or segment per line. Comments start with #.
 # Changes apply without a restart.
 """
+_COMMENT: Final = re.compile(r"\s#(.*)")  # without the space it may be the key of a pasted link
+_MARK: Final = re.compile(r"\(with \w+\)$")
 _SEPARATORS: Final = re.compile(r"[\s,;]+")
 _PUNCTUATION: Final = "\"'`“”‘’<>()[].-*"  # of quotes, sentences and bullet lists
 _SHA256: Final = re.compile(r"(?:(?:https?://)?[^/]*/|blossom:)?([0-9a-fA-F]{64})(?:\.[\w.+-]*)?(?:\?.*)?")
@@ -250,6 +253,16 @@ class DenylistFile:
         if found:
             self._write("\n".join(kept))
         return list(dict.fromkeys(found))
+
+    def comments(self) -> dict[str, str]:
+        """The comment of each entry that has one. Empty if the file cannot be read, which `look` reports."""
+        found = {}
+        with suppress(OSError):
+            for line in self._text()[0].split("\n"):
+                comment = _COMMENT.search(line)
+                if comment and (words := _words(line)) and (item := _item_or_none(words[0])):
+                    found[item_text(item)] = _MARK.sub("", comment[1].strip()).strip()
+        return {name: text for name, text in found.items() if text}
 
     def _own_text(self) -> str:
         try:

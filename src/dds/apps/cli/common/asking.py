@@ -10,6 +10,7 @@ from typing import Annotated
 
 import typer
 
+from dds import platforms
 from dds.apps.cli.common import exits
 
 GiveUpOption = Annotated[
@@ -17,8 +18,8 @@ GiveUpOption = Annotated[
 ]
 
 
-def ask_yes(question: str, *, abort: bool = False) -> bool:
-    """Ask a yes/no question. With `abort`, a no ends the command."""
+def ask_yes(question: str, *, abort: bool = False, within_s: float | None = None) -> bool:
+    """Ask a yes/no question. With `abort`, a no ends the command. With `within_s`, silence for that long is a no."""
     with ExitStack() as stack:
         if sys.stderr.isatty():
             from dds.apps.cli.common.bar import out_of_the_way
@@ -30,7 +31,14 @@ def ask_yes(question: str, *, abort: bool = False) -> bool:
             for number in (signal.SIGINT, signal.SIGTERM):
                 if signal.getsignal(number) != signal.SIG_IGN:
                     stack.callback(signal.signal, number, signal.signal(number, _end))
-        return typer.confirm(question, abort=abort, err=True)
+        if within_s is None:
+            return typer.confirm(question, abort=abort, err=True)
+        platforms.discard_typed()  # a late answer to an earlier question must not accept this one
+        print(f"{question} [y/N]: ", end="", flush=True)
+        if platforms.wait_for_typing(within_s):
+            return sys.stdin.readline().strip().lower() in ("y", "yes")
+        print(f"no answer in {within_s:g} s; --yes accepts in advance")
+        return False
 
 
 def _end(number: int, _frame: object) -> None:

@@ -11,6 +11,8 @@ import json
 import os
 import re
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from dds import platforms
@@ -64,11 +66,26 @@ _BY_KIND: Final = (  # the first that fits
 
 
 class Interrupted(Exception):
-    """Ctrl-C, after the command has cleaned up."""
+    """Ctrl-C, after the command has cleaned up. Its argument, if any, is a hint."""
 
 
 class ReaderGone(Exception):
     """Standard output was closed by its reader."""
+
+
+@contextmanager
+def resumable(can_resume: bool) -> Iterator[None]:
+    """Around a transfer, so that a Ctrl-C says how to go on."""
+    try:
+        yield
+    except KeyboardInterrupt:
+        if not can_resume:
+            raise
+        raise Interrupted("run the same command again to resume") from None
+
+
+def tell_interrupted(error: BaseException, *, as_json: bool) -> int:
+    return tell("interrupted", hint=str(error) or None, code="interrupted", exit_code=INTERRUPTED, as_json=as_json)
 
 
 def exit_code(error: DDSError) -> int:

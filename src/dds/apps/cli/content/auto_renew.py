@@ -137,16 +137,17 @@ def _write_limit(session: Session, limit: int) -> None:
 
 
 def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
-    from dds.primitives.amounts import duration_text
+    from dds.primitives.amounts import YEAR_MS, duration_text
 
     lines = [f"automatic renewal is on, for at most {format_tokens(limit)} per month from your account"]
     if funded.deposited:
         lines.append(f"set {short_tokens(funded.deposited)} aside for renewals")
     if funded.covered_ms is not None and (funded.covered_ms or not funded.problem):
         payer = "the money set aside" if funded.budget is None else "your balance"
+        span = "over 100 years" if funded.covered_ms > 100 * YEAR_MS else f"about {duration_text(funded.covered_ms)}"
         lines.append(
-            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, {payer} pays for about "
-            f"{duration_text(funded.covered_ms)} of them at today's price"
+            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, {payer} pays for "
+            f"{span} of them at today's price"
         )
     if funded.budget is None:
         lines.append(f"each put sets more aside, and so does the daemon: {command_hint('daemon start', session)}")

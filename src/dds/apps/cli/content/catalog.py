@@ -108,6 +108,7 @@ def after_backup(session: Session) -> None:
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 
     home = session.open_home()
+    home.note_backed_up()
     try:
         if catalog_mode(home) == CatalogMode.OFF:
             session.say("this home keeps no catalog on the network, so also save the ContentIDs from 'dds list'")
@@ -131,6 +132,7 @@ def after_restore(session: Session) -> None:
     from dds.storage.homes.catalog_mode import catalog_mode
 
     home = session.open_home()
+    home.note_backed_up()
     if not home.config_file.exists():
         session.say("the backup names no network: run 'dds network join INVITATION', and 'dds list' will show your objects")
     elif catalog_mode(home).is_on:

@@ -146,7 +146,8 @@ def get(
 
     sponsor = read_grant(grant) if grant is not None else b""
     try:
-        result = with_client(session, work, region=region, grant=sponsor)
+        with exits.resumable(target is not None):
+            result = with_client(session, work, region=region, grant=sponsor)
     except StorageError as error:
         if exits.is_reader_gone(error.__cause__):
             raise exits.ReaderGone from None  # as in any command: the output's reader has closed it
@@ -210,8 +211,10 @@ def _left_out(result: GetResult) -> list[str]:
 
 def summary(result: GetResult) -> list[str]:
     """The summary of a download."""
-    speed = f" ({human_bytes(int(result.content_bytes / result.seconds))}/s)" if result.seconds > 0 else ""
-    what = f"{counted(result.files, 'file')}, " if result.kind == "directory" else ""
+    new_bytes = result.content_bytes - result.resumed_bytes - result.present_bytes
+    speed = f" ({human_bytes(int(new_bytes / result.seconds))}/s)" if result.seconds > 0 and new_bytes > 0 else ""
+    links = f"{counted(result.symlinks, 'symbolic link')}, " if result.symlinks else ""
+    what = f"{counted(result.files - result.symlinks, 'file')}, {links}" if result.kind == "directory" else ""
     lines = [
         f"{what}{human_bytes(result.content_bytes)} in {result.seconds:.1f} s{speed}, "
         f"{human_bytes(result.moved_bytes)} transferred, every byte verified"

@@ -124,7 +124,7 @@ def list_contents(
             session.result(data, "")
         return
     damaged = damaged_copies(session.open_home().catalog_file)
-    empty = "no put has finished yet" if jobs else "nothing has been stored from this home"
+    empty = "no put has finished yet" if jobs else "this home has no objects"
     empty = "the catalog lists no objects" if damaged else empty
     empty = empty if name is None and pattern is None else "no object matches"
     lines = [] if is_streamed else [describe(found, parts, summed=summed)] if found.contents else [] if held else [empty]
@@ -134,6 +134,8 @@ def list_contents(
         todo = "it is running" if job.running else f"repeat the put to resume it, or see: {command_hint('job list', session)}"
         done = f"{human_bytes(job.done_bytes)} of {human_bytes(job.total_bytes)}"
         session.say(f"unfinished put of {printable(job.path)}: {done}; {todo}")
+    if lines == [empty] and _has_removed(session):
+        session.say(f"to see what was removed, run: {command_hint('list --removed', session)}")
     _explain_sharing(session, found)
     _advise(session, found, damaged)
 
@@ -144,6 +146,13 @@ def _unfinished(session: Session, selection: Selection) -> list[UnfinishedPut]:
 
     with Catalog(session.open_home().catalog_file) as catalog:
         return [job for job in unfinished_puts(catalog) if selection.matches(os.path.basename(job.path), "directory")]
+
+
+def _has_removed(session: Session) -> bool:
+    from dds.storage.client_state.catalog import Catalog
+
+    with Catalog(session.open_home().catalog_file) as catalog:
+        return any(not each.is_erased for each in catalog.deleted.since())
 
 
 def _explain_sharing(session: Session, found: HomeList) -> None:

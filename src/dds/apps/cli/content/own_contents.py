@@ -224,13 +224,14 @@ def older_versions(session: Session, content: CID, path: str | None = None) -> l
         sources = catalog.sources.of([content, *(note.cid for note in others)])
         ends = {cid: each.ends_ms for cid, each in catalog.terms.ends(sources).items()}
     own, lines = sources[content] if path is None else {source_of(path)}, []
-    billed = "still stored, and still billed on a paid network (data that versions share is billed once)"
+    is_paid = bool(others and session.open_home().client_config().ledger)
+    billed = "still stored and billed (shared data only once)" if is_paid else "still stored"
     # Not those that are another path's copy too.
     if older := [note for note in others if len(own) == 1 and sources[note.cid] == own and len(note.by_name()) == 1]:
         count = "an older version" if len(older) == 1 else f"{len(older):,} older versions"
         end_one = command_hint(f"rm {cid_text(older[0].cid)}", session)
         what = f"{count} of {printable(older[0].name)} {'is' if len(older) == 1 else 'are'}"
-        lines.append(f"note: {what} {billed} (shared data only once); to remove one, run: {end_one}")
+        lines.append(f"note: {what} {billed}; to remove one, run: {end_one}")
         if content in ends and (before_ms := max(ends.get(note.cid, 0) for note in older)) > ends[content] + DAY_MS:
             extend = command_hint(f"renew {cid_text(content)} --term TERM", session)
             lines.append(

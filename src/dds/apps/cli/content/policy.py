@@ -11,6 +11,7 @@ from dds.apps.cli.common.session import Session, command, group, plain, printabl
 from dds.apps.cli.content.cid import STDIN, HiddenOption, check_paths
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -110,9 +111,9 @@ def describe(found: Explanation) -> list[str]:
     lines = [
         *_fact_lines(found.facts),
         *_passed_lines(found.passed_over),
-        f"class        {found.class_name}, because {by}",
-        f"geometry     {found.segments} segments on {found.nodes_per_segment} nodes each; class {found.k}+{found.m}",
-        f"may lose     any {found.losses_survived} nodes of each segment",
+        f"class        {found.class_name}, {'by' if found.rules and found.rule else 'because'} {by}",
+        f"geometry     {counted(found.segments, 'segment')} on {found.nodes_per_segment} nodes each; class {found.k}+{found.m}",
+        f"may lose     any {counted(found.losses_survived, 'node')} of each segment",
         f"loss of data if {found.assumption}:",
         *chances,
         f"on nodes     at most {human_bytes(found.stored_bytes)} for {human_bytes(found.block_bytes)} of "
@@ -126,11 +127,13 @@ def describe(found: Explanation) -> list[str]:
 
 
 def _cost_lines(found: Explanation) -> list[str]:
+    from dds.client._receipts import term_length
+
     if found.offer is not None:
         quote = found.offer.quote
         parts = f"rent {short_tokens(quote.rent)}, fee {short_tokens(quote.fee)}, reserve {short_tokens(quote.reserve)}"
         effect = [f"note         {found.offer.shortens_others}"] if found.offer.shortens_others else []
-        return [f"cost         at most {short_tokens(quote.total, up=True)} for {quote.term_epochs:,} epochs: {parts}", *effect]
+        return [f"cost         at most {short_tokens(quote.total, up=True)} for {term_length(found.offer)}: {parts}", *effect]
     return [f"cost         {found.no_offer or 'nothing: this network is free'}"]
 
 
@@ -158,7 +161,10 @@ def _fact_lines(facts: Facts) -> list[str]:
 
 def _decision_lines(decision: Decision, policy: Policy) -> list[str]:
     by = f"rule {decision.rule}{_label(decision.label)} of {policy.where}: " if decision.rule else ""
-    lines = [*_passed_lines(decision.passed_over), f"class        {decision.class_name}, because {by}{decision.why}"]
+    lines = [
+        *_passed_lines(decision.passed_over),
+        f"class        {decision.class_name}, {'by' if by else 'because'} {by}{decision.why}",
+    ]
     if decision.term:
         lines.append(f"term         {decision.term}")
     if decision.archive_after_days is not None:

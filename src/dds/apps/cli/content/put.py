@@ -56,10 +56,9 @@ RereadOption = Annotated[
 IndexOption = Annotated[
     bool, typer.Option("--index", help="Let anyone fetch its files and chunks by their own CIDs, as 'dds index' does.")
 ]
-PRIVATE_NOTE: Final = (
-    "private: anyone with this link can read the content, and access cannot be revoked. Show the link again "
-    "with 'dds key list'; one 'dds key backup' covers all links, even later ones"
-)
+PRIVATE_NOTE: Final = "private: anyone with this link can read it, and that cannot be revoked; 'dds key list' shows it again"
+BACKUP_ADVICE: Final = ". One 'dds key backup' covers all links, even later ones"
+EXTENSION_ANSWER_S: Final = 60.0  # the upload stands still during a question, while its term runs out
 NOT_LOGGED_NOTE: Final = (
     "--append-log was not used: it needs a new object of up to 60 KiB in the default class, and a paid log that answers"
 )
@@ -210,7 +209,7 @@ def put(
         for line in [f"{path}: {first}" if len(paths) > 1 else first, *others, *older_versions(session, result.content, path)]:
             session.say(line)
         if options.private:
-            session.say(PRIVATE_NOTE)
+            session.say(PRIVATE_NOTE + ("" if client.home.is_backed_up() else BACKUP_ADVICE))
         for line in result.warnings:
             replace(session, quiet=False).say(f"warning: {line}")
         return 0 if result.payment is None else result.payment.total
@@ -236,7 +235,8 @@ def put(
             session.say(f"the first to end is stored until {until}")
         return spent
 
-    spent = with_client(session, work)
+    with exits.resumable(STDIN not in paths and dedup != "off" and usual == "all"):
+        spent = with_client(session, work)
     if is_first:
         offer_auto_renewal(session, spent, yes=yes)
     if any(each.changed or each.vanished for each in stored):
@@ -351,6 +351,8 @@ def quote_prompt(
             teller.say(f"note: {offer.shortens_others}")
         if not is_asked:
             return accept
+        if offer.is_extension:
+            return ask_yes("Extend it?", within_s=EXTENSION_ANSWER_S)
         return ask_yes(question)
 
     return confirm
@@ -358,16 +360,11 @@ def quote_prompt(
 
 def quote_lines(offer: Offer) -> list[str]:
     """The quote in one line, followed by its breakdown."""
-    from dds.apps.cli.common.ledger_text import duration_text
-    from dds.client._receipts import sources_text
-    from dds.primitives.amounts import YEAR_MS
+    from dds.client._receipts import sources_text, term_length
     from dds.protocol.quote import price_per_tib_month
 
     quote = offer.quote
-    hours = quote.term_epochs * offer.epoch_ms / 3_600_000
-    length = f"{hours / 24:.0f} days" if hours >= 48 else f"{hours:.1f} hours"
-    if hours * 3_600_000 >= YEAR_MS:
-        length = duration_text(quote.term_epochs * offer.epoch_ms)
+    length = term_length(offer)
     label = "quote with the append log" if offer.with_log else "quote"
     otherwise = "; decline it for a quote without the log" if offer.with_log else ""
     if offer.keeps_ms:
@@ -410,7 +407,30 @@ def paid(payment: Payment, until: str | None = None, *, is_logged: bool = False)
 def payment_notes(payment: Payment | None, notes: Sequence[str]) -> list[str]:
     """The lines of a result's notes, including the payment's effect on other objects."""
     effect = getattr(payment, "shortens_others", "")  # a daemon's message lacks it
-    return [f"note: {note}" for note in dict.fromkeys([*notes, effect]) if note]
+    return [f"note: {note}" for note in dict.fromkeys(map(_in_plain_words, [*notes, effect])) if note]
+
+
+def _in_plain_words(note: str) -> str:
+    """The text of a relaxed spread rule is part of the ledger's history, so it is reworded only here."""
+    from dds.placement.selection import FATAL_BEND, described_bends
+
+    for bend in described_bends([note]):
+        risk = ", and losing it loses the data" if note.endswith(FATAL_BEND) else ""
+        return f"the network has few {bend.rule}s, so one was chosen for {bend.worst} fragments of a segment{risk}"
+    return note
+
+
+def _brief(notes: Sequence[str]) -> list[str]:
+    """Leave out what led to the safety that a summary states."""
+    from dds.client.write.class_choice import NARROWED_NOTE, SMALL_NOTE
+    from dds.client.write.put_segments import REPLACED
+    from dds.placement.selection import described_bends
+
+    return [
+        NARROWED_NOTE if note.startswith(NARROWED_NOTE) else note
+        for note in notes
+        if not (note.startswith(SMALL_NOTE) or REPLACED in note or described_bends([note]))
+    ]
 
 
 def _here_only(result: PutResult) -> list[str]:
@@ -429,7 +449,7 @@ def _here_only(result: PutResult) -> list[str]:
 
 def summary(result: PutResult, *, verbose: bool = False, until: str | None = None) -> list[str]:
     """Size, durability, and cost with the end date, one line each; then details and notes."""
-    notes = payment_notes(result.payment, result.notes)
+    notes = payment_notes(result.payment, result.notes if verbose else _brief(result.notes))
     if not result.on_network:
         return [*_here_only(result), *notes]
     files = f"{counted(result.files, 'file')}, " if result.kind == "directory" else ""
@@ -447,9 +467,19 @@ def summary(result: PutResult, *, verbose: bool = False, until: str | None = Non
 
 
 def _durability(result: PutResult) -> str:
+    from dds.placement.selection import FATAL_BEND, described_bends
+    from dds.protocol.safety import exception_text
+
     where = f"on {counted(result.nodes, 'node')} in {counted(result.regions, 'region')}"
     losses = result.parity if result.losses_survived is None else result.losses_survived
-    return where if losses is None else f"{where}; survives the loss of any {counted(losses, 'node')}"
+    if losses is None:
+        return where
+    if losses < 1:
+        return f"{where}; the loss of one node can destroy it"
+    fatal = result.fatal_losses
+    if fatal is None:  # a daemon's message has only the notes
+        fatal = [bend.rule for bend in described_bends(note for note in result.notes if note.endswith(FATAL_BEND))]
+    return f"{where}; survives the loss of any {counted(losses, 'node')}{exception_text(fatal)}"
 
 
 def _details(result: PutResult) -> list[str]:

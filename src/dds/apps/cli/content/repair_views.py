@@ -93,7 +93,7 @@ def _reason_lines(each: ExplainedSegment) -> list[str]:
     from dds.runtime.dates import date_text
 
     there = "" if each.live is None else f", {each.live} of {each.fragments} fragments available, {each.needed} needed"
-    lines = [f"{id_text(each.segment)}: {each.health}{there}", f"  {each.why}"]
+    lines = [f"{id_text(each.segment)}: {'healthy' if each.health == 'whole' else each.health}{there}", f"  {each.why}"]
     if each.repairer is not None and each.until_ms is not None:
         lines.append(f"  the scheduled repairer is {id_text(each.repairer)} until {date_text(each.until_ms)}")
     return lines

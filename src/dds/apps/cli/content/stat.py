@@ -107,7 +107,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
             if result.partial
             else []
         ),
-        f"may lose     {_losses(result.losses_survived)}",
+        f"may lose     {_losses(result.losses_survived)}{_exception(result)}",
         *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
         *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
         *(
@@ -152,7 +152,7 @@ def _sizes(result: ContentStat) -> list[str]:
         f"{human_bytes(result.compression_saved_bytes)} by compression",
         *_again(result.stored_again_bytes),
         *_on_nodes(result),
-        f"segments     {len(result.segments)}, {sum(segment.stripes for segment in result.segments)} stripes",
+        f"segments     {len(result.segments)}, with {counted(sum(segment.stripes for segment in result.segments), 'stripe')}",
     ]
 
 
@@ -177,6 +177,19 @@ def _losses(count: int) -> str:
     return f"any {counted(count, 'more node')}" if count else "no more nodes"
 
 
+def _exception(result: ContentStat) -> str:
+    from dds.protocol.safety import Place, exception_text, fatal_losses
+
+    segments = (
+        (
+            segment.k,
+            [Place(each.subnet or id_text(each.node), each.operator, each.region) for each in segment.holders if each.live],
+        )
+        for segment in result.segments
+    )
+    return exception_text(fatal_losses(segments)) if result.losses_survived > 0 else ""
+
+
 def _subnets(result: ContentStat) -> str:
     from dds.placement.subnet import UNOBSERVED
 
@@ -186,14 +199,14 @@ def _subnets(result: ContentStat) -> str:
     if result.subnet_fragments_max < 2:
         return text
     left = result.losses_after_subnet
-    risk = "its loss alone loses data" if left < 0 else f"after its loss, {_losses(left)} may fail"
-    return f"{text}; {result.subnet_fragments_max} fragments share one, and {risk}"
+    after = "" if left < 0 else f", and after its loss {_losses(left)} may fail"
+    return f"{text}; one holds {result.subnet_fragments_max} fragments of a segment{after}"
 
 
 def _segment(number: int, segment: SegmentStat) -> list[str]:
     head = (
         f"segment {number}    {id_text(segment.segment)}: any {segment.k} of {segment.n}, {segment.live} live, "
-        f"{segment.stripes} stripes, {human_bytes(segment.encoded_bytes)}, of which this object uses "
+        f"{counted(segment.stripes, 'stripe')}, {human_bytes(segment.encoded_bytes)}, of which this object uses "
         f"{human_bytes(segment.attributed_bytes)}"
     )
     if segment.sponsors is not None:

@@ -45,7 +45,7 @@ def describe(report: Report) -> list[str]:
     """The report, one fact per line."""
     counts = ", ".join(f"{count} {name}" for name, count in report.fragments.items())
     lines = [f"store      {report.path}", f"fragments  {counts or 'none'}", f"records    {report.records}"]
-    lines += [f"space      {name} {human_bytes(size)}" for name, size in report.space.items()]
+    lines += [f"space      {name} {human_bytes(size)}" for name, size in report.space.items() if size]
     exact = "matching the disk" if report.used_bytes == report.walked_bytes else f"but {report.walked_bytes} on disk"
     lines.append(f"used       {report.used_bytes} bytes accounted for, {exact}")
     for name, findings in (("note", report.notes), ("repaired", report.repaired), ("PROBLEM", report.problems)):

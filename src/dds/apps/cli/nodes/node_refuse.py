@@ -5,6 +5,7 @@ The command only writes the file. A running node or gateway notices the change b
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -51,18 +52,24 @@ def refuse(
     if not has_node:
         home.client_config()  # fails with its hint if this is not a home
     exact = {text: item_text(item) for text in items or () if (item := exact_item(text))}
-    groups = _look_up(session, [text for text in items or () if text not in exact])
+    named = [text for text in items or () if text not in exact]
+    groups = _look_up(session, named)
+    comments = refused.comments() if remove else {}
     if remove:
         changed = refused.remove(exact.values(), along_with=[cid for group in groups for cid in group])
     else:
         changed = refused.add(exact.values(), why)  # first, because a search for a large upload can take long
-        groups += [_upload(session, digest) for text in exact if (digest := parse_target(text).digest)]
-        for group in groups:
-            changed += refused.add(map(cid_text, group), why, along_with=group[0])
+        digests = [digest for text in exact if (digest := parse_target(text).digest)]
+        groups += [_upload(session, digest) for digest in digests]
+        for text, group in zip([*named, *digests], groups, strict=True):
+            changed += refused.add(map(cid_text, group), _comment(text, why), along_with=group[0])
     listed = refused.look()
     names = sorted(map(item_text, [*listed.contents, *listed.segments]))
     data = {"refused": names, "changed": changed, "file": str(refused.path), "problems": listed.problems}
-    session.result(data, names if show else [f"{'served again' if remove else 'refused'}: {each}" for each in changed])
+    comments |= refused.comments()
+    verb = "" if show else "served again: " if remove else "refused: "
+    lines = [verb + each + (f"  # {comments[each]}" if each in comments else "") for each in (names if show else changed)]
+    session.result({**data, "comments": comments}, lines, exact="\n".join(names) if show else None)
     for problem in listed.problems:
         session.say(f"{refused.path}: {problem}")
     if show and not names:
@@ -73,6 +80,11 @@ def refuse(
         session.say(f"the node is not running; the change applies when it starts: {start_hint(session, node_home(session))}")
     if changed and not remove:
         HomeCache(home.cache_dir, 0, refused).get([])  # deletes the denied blocks
+
+
+def _comment(target: str, why: str) -> str:
+    """What was typed, without the key of a private link, and the reason."""
+    return ": ".join(filter(None, [re.split(r"#|%23|\?", target)[0], why]))
 
 
 def _look_up(session: Session, texts: Sequence[str]) -> list[list[CID]]:

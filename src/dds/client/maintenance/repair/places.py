@@ -22,6 +22,7 @@ from dds.primitives.amounts import duration_text
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.text import counted
 from dds.protocol.repair.assigned import Assigned as Assigned
 from dds.protocol.repair.assigned import assigned_of, crowded_of, named_by
 from dds.wire.ledger import HandOver, Redraw
@@ -109,7 +110,7 @@ async def paid_places(
         places.found.append(Place(index, node, known.contract(index), ticket, index in known.pending))
     if waiting:
         soon = f", for at least another {duration_text(max(waiting))}" if min(waiting) > 0 else ""
-        places.why = f"the ledger still lists {len(waiting)} holders that do not serve it{soon}"
+        places.why = f"the ledger still lists {counted(len(waiting), 'unresponsive holder')}{soon}"
     return places
 
 

@@ -67,7 +67,7 @@ class UpgradePlan:
         groups: dict[str, list[ContentNote]] = {}
         if self.steps:
             approval = "" if all(step.is_within_limit for step in self.steps) else " (the cost needs your approval)"
-            groups[f"can be upgraded now that the network has grown{approval}: dds tier upgrade"] = self.contents
+            groups[f"can be upgraded to survive more losses{approval}: dds tier upgrade"] = self.contents
         for note, reason in self.waiting.items():
             groups.setdefault(reason, []).append(note)
         return [

@@ -79,7 +79,8 @@ class NameCache:
             record = await self.record(name)
             if record is None or record.ends_ms <= self._clock_ms():
                 raise NotFoundError(
-                    f"nothing is published under {name} on this network", hint="check the address; its term may have ended"
+                    f"nothing is published under {name} on this network",
+                    hint="check the address; its owner may have removed the site, or its term may have ended",
                 )
             kind, _, rest = record.path.removeprefix("/").partition("/")
             name, _, below = rest.partition("/")

@@ -10,12 +10,14 @@ from contextlib import suppress
 from dds.client.discovery.network import Network
 from dds.client.read.locations import locations_of
 from dds.client.replicated.log.writer import Log
+from dds.client.write.holder_places import places_of
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
 from dds.placement.subnet import UNOBSERVED, counted_subnets
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.protocol.nines import stated_nines
+from dds.protocol.safety import fatal_losses
 
 
 class PostNines:
@@ -24,6 +26,7 @@ class PostNines:
     def __init__(self, network: Network) -> None:
         self._network = network
         self.located: Log | None = None  # the opening for which the subnets were read; None: read them again
+        self.fatal_losses: list[str] | None = None  # of the post that `of` was last called for
         self._locating = asyncio.Lock()
         self._subnets: dict[NodeID, str] = {}
         self._last: tuple[object, float | None] = None, None  # what it was computed from, and the result
@@ -45,6 +48,8 @@ class PostNines:
         if inputs == self._last[0]:
             return self._last[1]
         needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]
+        places = (places_of(self._network, each) for each in (holders.preferred, holders.group.nodes))
+        self.fatal_losses = fatal_losses(zip((shape.k for shape, _ in needed), places, strict=True))
         subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
         ledger = self._network.configured_ledger()
         self._last = inputs, stated_nines(needed, params, nodes, subnets, ledger.numbers.held_bytes if ledger else 0)

@@ -271,6 +271,7 @@ class Posting:
             seconds=seconds,
             class_name=LOGGED_CLASS,
             parity=copies - 1,
+            fatal_losses=self._nines.fatal_losses,
             link=link_text(manifest.content),
         )
 
