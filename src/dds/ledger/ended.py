@@ -32,13 +32,18 @@ def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
         entry.course == Course.LEAVING or contract is None or contract.cancelled_epoch >= 0
         for entry, contract in zip(segment.sponsors, contracts, strict=True)
     )
+    state.put(ENDED, segment_id, Ended(remains(segment), until, is_removed))
+    queues.append(state, _queue_key(until), segment_id)
+
+
+def remains(segment: Segment) -> Segment:
+    """Its encoding, and the node and draw of each holder."""
     holders = tuple(
         Assignment(each.node, each.state, draw=each.draw) if each.state == Holding.ACTIVE else Assignment()
         for each in segment.assignments
     )
     bare = replace(segment, assignments=holders, sponsors=(), successors=(), lost=(), drawn=(), seals=(), asks=(), tiering=None)
-    state.put(ENDED, segment_id, Ended(replace(bare, pins=()), until, is_removed))
-    queues.append(state, _queue_key(until), segment_id)
+    return replace(bare, pins=())
 
 
 def forget_ended(state: State, clock: int) -> None:

@@ -227,7 +227,9 @@ def freeze(state: State, ending: int, beginning: int) -> None:
             state, number_key(number), _HEAD.pack(summed.leaves, summed.assignments, summed.root) if summed.assignments else b""
         )
     for segment_id in list(_take(state, b"g", 32)):
-        state.delete(SEGMENTS, segment_id)
+        found = state.find(SEGMENTS, segment_id)
+        if found is None or not found.sponsors:  # unless its root has restored it meanwhile
+            state.delete(SEGMENTS, segment_id)
 
 
 def _unpack(raw: bytes) -> InventoryItem:

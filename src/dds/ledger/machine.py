@@ -42,6 +42,7 @@ from dds.ledger.rules import (
     rates,
     recovery,
     reencoding,
+    reinstating,
     renewal_budget,
     reservations,
     restore_points,
@@ -124,6 +125,7 @@ from dds.wire.ledger import (
     ReportRollback,
     RequestWithdrawal,
     Reserve,
+    RestoreEncoding,
     RetireNode,
     ReviveSegment,
     RevokeKey,
@@ -168,6 +170,7 @@ RULES: Final[dict[type, Rule]] = {
     AddKey: working_keys.add_key,
     RevokeKey: working_keys.revoke_key,
     MoveSegments: working_keys.move_segments,
+    RestoreEncoding: reinstating.restore_encoding,
     Bond: operators.bond,
     Unbond: operators.unbond,
     ReleaseBond: operators.release_bond,
@@ -272,7 +275,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
     Pay: Rules.V10,
     **dict.fromkeys((DeclareRebuild, SetNotice, EraseSegments), Rules.V10),
-    **dict.fromkeys((MarkRestorePoint, AddKey, RevokeKey, MoveSegments), Rules.V10),
+    **dict.fromkeys((MarkRestorePoint, AddKey, RevokeKey, MoveSegments, RestoreEncoding), Rules.V10),
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

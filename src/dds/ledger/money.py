@@ -26,6 +26,7 @@ from dds.ledger.records import (
     OPERATORS,
     READ_OFFERS,
     RENT,
+    REPLACED,
     SEGMENTS,
     Account,
     Chain,
@@ -38,6 +39,7 @@ from dds.ledger.records import (
     Rent,
     Segment,
 )
+from dds.ledger.replaced_records import Replaced
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens
 
@@ -133,6 +135,10 @@ def _read_offers(entry: ReadOffers) -> int:
     return sum(offer.left for offer in entry.offers)
 
 
+def _replaced(entry: Replaced) -> int:
+    return sum(each.held for each in entry.encodings)
+
+
 def _chain(chain: Chain) -> int:
     return chain.treasury + chain.repair_reserve
 
@@ -147,6 +153,7 @@ PURSES: Final[dict[bytes, tuple[str, Callable[[Any], int]]]] = {
     NODES.prefix: ("collateral pools", _node),
     CONTRACTS.prefix: ("escrow", _contract),
     SEGMENTS.prefix: ("prepaid rent", _segment),
+    REPLACED.prefix: ("prepaid rent", _replaced),
     ENDOWMENTS.prefix: ("endowments", _endowment),
     MOVE_BUDGETS.prefix: ("tiering budgets", _move_budget),
     DEPOSITS.prefix: ("retrieval deposits", _deposit),

@@ -35,7 +35,7 @@ _FREE: Final = frozenset(
         *(tx.AllowMoves, tx.AllowWidening, tx.BoostSegment, tx.ForbidMoves, tx.VoteMoves, tx.BeginMove, tx.FinishMove),
         *(tx.ProposeHosts, tx.VoteHosts, tx.HostReady, tx.HandOverHosts, tx.AppointHost, tx.ExpelHost),
         tx.MarkRestorePoint,
-        *(tx.AddKey, tx.RevokeKey, tx.MoveSegments),  # the money stays with the same owner
+        *(tx.AddKey, tx.RevokeKey, tx.MoveSegments, tx.RestoreEncoding),  # the money stays with the same owner
     }
 )
 

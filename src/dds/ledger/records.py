@@ -20,6 +20,7 @@ from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
 from dds.ledger.point_records import Pauses, PointSeries, RestorePoint
 from dds.ledger.read_records import ReadFund, ReadOffers
+from dds.ledger.replaced_records import Replaced
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
 from dds.ledger.segment_records import Ended, HolderAsk, Notice, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
@@ -401,6 +402,7 @@ CONTRACTS: Final = Table(b"c", Contract)  # contract id
 RESERVATIONS: Final = Table(b"r", Reservation)  # reservation id
 SEGMENTS: Final = Table(b"s", Segment)  # segment id
 ENDED: Final = Table(b"E", Ended)  # segment id
+REPLACED: Final = Table(b"D", Replaced)  # segment id
 ENDOWMENTS: Final = Table(b"e", Endowment)  # contract id
 DEPOSITS: Final = Table(b"d", DepositEntry)  # account
 PAID: Final = Table(b"v", Paid)  # payer || node id (64 bytes); of a grant a tagged hash (rules/retrieval.py)
@@ -446,7 +448,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     CHAIN, PARAMS, ACCOUNTS, OPERATORS, NODES, STANDINGS, NUMBERS, CONTRACTS, RESERVATIONS, SEGMENTS, ENDOWMENTS, DEPOSITS,
     PAID, EPOCHS, PAGES, SPENT_EVIDENCE, UPGRADE, KNOWN_RULES,
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
-    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, NOTICES, SURVEY, LOCATION_VOTES,
+    RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, REPLACED, NOTICES, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES, WORKING_KEYS, KEY_RINGS, PREDECESSORS,
     ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES,
 )  # fmt: skip

@@ -8,6 +8,7 @@ store sets the trash window.
     the share is assigned to this node                                ASSIGNED   no
     the index has no holder, or the new encoding has too few          ALONE      no
     a replacement exists but has not passed an audit, or now fails    UNPROVEN   no
+    a working key replaced it, and its notice and prepaid time last   FORMER     no
     every replacement has passed an audit since it was assigned       REPLACED   after release_epochs
     nobody pays for the segment, or it has no entry                   ENDED      as `retention_of` says; for a waiting
                                                                                  upload, after release_epochs
@@ -26,6 +27,7 @@ from dds.ledger import rent
 from dds.ledger.notice import ALL_STRIPES, discard_epoch, expired_epochs, stripes_at
 from dds.ledger.params import DEVNET_GRACE_MS, Params
 from dds.ledger.records import Assignment, Ended, Holding, Node, NodeStatus, Segment, Standing
+from dds.ledger.replaced_records import Replaced, prepaid_end
 from dds.ledger.rules.standing import passes_in
 from dds.ledger.tiering import open_lease
 from dds.ledger.versions import Rules
@@ -41,6 +43,7 @@ class Fate(Enum):
     ASSIGNED = "assigned"
     ALONE = "alone"
     UNPROVEN = "unproven"
+    FORMER = "former"
     REPLACED = "replaced"
     ENDED = "ended"
 
@@ -108,6 +111,13 @@ def _is_assigned(segment: Segment | None, root: bytes, place: int, number: int) 
 def was_assigned(ended: Ended, root: bytes, place: int, number: int) -> bool:
     """Whether this node held the share when its segment ended."""
     return _is_assigned(ended.segment, root, place, number)
+
+
+def restorable_fate(replaced: Replaced | None, root: bytes, place: int, number: int, clock: int) -> Fate | None:
+    """Overrides `fate_of` for an unassigned share to which its owner can return. Beyond its prepaid time it has expired."""
+    segments = [each.segment for each in replaced.encodings] if replaced else []
+    ends = [prepaid_end(each) for each in segments if _is_assigned(each, root, place, number)]
+    return None if not ends else Fate.FORMER if clock < max(ends) else Fate.ENDED
 
 
 def _is_awaited_by_move(segment: Segment | None, root: bytes, number: int, epoch: int) -> bool:
@@ -201,7 +211,7 @@ def is_due_here(fate: Fate, noted: Noted, params: Params, *, is_short: bool, epo
     """
     if fate == Fate.ENDED:
         return not is_short and epochs_left(noted, epoch, params) > 0
-    return fate in (Fate.ASSIGNED, Fate.ALONE)
+    return fate in (Fate.ASSIGNED, Fate.ALONE, Fate.FORMER)
 
 
 def is_revivable(

@@ -23,6 +23,7 @@ AnyBody = (
     | AddKey
     | RevokeKey
     | MoveSegments
+    | RestoreEncoding
     | Bond
     | Unbond
     | ReleaseBond

@@ -12,6 +12,7 @@ import asyncio
 import logging
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from dds.client.discovery.network import Network
@@ -120,6 +121,23 @@ async def registered_holders(network: Network, segment_id: SegmentID) -> list[tu
         return []
     await find_addresses(network, [node for _, node in holders])
     return holders
+
+
+async def registered_encodings(network: Network, segment_id: SegmentID) -> list[tuple[bytes, dict[int, NodeID]]]:
+    """Like `registered_holders`, for each encoding that the ledger knows, oldest first, with the hash of its record."""
+    if (ledger := network.configured_ledger()) is None:
+        return []
+    from dds.ledger.records import REPLACED, SEGMENTS, Holding
+
+    found = []
+    with suppress(DDSError, TimeoutError):
+        async with asyncio.timeout(network.connections.wait_s(LEDGER_TIMEOUT_S)):
+            replaced, entry = await ledger.find_many([(REPLACED, segment_id), (SEGMENTS, segment_id)])
+            for segment in filter(None, [*(each.segment for each in (replaced.encodings if replaced else ())), entry]):
+                held = {at: each.node for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE}
+                found.append((segment.encoding_hash, dict(zip(held, await ledger.node_ids([*held.values()]), strict=True))))
+    await find_addresses(network, [node for _, holders in found for node in holders.values()])
+    return found
 
 
 async def find_addresses(network: Network, nodes: Sequence[NodeID]) -> None:

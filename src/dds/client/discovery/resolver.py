@@ -14,7 +14,7 @@ from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dds.client.discovery.holders import holders_among_known, registered_holders
+from dds.client.discovery.holders import holders_among_known, registered_encodings, registered_holders
 from dds.client.discovery.manifest_search import ASK_PATIENCE_S, ASK_TIMEOUT_S, ManifestSearch
 from dds.client.discovery.network import ContentProviders, Network
 from dds.client.discovery.segments import Segment, read_segment
@@ -144,6 +144,9 @@ class Resolver:
         Raises:
             NotFoundError: no holder has a valid encoding record. NotEnoughFragments: some gave no answer.
         """
+        is_contested = sum(each == row.segment_id for each, _ in self._refused_sources) > 1
+        if is_contested and (registered := await self._registered_record(row)) is not None:
+            return registered
         if found is not None:
             encoder = encoder or found.manifest.publisher
             ready = self._from_reply(row, found)
@@ -165,6 +168,15 @@ class Resolver:
             f"none of the {len(tried)} nodes queried has the encoding record of segment {id_text(row.segment_id)}",
             hint="its holders may be offline; try again later",
         )
+
+    async def _registered_record(self, row: SegmentRow) -> Segment | None:
+        """A copied key can leave false records on every honest holder. The ledger knows the few that are worth trying."""
+        for encoding_hash, holders in await registered_encodings(self._network, row.segment_id):
+            if segment := await self._first_record(row, b"", holders.values(), {}, encoding_hash):
+                for index, node in holders.items():
+                    segment.learn_holder(index, node)
+                return segment
+        return None
 
     def refuse(self, segment: Segment) -> None:
         """Reject an encoding record whose fragments are unavailable or wrong. Later lookups use another, from another node."""
@@ -213,7 +225,7 @@ class Resolver:
         return [node for _, node in await registered_holders(self._network, row.segment_id)]
 
     async def _first_record(
-        self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID], answers: dict[NodeID, Presence]
+        self, row: SegmentRow, encoder: bytes, nodes: Iterable[NodeID], answers: dict[NodeID, Presence], only: bytes = b""
     ) -> Segment | None:
         """Return the first valid record. The next holder is asked after a failure, or a short wait without progress."""
         queue, asked, connections = list(nodes), list[NodeID](), self._network.connections
@@ -223,7 +235,7 @@ class Resolver:
             while queue or running:
                 if queue and not is_arriving:
                     asked.append(queue.pop(0))
-                    running.add(asyncio.create_task(self._ask_record(row, encoder, asked[-1], answers)))
+                    running.add(asyncio.create_task(self._ask_record(row, encoder, asked[-1], answers, only)))
                 wait_s, progress = connections.wait_s(ASK_PATIENCE_S) if queue else None, connections.progress(asked)
                 done, running = await asyncio.wait(running, timeout=wait_s, return_when=asyncio.FIRST_COMPLETED)
                 is_arriving = not done and progress()
@@ -237,7 +249,7 @@ class Resolver:
                 task.cancel()
 
     async def _ask_record(
-        self, row: SegmentRow, encoder: bytes, node: NodeID, answers: dict[NodeID, Presence]
+        self, row: SegmentRow, encoder: bytes, node: NodeID, answers: dict[NodeID, Presence], only: bytes
     ) -> Segment | None:
         segment_id = row.segment_id
         path = f"/v1/segments/{id_text(segment_id)}"
@@ -253,14 +265,18 @@ class Resolver:
             log.debug("no record of %s from %s: %s", id_text(segment_id), id_text(node), error)
             answers[node] = after_failure(error)
             return None
-        segment = self._best(reply.encodings[:ENCODINGS_PER_SEGMENT_MAX], row, encoder, node)
+        segment = self._best(reply.encodings[:ENCODINGS_PER_SEGMENT_MAX], row, encoder, node, only)
         if segment is not None:
             for index in reply.indices:
                 segment.learn_holder(index, node)
         return segment
 
-    def _best(self, encodings: Iterable[bytes], row: SegmentRow, encoder: bytes, source: NodeID) -> Segment | None:
+    def _best(
+        self, encodings: Iterable[bytes], row: SegmentRow, encoder: bytes, source: NodeID, only: bytes = b""
+    ) -> Segment | None:
+        """`only`: the hash of the one record that counts."""
         valid = [segment for raw in encodings if (segment := self._open(raw, row.segment_id, source)) is not None]
+        valid = [each for each in valid if not only or sha256(each.record.encode()) == only]
         return max(valid, key=lambda each: (each.record.width == len(row.holders), each.publisher == encoder), default=None)
 
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.client.keys.encodings import restore_encodings
 from dds.client.keys.manifests import inherit_objects
 from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment._executor import Executor
@@ -74,6 +75,8 @@ class Succession:
 
     async def move(self, segments: Collection[SegmentID], *, take_back: bool = True) -> None:
         """Pass the old key's sponsorships of these segments to the heir, free of charge."""
+        if take_back:
+            await restore_encodings(self, segments)
         executor = Executor(self.new.ledger(), self.root)
         await executor.move_segments(self.old.network.key.public, self.new.network.key.public, segments, take_back=take_back)
 

@@ -14,7 +14,8 @@ from typing import Final
 from dds.client.discovery.holders import ASKED_AT_ONCE, SEGMENTS_SOUGHT_MAX, find_addresses, held_anywhere
 from dds.client.discovery.network import Network
 from dds.ledger import rent
-from dds.ledger.records import recovery_id
+from dds.ledger.records import Holding, Segment, recovery_id
+from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.runtime.tasks import gather_all
@@ -32,6 +33,17 @@ _log: Final = logging.getLogger(__name__)
 Encoding = tuple[bytes, bytes, tuple[StripeRun, ...], Room | None]  # segment root, encoding hash, stripes
 
 
+async def last_holders(ledger: LedgerClient, segments: Mapping[SegmentID, Segment]) -> dict[SegmentID, dict[NodeID, int]]:
+    """The `holders` for `HeldReceipts`."""
+    active = {
+        at: {each.node: index for index, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE}
+        for at, segment in segments.items()
+    }
+    numbers = sorted({number for each in active.values() for number in each})
+    nodes = dict(zip(numbers, await ledger.node_ids(numbers), strict=True))
+    return {at: {nodes[number]: index for number, index in each.items()} for at, each in active.items()}
+
+
 @dataclass(frozen=True, slots=True)
 class HeldReceipts:
     """Collects receipts for one contract and epoch. `signed_for`: the ledger's sealed name. `holders`: for segments to revive,
@@ -44,6 +56,7 @@ class HeldReceipts:
     contract: bytes
     epoch: int
     holders: Mapping[SegmentID, Mapping[NodeID, int]] = field(default_factory=dict)
+    roots: Mapping[SegmentID, bytes] = field(default_factory=dict)  # of the only encoding that the ledger accepts
 
     async def collect(self, needs: Mapping[SegmentID, Need]) -> dict[SegmentID, SegmentEntry]:
         """Return an entry for each segment that at least k nodes sign for."""
@@ -104,6 +117,7 @@ class HeldReceipts:
             receipt.node_id == node
             and receipt.contract.startswith(self._identifier(receipt.segment_id, share.encoding_hash) + stripes_hash(stripes))
             and (holders is None or holders.get(node) == index)
+            and self.roots.get(SegmentID(receipt.segment_id), receipt.segment_root) == receipt.segment_root
             and index < rent.width(stripes)
             and (receipt.fragment_bytes, receipt.leaf_count)
             == (rent.stripes_bytes(stripes, index), rent.leaf_count(stripes, index))

@@ -19,7 +19,7 @@ from dds.client.objects.adoption import Adopted, find_foreign, take_over
 from dds.client.objects.erased_segments import note_taking_back
 from dds.client.objects.expiry import STORE_AGAIN
 from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
-from dds.client.objects.receipts import HeldReceipts
+from dds.client.objects.receipts import HeldReceipts, last_holders
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
 from dds.client.payment._executor import Executor, Held, new_contract
 from dds.client.payment.books import find_all, read_books
@@ -37,7 +37,6 @@ from dds.ledger.records import (
     UPGRADE,
     Contract,
     Ended,
-    Holding,
     Segment,
     Upgrade,
     contract_id,
@@ -49,7 +48,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol._keeping import SLACK_EPOCHS
 from dds.protocol.contract_choice import draining
@@ -266,26 +265,15 @@ class Recovering:
             self._contracts[self._contract_id(each.contract)] = each.contract
         bodies, epoch = {}, books.epoch
         for contract, wanted in needs.items():
-            holders = await self._last_holders([segment for segment in wanted if segment in self._ended])
-            entries = await HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch, holders).collect(
-                wanted
-            )
+            holders = await last_holders(self.ledger, {at: self._ended[at] for at in wanted if at in self._ended})
+            roots = {segment: self._ended[segment].segment_root for segment in holders}
+            receipts = HeldReceipts(self.network, self.catalog, books.chain.network, contract, epoch, holders, roots)
+            entries = await receipts.collect(wanted)
             for segment, entry in entries.items():
                 bodies[segment] = Held(
                     contract, payers[segment].contract.class_name, epoch, max(1, payers[segment].end_epoch - epoch - 1), entry
                 )
         return bodies
-
-    async def _last_holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[NodeID, int]]:
-        active = {
-            segment: {
-                each.node: index for index, each in enumerate(self._ended[segment].assignments) if each.state == Holding.ACTIVE
-            }
-            for segment in segments
-        }
-        numbers = sorted({number for each in active.values() for number in each})
-        nodes = dict(zip(numbers, await find_all(self.ledger, NODES, [number_key(each) for each in numbers]), strict=True))
-        return {at: {NodeID(nodes[number].node_id): index for number, index in each.items()} for at, each in active.items()}
 
     async def _agree(
         self,

@@ -56,6 +56,7 @@ from dds.wire.ledger import (
     RegisterSegments,
     ReleaseSegments,
     Reserve,
+    RestoreEncoding,
     ReviveSegment,
     RevokeKey,
     SealStripes,
@@ -275,6 +276,12 @@ class Executor:
     async def revoke_key(self, account: bytes, heir: bytes, since_ms: int | None = None, *, passes_budget: bool = True) -> None:
         """The heir gets the account's settings as they were at `since_ms`."""
         await self.ledger.submit(self.key, RevokeKey(account, heir, built_in_contracts(), since_ms, passes_budget))
+
+    async def restore_encodings(
+        self, account: bytes, since_ms: int, epoch: int, entries: Collection[SegmentEntry]
+    ) -> list[TxDone | LedgerRefused]:
+        """Refusals are returned."""
+        return await self.ledger.submit_many(self.key, [RestoreEncoding(account, since_ms, epoch, each) for each in entries])
 
     async def move_segments(self, account: bytes, heir: bytes, segments: Collection[SegmentID], take_back: bool) -> None:
         """Segments that have ended are not revived."""

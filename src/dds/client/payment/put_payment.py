@@ -88,6 +88,7 @@ from dds.wire.segment import EncodingRecord, StripeShape
 told = logging.getLogger(TOLD)
 
 TICKET_RENEWED_S: Final = 120.0  # nodes accept a ticket for at least ten minutes (node/keep/admission.py)
+RESTORABLE: Final = "may-be-restored"
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 NO_NODES: Final = "not-enough-nodes"
@@ -123,6 +124,7 @@ class PutPayment:
     fixed_end: int = field(default=0, kw_only=True)  # what `fix_end` returned for an earlier attempt
     missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
     paid: dict[SegmentID, int] = field(default_factory=dict, init=False)  # the stripes so far, as bit masks
+    is_repeated: bool = field(default=False, init=False)  # an earlier run had begun to upload
     _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
     _absent: SegmentID | None = None  # not on the ledger at the time of the quote
@@ -160,6 +162,7 @@ class PutPayment:
         Raises:
             InputError: the quote was declined, or cannot be paid.
         """
+        self.is_repeated = bool(uploads)
         offer, contract = await self._quote(data_bytes, uploads, segment)
         if not self.confirm(offer):
             raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
@@ -387,6 +390,11 @@ class PutPayment:
         try:
             rent_paid = await self._payer.shielded(self._close(reserved, record, entry))
         except LedgerRefused as refusal:
+            if refusal.refusal == RESTORABLE:
+                raise UnavailableError(
+                    "another publisher may still restore a segment with the same ID",
+                    hint="run the same put again: it then uses another",
+                ) from None
             if refusal.refusal not in (SEGMENT_EXISTS, NO_RESERVATION):  # NO_RESERVATION: a twin of this put has used it
                 raise
             await self._cancel([reserved.id])

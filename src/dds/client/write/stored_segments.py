@@ -25,10 +25,13 @@ from dds.ledger.facts import Key
 from dds.ledger.records import (
     CHAIN,
     CONTRACTS,
+    ENDED,
     NODES,
     PARAMS,
+    REPLACED,
     SEGMENTS,
     UPGRADE,
+    WORKING_KEYS,
     Chain,
     Contract,
     Holding,
@@ -195,16 +198,30 @@ class StoredSegments:
             if node is not None and node.status != NodeStatus.FAULTED:
                 self._node_ids[number] = NodeID(node.node_id)
 
-        def registered(entry: LedgerSegment | None, width: int) -> Stored:
+        own = {each for each, found in zip(payers, records, strict=False) if found and found.publisher == self.desk.key.public}
+        moved = [
+            at
+            for at, entry in zip(holders, entries, strict=True)
+            if entry
+            and entry.former
+            and upgrade
+            and upgrade.version >= Rules.V10
+            and own.isdisjoint(each.contract for each in entry.sponsors)
+        ]
+        replaced = dict(zip(moved, await ledger.find_many([(REPLACED, at) for at in moved]), strict=True))
+
+        def registered(segment_id: SegmentID, entry: LedgerSegment | None) -> Stored:
             if entry is None:
-                return Stored((), width, 0, "is not registered on the ledger", is_ended=True)
+                return Stored((), len(holders[segment_id]), 0, "is not registered on the ledger", is_ended=True)
             active = [self._node_ids.get(each.node) if each.state == Holding.ACTIVE else None for each in entry.assignments]
             anybody = next(filter(None, active), None)  # fills a vacant index, so that the others keep their positions
             nodes = () if anybody is None else tuple(each or anybody for each in active)
             unpaid = self._why_unpaid(entry, chain, paying, params.sponsors_limit(upgrade.version if upgrade else Rules.V1))
+            if replaced.get(segment_id):
+                unpaid = "has a new encoding, which its owner may still take back"
             return Stored(nodes, len(entry.assignments), len(set(nodes)), unpaid, entry)
 
-        return {each: registered(entry, len(holders[each])) for each, entry in zip(holders, entries, strict=True)}
+        return {each: registered(each, entry) for each, entry in zip(holders, entries, strict=True)}
 
     def share_cost(self, record: EncodingRecord, stripes: set[int], more_epochs: int = 0) -> int:
         """Return the cost of reusing these stripes in base units; 0 for a segment that was not looked up on the ledger."""
@@ -229,6 +246,8 @@ class StoredSegments:
 
     async def twin(self, record: EncodingRecord) -> tuple[Twin, tuple[NodeID, ...]]:
         """Look up a new segment's ID on the ledger. Also returns the holders, by index, if the twin can replace the segment."""
+        if self.desk is not None and self.desk.is_repeated and await self._is_restorable(self.desk, record):
+            return Twin.UNFIT, ()
         if self.desk is not None and self.desk.was_absent(record.segment_id):
             return Twin.NONE, ()
         stored = await self.on_ledger(record.segment_id)
@@ -241,6 +260,15 @@ class StoredSegments:
             await self.hold([record.segment_id])
             return Twin.WHOLE, stored.holders
         return Twin.UNFIT, ()
+
+    async def _is_restorable(self, payment: PutPayment, record: EncodingRecord) -> bool:
+        """Whether another's working key has let this ID expire. That is rare, so only a put that has failed once asks."""
+        ledger = payment.ledger
+        ended = await ledger.find(ENDED, record.segment_id) if ledger.upgrade.version >= Rules.V10 else None
+        if ended is None or ended.segment.room is not None:
+            return False
+        others = [each.publisher for each in ended.segment.lapses if each.publisher != payment.key.public]
+        return b"" in others or any(await ledger.find_many([(WORKING_KEYS, each) for each in others]))
 
     def _why_unpaid(self, entry: LedgerSegment, chain: Chain, paying: Collection[bytes], sponsors_max: int) -> str:
         """Explain why this put cannot sponsor the segment; empty if it can. `paying`: the contracts that are not cancelled."""

@@ -19,6 +19,7 @@ from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Endowment, Spons
 from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract
 from dds.ledger.rules.holding import touch_living
 from dds.ledger.rules.rates import keep
+from dds.ledger.rules.replaced import require_owner
 from dds.ledger.rules.sponsors import check_stripes, require_place
 from dds.ledger.state import State
 from dds.primitives.cid import CID, cid_text
@@ -60,6 +61,7 @@ def _join(state: State, name: bytes, part: ContentPart) -> None:
         return
     check_stripes(segment, part.bits)
     require_place(state, segment)
+    require_owner(state, part.segment_id, name)
     price, term = state.chain.lane(segment.role).price, state.params.endowed_term_epochs
     size, pool = rent.sponsored_bytes(segment.stripes, part.bits), _pool(state, name)
     cost = cost_of(state, rent.rent(size, price, term))

@@ -37,6 +37,7 @@ from dds.ledger.rules.gaps import return_aid
 from dds.ledger.rules.losses import check_challenges, end_unneeded, is_remembered, remember
 from dds.ledger.rules.rates import begin_rate, charge, charge_open_epochs, due_key, is_rated, keep, pay_part, rent_of
 from dds.ledger.rules.renewal import go_on, is_pools_alone
+from dds.ledger.rules.replaced import forget_replaced
 from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
@@ -80,6 +81,7 @@ def end_due(state: State, clock: int) -> None:
     for segment_id in list(queues.take(state, due_key(clock), 32)):
         if state.find(SEGMENTS, segment_id) is not None:
             touch(state, segment_id)
+        forget_replaced(state, segment_id, clock)
     forget_ended(state, clock)
 
 

@@ -63,7 +63,7 @@ _KINDS: Final[dict[Power, tuple[type, ...]]] = {
         *(wire.Reserve, wire.RegisterSegments, wire.Sponsor, wire.ExtendSegments, wire.Reencode, wire.SealStripes),
         *(wire.RegisterHeld, wire.ReviveSegment),
     ),
-    Power.ROOT: (wire.AddKey, wire.RevokeKey, wire.MoveSegments, wire.CancelContract),
+    Power.ROOT: (wire.AddKey, wire.RevokeKey, wire.MoveSegments, wire.RestoreEncoding, wire.CancelContract),
 }
 POWERS: Final = {kind: power for power, kinds in _KINDS.items() for kind in kinds}
 

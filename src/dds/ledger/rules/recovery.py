@@ -38,6 +38,7 @@ from dds.ledger.rules.holding import hold, lock, resize, take_over, touch_living
 from dds.ledger.rules.losses import end_loss
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep, rent_of
+from dds.ledger.rules.replaced import after_ended, require_owner
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
@@ -92,6 +93,7 @@ def register_held(state: State, tx: Tx, body: RegisterHeld, buyer: Buyer | None 
     segment = paid_segment(state, entry, terms, contract, buyer=buyer)
     receipts = [receipt_of(state, raw) for raw in entry.receipts]
     segment = with_room(state, entry.segment_id, segment, receipts[0], is_held=True) if receipts else segment
+    segment = after_ended(state, entry.segment_id, segment, tx.sender)
     keep(state, entry.segment_id, _assign(state, body, segment, _signers(state, entry, segment, receipts)))
 
 
@@ -135,13 +137,13 @@ def _assign(state: State, body: RegisterHeld, segment: Segment, signers: Mapping
         used.update(labels)
         taken.append(index)
         segment = hold(state, segment_id, segment, index, pending_at(state, segment, index, number, 0))
-    _require_readable(segment)
+    require_readable(segment)
     detail = "; ".join((f"{len(taken)} of {len(segment.assignments)} holders, not drawn", *bends))
     state.emit("segment-recovered", contract=body.contract, segment=segment_id, detail=detail)
     return segment
 
 
-def _require_readable(segment: Segment) -> None:
+def require_readable(segment: Segment) -> None:
     for number, run in rent.shapes(segment.stripes):
         count = sum(each.state == Holding.ACTIVE for each in segment.assignments[: run.k + run.m])
         require(
@@ -234,9 +236,9 @@ def revive_segment(state: State, tx: Tx, body: ReviveSegment, buyer: Buyer | Non
     is_same = (last.segment_root, last.stripes) == (entry.segment_root, tuple(entry.stripes))
     require(is_same, "bad-receipt", "the receipts are for another encoding than the segment's last")
     check_stripes(replace(last, released=0), stripes)
-    signers = _signers(state, entry, last, [receipt_of(state, raw) for raw in entry.receipts])
-    holders = {index: each.node for index, each in enumerate(last.assignments) if each.state == Holding.ACTIVE}
-    willing = [index for index, number in holders.items() if signers.get(index) == number]
+    require_owner(state, entry.segment_id, tx.sender)
+    holders = [each for each in last.assignments if each.state == Holding.ACTIVE]
+    willing = willing_holders(state, entry, last)
     if is_living:
         require(bool(stripes & last.released), "segment-exists", "none of these stripes was released: sponsor them instead")
         is_settled = not last.successors and all(each.state != Holding.PENDING for each in last.assignments)
@@ -248,13 +250,20 @@ def revive_segment(state: State, tx: Tx, body: ReviveSegment, buyer: Buyer | Non
     else:
         require(storage_role(contract.class_name) == last.role, "other-lane", f"the segment was stored with {last.role} nodes")
         paid = paid_segment(state, entry, terms, contract, (1 << rent.stripe_count(last.stripes)) - 1 & ~stripes, buyer)
-        segment = keep(state, entry.segment_id, _with_holders(state, entry.segment_id, paid, last, willing))
+        segment = keep(state, entry.segment_id, with_holders(state, entry.segment_id, paid, last, willing))
         state.delete(ENDED, entry.segment_id)
-    _require_readable(segment)
+    require_readable(segment)
     state.emit("segment-recovered", contract=body.contract, segment=entry.segment_id, detail="revived after its end")
 
 
-def _with_holders(state: State, segment_id: bytes, paid: Segment, last: Segment, willing: Sequence[int]) -> Segment:
+def willing_holders(state: State, entry: SegmentEntry, last: Segment) -> list[int]:
+    """The indices for which their last holders have signed."""
+    signers = _signers(state, entry, last, [receipt_of(state, raw) for raw in entry.receipts])
+    holders = {index: each.node for index, each in enumerate(last.assignments) if each.state == Holding.ACTIVE}
+    return [index for index, number in holders.items() if signers.get(index) == number]
+
+
+def with_holders(state: State, segment_id: bytes, paid: Segment, last: Segment, willing: Sequence[int]) -> Segment:
     """Keep the draw numbers and a room's registration epoch, since its holders' votes are tied to them."""
     segment = replace(
         last,

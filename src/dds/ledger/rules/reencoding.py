@@ -13,10 +13,12 @@ from msgspec.structs import replace
 from dds.ledger import rent
 from dds.ledger.awaited import members
 from dds.ledger.faults import require
-from dds.ledger.records import Former, Reservation, Segment
+from dds.ledger.heirs import working_key
+from dds.ledger.records import Reservation, Segment
 from dds.ledger.rules.funding import Buyer, find_contract, own_contract
-from dds.ledger.rules.holding import end_encoding, touch_living
+from dds.ledger.rules.holding import end_encoding, release_holders, touch_living
 from dds.ledger.rules.rates import is_rated, keep
+from dds.ledger.rules.replaced import former_of, remember_replaced, require_owner, take_remainder
 from dds.ledger.rules.reservations import find_reservation
 from dds.ledger.rules.segments import assign, begin_segment, check_entry
 from dds.ledger.state import State
@@ -36,19 +38,21 @@ def reencode(state: State, tx: Tx, body: Reencode, buyer: Buyer | None = None) -
     _check_complete(entry, reservation)
     if buyer is not None and not (buyer.terms.term_epochs or buyer.terms.end_epoch):  # the segment keeps its end
         buyer.terms = replace(buyer.terms, end_epoch=max(each.end_epoch for each in old.sponsors))
-    end_encoding(state, entry.segment_id, old, "the segment was re-encoded")
+    require_owner(state, entry.segment_id, tx.sender, old)
+    reason = "the segment was re-encoded"
+    held = None
+    if working_key(state, tx.sender):  # it pays in full: with the old rent, repeated moves could burn that as fees
+        held = take_remainder(state, release_holders(state, entry.segment_id, old, reason))
+    else:
+        end_encoding(state, entry.segment_id, old, reason)
     begun = replace(begin_segment(state, entry, reservation, contract, buyer), former=former_of(state, old), pins=old.pins)
     new = assign(state, entry, begun, reservation)
     if state.rules < Rules.V9:
         _check_others_hold(old, new)
     keep(state, entry.segment_id, new)
+    if held is not None:
+        remember_replaced(state, entry.segment_id, old, new, held)
     _tell(state, entry.segment_id, old, reservation.contract)
-
-
-def former_of(state: State, old: Segment) -> Former:
-    """The parts of an ending encoding that the present epoch's challenges still need."""
-    role = old.role if state.rules >= Rules.V5 else ""
-    return Former(old.segment_root, old.stripes, old.registered_epoch, role, old.seals, old.room)
 
 
 def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes, *, may_stay: bool) -> None:

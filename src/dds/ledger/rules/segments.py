@@ -32,6 +32,7 @@ from dds.ledger.rules.funding import Buyer, count_sponsored, find_contract, own_
 from dds.ledger.rules.holding import FREED, hold, promise, release, take_over, touch_living
 from dds.ledger.rules.losses import settle_repair
 from dds.ledger.rules.rates import keep, rent_of
+from dds.ledger.rules.replaced import after_ended
 from dds.ledger.rules.reservations import close_reservation, find_reservation
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.settlement import put_at
@@ -64,7 +65,7 @@ def _register(state: State, tx: Tx, entry: SegmentEntry, buyer: Buyer | None) ->
         segment = with_pins(segment, tx.sender, [first_pin(entry.reservation)])
     total = rent.sponsored_bytes(segment.stripes, segment.sponsors[0].stripes)
     state.emit("segment-registered", contract=reservation.contract, segment=entry.segment_id, detail=f"{total} bytes in all")
-    keep(state, entry.segment_id, assign(state, entry, segment, reservation))
+    keep(state, entry.segment_id, after_ended(state, entry.segment_id, assign(state, entry, segment, reservation), tx.sender))
 
 
 def require_new(state: State, segment_id: bytes) -> None:

@@ -28,6 +28,7 @@ from dds.ledger.rules.funding import (
 )
 from dds.ledger.rules.holding import touch, touch_living
 from dds.ledger.rules.rates import is_rated, keep, missing_rent
+from dds.ledger.rules.replaced import require_owner
 from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
@@ -63,6 +64,7 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
         require_price(contract, segment.price, buyer)
     if at is None:
         require_place(state, segment)
+        require_owner(state, body.segment_id, contract.publisher)
         if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := publishers_of(state, segment)):
             segment = with_pins(segment, contract.publisher, (), sponsoring)
         begins -= 1 if not rated and stripes & ~_paid_after(segment, state.epoch) else 0

@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from dds.ledger import money, rent
 from dds.ledger.awaited import members
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.heirs import is_frozen, working_key
 from dds.ledger.records import (
     ENDOWMENTS,
     MOVE_BUDGETS,
@@ -42,7 +43,7 @@ from dds.ledger.rules.holding import FREED, release_holders, touch_living
 from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep
-from dds.ledger.rules.reencoding import former_of
+from dds.ledger.rules.replaced import former_of, remember_replaced, require_owner
 from dds.ledger.rules.reservations import numbers_of
 from dds.ledger.rules.segments import assign
 from dds.ledger.rules.weights import Wanted
@@ -178,9 +179,13 @@ def forbid_moves(state: State, tx: Tx, body: ForbidMoves) -> None:
             contract = segment.tiering.contract
             is_own = find_contract(state, contract).publisher == tx.sender
             require(is_own, "not-the-publisher", f"another publisher has allowed moves of segment {segment_id.hex()[:16]}")
-            back = replace(segment.tiering, after_epochs=0, later=(), boost_until=state.epoch)
-            state.put(SEGMENTS, segment_id, replace(segment, tiering=back if segment.tiering.is_boosted else None))
+            state.put(SEGMENTS, segment_id, replace(segment, tiering=withdrawn(segment.tiering, state.epoch)))
             state.emit("moves-forbidden", contract=contract, segment=segment_id)
+
+
+def withdrawn(consent: Tiering, epoch: int) -> Tiering | None:
+    """All that stays of a consent is the return from a boost."""
+    return replace(consent, after_epochs=0, later=(), boost_until=epoch) if consent.is_boosted else None
 
 
 # -- the holders ------------------------------------------------------------------------------------------------------------
@@ -265,7 +270,9 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     funded = replace(entry, price=lease.price, prepaid=entry.prepaid + lacking.rent, reserve=entry.reserve + lacking.reserve)
     if state.rules >= Rules.V10:  # both budgets are the account's money
         funded = replace(funded, from_pool=entry.pool_money, from_account=entry.account_money + lacking.rent + lacking.reserve)
-    switch_encoding(state, body, replace(emptied, sponsors=(funded,)), tiering, lease)
+    new = switch_encoding(state, body, replace(emptied, sponsors=(funded,)), tiering, lease)
+    if working_key(state, find_contract(state, tiering.contract).publisher):
+        remember_replaced(state, body.segment_id, old, new)
     detail = (
         f"from {tiering.present.class_name} to {other.class_name}; {format_tokens(pay)} of it to the mover, the rest is rent"
     )
@@ -281,7 +288,7 @@ def completed_lease(state: State, tx: Tx, body: FinishMove, old: Segment) -> Lea
     return lease
 
 
-def switch_encoding(state: State, body: FinishMove, old: Segment, tiering: Tiering, lease: Lease) -> None:
+def switch_encoding(state: State, body: FinishMove, old: Segment, tiering: Tiering, lease: Lease) -> Segment:
     """Store the segment with its new holders. `old` has none left, and its sponsors have their new prices."""
     other = tiering.other
     begun = Segment(
@@ -305,7 +312,7 @@ def switch_encoding(state: State, body: FinishMove, old: Segment, tiering: Tieri
         lease.identifier, body.segment_id, other.segment_root, other.encoding_hash, other.stripes, body.receipts
     )
     drawn = Reservation(tiering.contract, lease.price, lease.expires_epoch, 0, lease.chosen, lease.spares, asks=lease.asks)
-    keep(state, body.segment_id, assign(state, entry, begun, drawn))
+    return keep(state, body.segment_id, assign(state, entry, begun, drawn))
 
 
 def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBudget | WideningFunds]:
@@ -313,6 +320,8 @@ def _movable(state: State, segment_id: bytes) -> tuple[Segment, Tiering, MoveBud
     if segment.tiering is None or is_widening(segment):
         raise Refused("no-consent", "the publisher has not allowed moves of the segment")
     contract = living_contract(state, segment.tiering.contract)
+    require(not is_frozen(state, contract.publisher), "no-consent", "the key that gave the consent was revoked")
+    require_owner(state, segment_id, contract.publisher, segment)
     budget = _budget(state, segment.tiering, contract)
     _refuse(obstacle(segment, segment.tiering, contract, budget, state.chain, state.params))
     require(segment.sponsors[0].end_epoch > segment.charged + 1, "term-ends", "the segment's term is ending")

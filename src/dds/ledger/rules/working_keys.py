@@ -47,6 +47,7 @@ from dds.ledger.rules.key_settings import set_back
 from dds.ledger.rules.rates import keep, missing_rent
 from dds.ledger.rules.reservations import sweep
 from dds.ledger.rules.sponsors import publishers_of, staying
+from dds.ledger.rules.tiering import withdrawn
 from dds.ledger.rules.voters import name_signers
 from dds.ledger.state import State
 from dds.primitives.keys import verify_tagged
@@ -205,7 +206,8 @@ def _with_sponsors(state: State, body: MoveSegments, segment_id: bytes, segment:
         if _is_padding(state, body, segment, entry, sponsors[:at]):  # it runs out, or each copy would cost the heir fees
             sponsors[at] = replace(sponsors[at], course=int(Course.LEAVING), has_notice=True)
         if segment.tiering is not None and segment.tiering.contract == entry.contract:
-            segment = replace(segment, tiering=replace(segment.tiering, contract=target))
+            consent = replace(segment.tiering, contract=target)  # a thief's may name other bytes
+            segment = replace(segment, tiering=withdrawn(consent, state.epoch) if is_frozen(state, body.account) else consent)
         state.emit("sponsorship-passed", contract=target, segment=segment_id)
     # A revoked key's pins go: no catalog knows a thief's, so the heir could never release the segment.
     pinning = [each for each in (body.heir, body.account) if each in sponsoring and not is_frozen(state, each)]

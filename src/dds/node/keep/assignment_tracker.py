@@ -20,15 +20,19 @@ from dds.ledger.records import (
     NODES,
     NUMBERS,
     PARAMS,
+    RENT,
+    REPLACED,
     RESERVATIONS,
     SEGMENTS,
     STANDINGS,
     UPGRADE,
     Chain,
+    Rent,
     Reservation,
     Segment,
     number_key,
 )
+from dds.ledger.versions import Rules
 from dds.ledger_client.heads import OtherLedger
 from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
 from dds.node.part import always
@@ -43,6 +47,7 @@ from dds.protocol.garbage_collection import (
     fate_of,
     is_due_here,
     may_go,
+    restorable_fate,
     retention_of,
     was_assigned,
 )
@@ -67,6 +72,7 @@ class Verdicts:
     entries: Mapping[SegmentID, Segment | None]  # the ledger's entries for their segments
     protected: frozenset[HoldKey] = frozenset()  # because of a rollback; none of them is in `noted`
     unverified: frozenset[HoldKey] = frozenset()  # unassigned under a head that is not verified: they stay as they are
+    restorable: frozenset[HoldKey] = frozenset()  # of encodings that a working key has replaced within its notice
 
     def may_go(self, hold: HoldKey) -> bool:
         noted = self.noted.get(hold)
@@ -100,8 +106,9 @@ class AssignmentTracker:
             raise
         return await self.history.check(chain, params)
 
-    async def ask(self, holds: Sequence[HoldKey]) -> Verdicts:
-        """
+    async def ask(self, holds: Sequence[HoldKey], *, for_receipts: bool = False) -> Verdicts:
+        """`for_receipts`: assigned shares count as restorable too, since a new encoding may repeat the old one's.
+
         Raises:
             DDSError: no proven answer.
         """
@@ -132,6 +139,11 @@ class AssignmentTracker:
             for hold in holds
         }
         retentions = await self._retentions(entries, [hold for hold in holds if fates[hold] == Fate.ENDED], number)
+        unassigned = [hold for hold in holds if fates[hold] != Fate.ASSIGNED]
+        restorable = await self._restorable(entries, holds if for_receipts else unassigned, number)
+        fates |= {hold: restorable[hold] for hold in unassigned if hold in restorable}
+        retentions |= dict.fromkeys(restorable, Retention(is_expired=True))
+        retentions = {hold: each for hold, each in retentions.items() if fates[hold] == Fate.ENDED}
         before = await asyncio.to_thread(self._notes.paid, fates)
         paid = {
             hold: now.updated(before.get(hold), entries[hold.segment], is_assigned=fate == Fate.ASSIGNED)
@@ -146,7 +158,23 @@ class AssignmentTracker:
         # After the last read, so that it covers all of them. What is not noted cannot be deleted.
         if unverified and await self.is_ledger_verified() and rollbacks == self._ledger.rollbacks:
             unverified = frozenset()
-        return await asyncio.to_thread(self._note, now, fates, entries, protected, retentions, unverified)
+        said = await asyncio.to_thread(self._note, now, fates, entries, protected, retentions, unverified)
+        return replace(said, restorable=frozenset(restorable))
+
+    async def _restorable(
+        self, entries: Mapping[SegmentID, Segment | None], shares: Sequence[HoldKey], number: int
+    ) -> dict[HoldKey, Fate]:
+        """Look up replaced encodings. Makes no request for segments that still have their first."""
+        holds = [hold for hold in shares if (entry := entries[hold.segment]) is None or entry.former is not None]
+        upgrade, rent = await self._ledger.find_many([(UPGRADE, b""), (RENT, b"")]) if holds else (None, None)
+        if upgrade is None or upgrade.version < Rules.V10:  # older hosts know no such table
+            return {}
+        found = await self._ledger.find_many([(REPLACED, hold.segment) for hold in holds])
+        return {
+            hold: fate
+            for hold, replaced in zip(holds, found, strict=True)
+            if (fate := restorable_fate(replaced, hold.root, hold.place, number, (rent or Rent()).clock))
+        }
 
     async def _retentions(
         self, entries: Mapping[SegmentID, Segment | None], ended: Sequence[HoldKey], number: int

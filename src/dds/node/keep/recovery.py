@@ -159,7 +159,7 @@ class Recovery(Part):
             held = await asyncio.to_thread(self._held, {SegmentID(each) for each in message.segments} - self._denied())
             if not held:
                 return RecoveryReply([])
-            said = await self._fates.ask(list(held))
+            said = await self._fates.ask(list(held), for_receipts=True)
             (chain,) = await self._ledger.find_many([(CHAIN, b"")])
         if message.epoch > said.epoch + 1:
             raise InputError(f"epoch {message.epoch} is in the future: it is epoch {said.epoch}")
@@ -206,7 +206,10 @@ def _revivable(said: Verdicts) -> list[HoldKey]:
         hold
         for hold, fate in said.fates.items()
         if hold not in _lost(said)
-        and is_revivable(
-            said.entries[hold.segment], fate, said.noted.get(hold), said.params, is_short=said.is_short, epoch=said.epoch
+        and (
+            hold in said.restorable
+            or is_revivable(
+                said.entries[hold.segment], fate, said.noted.get(hold), said.params, is_short=said.is_short, epoch=said.epoch
+            )
         )
     ]

@@ -6,7 +6,8 @@ from typing import Annotated, Final
 
 from msgspec import Meta
 
-from dds.wire.bodies.base import BATCH_MAX, ID, Amount, Body, Label, SegmentList, Signature
+from dds.wire.bodies.base import BATCH_MAX, ID, Amount, Body, Epoch, Label, SegmentList, Signature
+from dds.wire.bodies.storage import SegmentEntry
 
 KEY_CONSENT_TAG: Final = b"dds/key-consent/v1"
 
@@ -37,3 +38,12 @@ class MoveSegments(Body, frozen=True, tag=4):
     heir: ID
     segments: SegmentList
     take_back: bool
+
+
+class RestoreEncoding(Body, frozen=True, tag=5):
+    """Give a segment the first encoding that a revoked key has replaced since that time."""
+
+    account: ID
+    since_ms: Amount
+    epoch: Epoch
+    segment: SegmentEntry  # as in ReviveSegment; the receipts name the account instead of a contract

@@ -18,13 +18,14 @@ from dds.client.maintenance.tiering.holding_proof import prove_holding
 from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry
-from dds.ledger.records import SEGMENTS, Lease
+from dds.ledger.records import PREDECESSORS, SEGMENTS, Lease
 from dds.ledger.rules._room_widening import blank_record
 from dds.ledger_client.client import LedgerClient
 from dds.placement.selection import Draw
 from dds.primitives.errors import IntegrityError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import UPLOAD_ID_BYTES, NodeID, SegmentID, UploadID
+from dds.primitives.keys import verify_tagged
 from dds.runtime.tasks import gather_all
 from dds.wire.codec import encode
 from dds.wire.ledger import Encoding, FinishMove
@@ -73,10 +74,12 @@ async def move_leased(
         payload = record.encode()
         if sha256(payload) != target.encoding_hash:
             raise IntegrityError("the segment does not give the encoding that its publisher named")
-        signed = encode(Signed(payload, publisher, target.signature))
-        outcome = await sender.finish(
-            record, signed if room is None else sign(network.key, ENCODING_TAG, network.name, payload), None
-        )
+        if room is None:
+            signer = await _signer(network, ledger, publisher, payload, target.signature)
+            signed = encode(Signed(payload, signer, target.signature))
+        else:
+            signed = sign(network.key, ENCODING_TAG, network.name, payload)
+        outcome = await sender.finish(record, signed, None)
     finally:
         await sender.cancel()
     source, provers = random.SystemRandom(), outcome.holders if room is None else ()
@@ -84,3 +87,13 @@ async def move_leased(
     await give_manifests(outcome.holders)
     await ledger.submit(network.key, FinishMove(segment_id, outcome.receipts))
     return outcome.sent_bytes
+
+
+async def _signer(network: Network, ledger: LedgerClient, publisher: bytes, payload: bytes, signature: bytes) -> bytes:
+    """The publisher may have inherited the consent."""
+
+    def has_signed(account: bytes) -> bool:
+        return verify_tagged(account, signature, ENCODING_TAG, network.name, payload)
+
+    before = None if has_signed(publisher) else await ledger.find(PREDECESSORS, publisher)
+    return next(filter(has_signed, before.accounts if before else ()), publisher)
