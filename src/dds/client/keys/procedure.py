@@ -14,6 +14,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
 from dds.client.keys import objects, stores
+from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, read_ring, secret_of
 from dds.client.keys.sites import inherit_sites
@@ -246,6 +247,7 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     await stores.inherit_stores(succession, is_finished=is_finished)
     await objects.inherit_unverified(succession)
     await objects.inherit_unlisted(succession)
+    await inherit_keys(new.ledger(), succession.root, succession.old.network.key.public, new.network.key, succession.since_ms)
     options.on_step("storing the catalog")
     await new.dates()  # the catalog is paid for as long as the ledger says that the objects are
     succession.notes += (await new.catalog_sync.sync(with_point=True)).notes

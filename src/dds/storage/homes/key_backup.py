@@ -35,7 +35,7 @@ KEYS_MAX: Final = 1_000
 KEY_FILE_BYTES_MAX: Final = 256  # more than a key file has
 IDENTITY: Final = "identity.key"
 _PATTERNS: Final = (IDENTITY, "node.key", "ledger.key", "node/node.key", "ledger/ledger.key", "wallets/*.key")
-_NAME: Final = re.compile(r"(identity|(node/)?node|(ledger/)?ledger|wallets/[A-Za-z0-9][A-Za-z0-9._-]{0,62})\.key", re.ASCII)
+KEY_NAME: Final = re.compile(r"(identity|(node/)?node|(ledger/)?ledger|wallets/[A-Za-z0-9][A-Za-z0-9._-]{0,62})\.key", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +78,10 @@ def open_backup(source: Path, passphrases: Sequence[str]) -> Backup:
     return Backup(unpack(packed), _network_of(packed), fitting)
 
 
+def key_files(home: Path) -> list[Path]:
+    return [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
+
+
 def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
     """Write every key of `home` to the new file `target`.
 
@@ -86,10 +90,9 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
         InputError: `target` exists.
         StorageError, DiskFullError: a disk error.
     """
-    paths = [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
     if working_key_of(Home(home)) is not None:  # it could be mistaken for the root's, and replace that
         raise InputError("this home has a working key, so your root's backup covers it", hint="to have another, copy that file")
-    keys = [(str(path.relative_to(home)), load_key(path)) for path in paths]
+    keys = [(str(path.relative_to(home)), load_key(path)) for path in key_files(home)]
     if not keys:
         raise ConfigError(f"there is no key in {home}")
     if len(keys) > KEYS_MAX:
@@ -193,7 +196,7 @@ def unpack(packed: bytes) -> dict[str, bytes]:
     try:
         with tarfile.open(fileobj=io.BytesIO(packed), mode="r:") as archive:
             for entry in archive:
-                content = archive.extractfile(entry) if entry.isfile() and _NAME.fullmatch(entry.name) else None
+                content = archive.extractfile(entry) if entry.isfile() and KEY_NAME.fullmatch(entry.name) else None
                 if content is None or len(seeds) == KEYS_MAX:
                     raise FormatError(f"unexpected entry in the key backup: {entry.name[:80]!r}")
                 seeds[entry.name] = parse_seed(Path(entry.name), content.read(KEY_FILE_BYTES_MAX))

@@ -10,6 +10,7 @@ import typer
 
 from dds.apps.cli.admin import working_keys
 from dds.apps.cli.common import passphrases
+from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.passphrases import is_weak, new_passphrase
 from dds.apps.cli.common.root_key import PassphraseOption, read_backup
@@ -116,6 +117,7 @@ def restore(
 
     opened = read_backup(session, file, passphrase_file)
     home = session.open_home(create=True)
+    identity = opened.identity
     if not root:
         opened = _with_working_key(session, home, opened, name)
     keys = write_keys(home.root, opened, replace=replace)
@@ -126,6 +128,7 @@ def restore(
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
         after_restore(session)
+        sync_further_keys(session, identity)
 
 
 def _with_working_key(session: Session, home: Home, opened: Backup, name: str) -> Backup:

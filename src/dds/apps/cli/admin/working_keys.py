@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.asking import GiveUpOption
+from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_session import YesOption, confirm
 from dds.apps.cli.common.ledger_text import epoch_date, table
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
@@ -61,6 +62,7 @@ def protect(
     root = root_key(session, backup, passphrase_file)
     confirm(session, f"Remove the root key from this home? Only {backup} and its passphrase will bring it back.", yes=yes)
     _succeed(session, lambda options: procedure.protect(home, root, name, options), budget, give_up_unreachable)
+    sync_further_keys(session)
     session.say(f"keep copies of {backup} away from this machine, and delete older copies of {home.identity_file.name}")
 
 
@@ -106,6 +108,10 @@ def revoke(
         take_back(session, name, root, since_ms, discard=False, yes=yes)
         return
     _succeed(session, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
+    sync_further_keys(session, root)
+    if since_ms is not None:
+        session.say("wallets and nodes keep their keys: move the tokens of any wallet that was on that machine")
+    session.say("if you used 'dds tier auto', run it again")
     session.say(f"the old key is revoked; for another machine, this prints the new one: dds key add {name} --backup FILE")
 
 

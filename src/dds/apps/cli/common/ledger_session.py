@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, TypeVar
 import typer
 
 from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.session import Session, command_hint, fields, plain, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, id_text, parse_account, parse_id
@@ -359,7 +360,9 @@ def with_ledger(
             client.fees.catalog_file = home.catalog_file if node is None else None
             return await use(LedgerSession(session, home, client, wallet))
 
-    return run_async(work(), verbose=session.verbose)
+    result = run_async(work(), verbose=session.verbose)
+    sync_further_keys(session)  # afterwards, so that it takes no nonce from an interrupted transaction
+    return result
 
 
 def confirm(session: Session, question: str, *, yes: bool) -> None:

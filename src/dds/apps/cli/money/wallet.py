@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_session import (
     IDENTITY,
     UNSEEN,
@@ -87,7 +88,10 @@ def new(session: Session, wallet: WalletOption = None) -> None:
     else:  # a script may pass it to an older release, or compare it with JSON
         session.result(data, id_text(key.public))
         session.say(f"the account with check digits: {checked}")
-    session.say(f"back up {path}: anyone with this file can spend the tokens, and without it they are lost")
+    if sync_further_keys(session):
+        session.say(f"your key backup covers this wallet; anyone with {path} can spend its tokens")
+    else:
+        session.say(f"back up {path}: anyone with this file can spend the tokens, and without it they are lost")
 
 
 def list_wallets(session: Session) -> None:

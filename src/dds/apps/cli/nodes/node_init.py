@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 
 import typer
 
+from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.node_home import warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.amounts import parse_limit
@@ -135,6 +136,7 @@ def init(
     data = {"id": key.public, "home": str(node.root), "config": str(node.config_file), "address": address}
     session.result(data, id_text(key.public))
     warn_of_hazard(session, node.root)
+    sync_further_keys(session)
     if is_connected:
         session.say(f"{home.root} is now connected to network {config.network} through this node")
     session.say(f"other nodes can join through it with: --bootstrap {address}")

@@ -1,0 +1,66 @@
+"""Which of a home's wallet, node and ledger keys are saved on the ledger, and where they go when they come back.
+
+Source: docs/spec/keys.md, "Further keys".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import short_id
+from dds.primitives.keys import SigningKey
+from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.homes.home import Home, private_directory
+from dds.storage.homes.key_backup import IDENTITY, KEY_NAME, key_files
+from dds.storage.homes.keyfile import create_key, load_key
+
+SAVED_FILE: Final = "saved-keys"
+RECOVERED_DIR: Final = "recovered"
+UNVERIFIED: Final = "unverified"
+
+
+class FurtherKey(NamedTuple):
+    name: str  # its path in the home
+    seed: bytes
+
+
+def unsaved_keys(home: Home) -> list[FurtherKey]:
+    """Without gifts, of which there can be many: their invitations have the keys."""
+    saved = _saved(home)
+    keys = (FurtherKey(path.relative_to(home.root).as_posix(), load_key(path).seed) for path in key_files(home.root))
+    return [each for each in keys if not each.name.startswith((IDENTITY, "wallets/gift-")) and _mark(home, each) not in saved]
+
+
+def note_saved(home: Home, keys: Iterable[FurtherKey]) -> None:
+    write_atomic(home.root / SAVED_FILE, b"\n".join(sorted(_saved(home) | {_mark(home, each) for each in keys})))
+
+
+def place_keys(home: Home, keys: Iterable[FurtherKey]) -> list[Path]:
+    """Write the keys that the home lacks, and return their files. None is replaced.
+
+    Only wallets get their former places: a node or ledger host may still be running elsewhere.
+    """
+    present = {load_key(path).seed for path in (*key_files(home.root), *home.root.glob(f"{RECOVERED_DIR}/*.key"))}
+    written = []
+    for name, seed in keys:
+        path = home.root / (name if KEY_NAME.fullmatch(name) else UNVERIFIED)
+        if path.parent != home.wallets_dir or path.exists():
+            path = home.root / RECOVERED_DIR / f"{path.stem}-{short_id(SigningKey(seed).public)}.key"
+        if seed not in present and not path.exists():
+            private_directory(path.parent)
+            present.add(create_key(path, seed).seed)
+            written.append(path)
+    return written
+
+
+def _saved(home: Home) -> set[bytes]:
+    path = home.root / SAVED_FILE
+    with disk_errors(f"reading {path}"):
+        return set(path.read_bytes().split()) if path.exists() else set()
+
+
+def _mark(home: Home, key: FurtherKey) -> bytes:
+    return tagged_hash(b"dds/saved-key/v1", home.identity().public, key.seed, key.name.encode()).hex().encode()
