@@ -1,7 +1,5 @@
 """The notice period covers the encodings that a working key replaces."""
 
-from random import Random
-
 from dds.client.objects.home_terms import all_contents, needs_of_home
 from dds.client.session import open_client
 from dds.harness.sim.tester.changes import Changes
@@ -29,19 +27,22 @@ async def entry(it, stored, table=SEGMENTS):
     return found
 
 
+async def rooms(client, needs):
+    found = await client.ledger().find_many([(SEGMENTS, at) for each in needs.values() for at in each])
+    return [each.loss_tolerance for each in found if each and each.room]
+
+
 async def everything_is_reencoded_to_noise(world):
     it, me = await begin(world)
     photo = await me.put("photo", data(1), "--term", "10y")
     backup = await protect(it)
-    await world.pass_epochs(1)
+    await world.pass_epochs(2)
     before = await entry(it, photo)
-    random = Random(0)
+    kept = await in_session(it, rooms)
     for _ in range(3):
-        count = await in_session(
-            it, lambda client, needs: encodings.attack(client, set().union(*needs.values()), it.home.home.spool_dir, random)
-        )
-        assert count >= 2  # the photo and the catalog
+        assert await in_session(it, lambda client, needs: encodings.attack(client)) >= 2  # the photo and the catalog
         await world.pass_epochs(1)
+    assert await in_session(it, rooms) == kept != []
     await world.pass_epochs(2)
     await wait_days(world, 12)
     it.home = me.home = world.new_host("new-laptop")
@@ -68,6 +69,7 @@ async def the_owner_moves_and_a_stranger_stores_the_same(world):
     await wait_days(world, 3)
     await it.dds(it.home, "tier upgrade", "--yes")
     assert await entry(it, photo, REPLACED)
+    assert set(await in_session(it, rooms)) == {(await entry(it, photo)).loss_tolerance}
     assert await days(it, photo) > 355
     world.connect(stranger := world.new_host("stranger"))
     await world.pay((await it.dds(stranger, "wallet show"))["account"])

@@ -27,6 +27,7 @@ from dds.wire.ledger import (
     HostReady,
     MoveSegments,
     ReportLoss,
+    RestoreEncoding,
     RevokeKey,
     SubmitEvidence,
     Tx,
@@ -38,7 +39,7 @@ CROWDED: Final = "crowded"
 FEE_ABOVE_LIMIT: Final = "fee-above-limit"
 FREE: Final = (
     *(AcceptRules, CollectPay, HandOverHosts, Heartbeat, HostReady, ReportLoss, SubmitEvidence, WitnessReport),
-    *(AddKey, RevokeKey, MoveSegments),  # a root has no money, and a thief could congest the ledger until the notice ends
+    *(AddKey, RevokeKey, MoveSegments, RestoreEncoding),  # or a thief could congest the ledger until the notice ends
 )
 
 

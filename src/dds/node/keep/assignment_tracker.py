@@ -166,10 +166,10 @@ class AssignmentTracker:
     ) -> dict[HoldKey, Fate]:
         """Look up replaced encodings. Makes no request for segments that still have their first."""
         holds = [hold for hold in shares if (entry := entries[hold.segment]) is None or entry.former is not None]
-        upgrade, rent = await self._ledger.find_many([(UPGRADE, b""), (RENT, b"")]) if holds else (None, None)
+        (upgrade,) = await self._ledger.find_many([(UPGRADE, b"")]) if holds else [None]
         if upgrade is None or upgrade.version < Rules.V10:  # older hosts know no such table
             return {}
-        found = await self._ledger.find_many([(REPLACED, hold.segment) for hold in holds])
+        rent, *found = await self._ledger.find_many([(RENT, b""), *((REPLACED, hold.segment) for hold in holds)])
         return {
             hold: fate
             for hold, replaced in zip(holds, found, strict=True)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
 from random import Random
+from tempfile import TemporaryDirectory
 from typing import Final
 
 from dds.client.maintenance.repair.segment import open_stored
+from dds.client.objects.home_terms import all_contents, needs_of_home
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import PutPayment
 from dds.client.session import ClientSession
@@ -23,20 +24,22 @@ from dds.protocol.quote import sizes_by_index
 TERM: Final = "1d"
 
 
-async def attack(client: ClientSession, segments: Collection[SegmentID], spool: Path, random: Random) -> int:
+async def attack(client: ClientSession) -> int:
     """Returns how many segments were replaced. The ledger allows that once an epoch."""
     count = 0
-    for segment in sorted(segments):
-        with suppress(DDSError):
-            await _replace(client, segment, spool, random)
+    needs = await needs_of_home(client.network, client.catalog, all_contents(client.catalog))
+    for segment in sorted({at for each in needs.values() for at in each}):
+        with suppress(DDSError), TemporaryDirectory() as spool:
+            await _replace(client, segment, Path(spool))
             count += 1
     return count
 
 
-async def _replace(client: ClientSession, segment: SegmentID, spool: Path, random: Random) -> None:
+async def _replace(client: ClientSession, segment: SegmentID, spool: Path) -> None:
     network = client.network
     ledger = client.ledger()
     old = (await open_stored(network, ledger, segment)).record
+    random = Random(old.root())  # noqa: S311
     geometry = Geometry(old.stripes[0].k, old.stripes[0].m)  # so that readers cannot tell the records apart
 
     async def noise(stripe: int) -> bytes:

@@ -97,6 +97,7 @@ def _on_encoding(at: bytes, segment: Segment, entry: SponsorEntry) -> Deeds:
     revival = tx.ReviveSegment(contract, 0, 1, other, entry.stripes.to_bytes(8, "little"))
     for purchase in (tx.Reencode(other), tx.RegisterSegments([other]), tx.RegisterHeld(contract, 0, 1, other), revival):
         yield from (purchase, _paying(purchase))
+    yield tx.RestoreEncoding(ACCOMPLICE.public, 0, 0, other)
     form = tx.Encoding(CLASS, segment.segment_root, segment.encoding_hash, list(segment.stripes), UNSIGNED)
     yield from (tx.AllowMoves(contract, at, form, form, 1), tx.AllowWidening(contract, at, form, [form]), tx.WidenRoom(at))
     yield from (tx.BoostSegment(contract, at, form, form, 1), tx.VoteMoves([at]), tx.BeginMove(at), tx.FinishMove(at, []))
