@@ -224,7 +224,7 @@ async def test_an_operator_finds_an_upload_by_its_link_and_takes_it_down(develop
             await expect(page.locator(".uploads li")).to_have_count(1)
             await expect(page.locator(".uploads li")).to_contain_text(users[links.index(link)].key[:12])
             await page.get_by_role("button", name=verb).click()
-            await expect(page.get_by_role("dialog")).to_contain_text("can be restored")
+            await expect(page.get_by_role("dialog")).to_contain_text("cannot be undone")
             await page.screenshot(path=TOOLS / f"{verb}.png")
             assert (await page.request.get(link)).status == 200
             await page.get_by_role("dialog").get_by_role("button", name=verb).click()
