@@ -91,14 +91,17 @@ async def a_consent_is_inherited(world):
     it, me = await begin(world)
     await it.dds(it.home, "renew --auto 1 --yes")
     photo = await me.put("photo", data(1), "--term", "1y")
-    await protect(it)
+    backup = await protect(it)
+    before = await entry(it, photo)
     await Changes(it.users, None).grow(3)
     await wait_days(world, 22)
     await world.pass_epochs(4)
     assert (await entry(it, photo)).loss_tolerance == 4
-    assert await entry(it, photo, REPLACED)
+    await it.dds(it.home, "key revoke laptop", "--since", "5 days ago", *backup, "--yes")
+    after = await entry(it, photo)
+    assert (after.segment_root, after.sponsors[0].end_epoch) == (before.segment_root, before.sponsors[0].end_epoch)
     assert await me.get("photo") == data(1)
 
 
-def test_holders_widen_with_the_consent_that_the_root_gave(tmp_path):
+def test_holders_widen_with_the_consent_of_the_root_and_a_revocation_undoes_a_move(tmp_path):
     play(a_consent_is_inherited, tmp_path)

@@ -3,19 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from dds.client.objects.receipts import HeldReceipts, last_holders
 from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
+from dds.client.session import ClientSession
 from dds.ledger.records import CHAIN, PARAMS, REPLACED, Segment
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import SegmentID, short_id
+from dds.primitives.keys import SigningKey
 from dds.storage.client_state.term_records import Need
 from dds.wire.ledger import BATCH_MAX
 
-if TYPE_CHECKING:
-    from dds.client.keys.succession import Succession
+
+class Succession(Protocol):
+    """What this step needs of succession.py, which calls it."""
+
+    root: SigningKey
+    old: ClientSession
+    new: ClientSession
+    since_ms: int | None
+    notes: list[str]
+    problems: list[str]
 
 
 async def restore_encodings(succession: Succession, segments: Collection[SegmentID]) -> None:

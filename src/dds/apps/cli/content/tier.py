@@ -104,6 +104,8 @@ def move(
 
 
 def _say_plan(session: Session, plan: MovePlan) -> None:
+    from dds.storage.homes.working_key import working_key_of
+
     session.say(
         f"{plan.to_move} of {plan.segments} segments will move to {plan.target.class_name} "
         f"({plan.target.geometry}): {human_bytes(plan.before.stored_bytes)} on the nodes now, "
@@ -111,6 +113,8 @@ def _say_plan(session: Session, plan: MovePlan) -> None:
     )
     if plan.refund:
         session.say(f"about {short_tokens(plan.refund)} of unused rent will be refunded")
+        if working_key_of(session.open_home()):
+            session.say("with a working key, the refund arrives after the notice period, less the old encoding's rent for it")
     for warning in plan.warnings:
         session.say(f"warning: {warning}")
 
