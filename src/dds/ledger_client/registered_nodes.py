@@ -11,6 +11,7 @@ from dds.ledger.rules.standing import is_offline
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.regions import is_country, standard_region
 
 SAMPLE_MAX: Final = 64
 
@@ -30,6 +31,16 @@ async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
         for node, standing in zip(found[::2], found[1::2], strict=True)
         if node is not None and node.status == NodeStatus.ACTIVE and not (standing and is_offline(standing, params))
     ]
+
+
+async def network_spelling(ledger: LedgerClient, region: str) -> str:
+    """A country's code as the network's first nodes spell it, or else in its standard form. Raises DDSError."""
+    if not is_country(region):
+        return region
+    wanted = standard_region(region)
+    nodes = await ledger.find_many([(NODES, number_key(each)) for each in range(SAMPLE_MAX)])
+    known = [str(each.region) for each in nodes if each is not None and standard_region(each.region) == wanted]
+    return max(known, key=known.count, default=wanted)
 
 
 async def departed_nodes(ledger: LedgerClient, nodes: Sequence[NodeID]) -> set[NodeID]:

@@ -14,42 +14,40 @@ from dds.primitives.errors import InputError
 
 DIGITS_MAX: Final = 18  # on each side of the decimal point
 RATE_BYTES_PER_S_MIN: Final = 16_000  # below this, nodes treat concurrent transfers as stalled
+SPACE_BYTES_PLAUSIBLE: Final = 100_000  # less disk, memory or traffic is a number that lacks its unit
+QUOTA_BYTES_PLAUSIBLE: Final = 1025  # the same for uploads, which may be short posts
 EPOCH_UNITS: Final = ("", "epoch", "epochs")
 YEAR_MS: Final = 365 * 86_400_000 + 21_600_000
 _SPANS_TOLD: Final = ((YEAR_MS, "y"), (86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"))
 MONTH_MS: Final = YEAR_MS // 12  # so that 18 months are a year and a half; a bare m means minutes
 _NUMBER = re.compile(r"([0-9]+(?:_[0-9]+)*)(?:\.([0-9]+))? ?([a-z]*)", re.ASCII)
-_NO_LIMIT: Final = ("none", "off", "unlimited")
+NO_LIMIT: Final = ("none", "off", "unlimited")
+_PER_MONTH = re.compile(r"(?i)\s*(/|per |a )\s*mo(nth)?\s*$")
 _COMMA = re.compile(r"[0-9],[0-9]", re.ASCII)
 _SIZES: Final[dict[str, int]] = {
     **dict.fromkeys(("", "b", "byte", "bytes"), 1),
     **{f"{letter}b": 1000**power for power, letter in enumerate("kmgtp", 1)},
     **{letter + end: 1024**power for power, letter in enumerate("kmgtp", 1) for end in ("", "i", "ib")},
+    **{
+        f"{prefix}byte{plural}": base**power
+        for base, prefixes in ((1000, "k m g t p"), (1000, "kilo mega giga tera peta"), (1024, "kibi mebi gibi tebi pebi"))
+        for power, prefix in enumerate(prefixes.split(), 1)
+        for plural in ("", "s")
+    },
 }
 _SPANS_MS: Final = {
-    "ms": 1,
-    "s": 1_000,
-    "m": 60_000,
-    "min": 60_000,
-    "h": 3_600_000,
-    "d": 86_400_000,
-    "w": 604_800_000,
-    "mo": MONTH_MS,
-    "y": YEAR_MS,
-    "second": 1_000,
-    "minute": 60_000,
-    "hour": 3_600_000,
-    "day": 86_400_000,
-    "week": 604_800_000,
-    "month": MONTH_MS,
-    "year": YEAR_MS,
-    "seconds": 1_000,
-    "minutes": 60_000,
-    "hours": 3_600_000,
-    "days": 86_400_000,
-    "weeks": 604_800_000,
-    "months": MONTH_MS,
-    "years": YEAR_MS,
+    unit: span_ms
+    for units, span_ms in (
+        ("ms", 1),
+        ("s sec secs second seconds", 1_000),
+        ("m min mins minute minutes", 60_000),
+        ("h hr hrs hour hours", 3_600_000),
+        ("d day days", 86_400_000),
+        ("w wk wks week weeks", 604_800_000),
+        ("mo mos month months", MONTH_MS),
+        ("y yr yrs year years", YEAR_MS),
+    )
+    for unit in units.split()
 }
 
 
@@ -66,12 +64,14 @@ def parse_size(text: str) -> int:
 
 
 def parse_rate(rate: str | float) -> int:
-    """`500k`, `1.5 MB/s`, `2Mbit`, `2 Mbps`, `2 Mb/s` -> bytes per second; 0 is no limit.
+    """`500k`, `1.5 MB/s`, `2Mbit`, `2 Mbps`, `2 Mb/s` -> bytes per second; 0 or `none` is no limit.
 
     Raises:
         InputError: not a rate, or below RATE_BYTES_PER_S_MIN.
     """
     text = rate.strip() if isinstance(rate, str) else f"{rate:.0f}"
+    if text.lower() in NO_LIMIT:
+        return 0
     size, in_bits = re.subn(r"((?i:bits?(/s)?)|bps|b/s)$", "b", text)
     try:
         count = parse_size(re.sub(r"(?i)(/s|ps)$", "", size))
@@ -86,9 +86,7 @@ def parse_rate(rate: str | float) -> int:
 
 
 def parse_limit(text: str) -> int:
-    """Like `parse_rate`, but a plain size has no minimum, and `none` is 0."""
-    if text.strip().lower() in _NO_LIMIT:
-        return 0
+    """Like `parse_rate`, but a plain size has no minimum."""
     try:
         return parse_size(text)
     except InputError:
@@ -97,7 +95,13 @@ def parse_limit(text: str) -> int:
 
 def parse_monthly(text: str) -> int:
     """`500 GB`, `1 TB/month` -> bytes; `none` -> 0. Raises InputError."""
-    return 0 if text.strip().lower() in _NO_LIMIT else parse_size(re.sub(r"(?i)\s*(/|per |a )\s*mo(nth)?\s*$", "", text))
+    return 0 if text.strip().lower() in NO_LIMIT else parse_size(_PER_MONTH.sub("", text))
+
+
+def bare_number(text: str) -> int:
+    """The whole number that `text` is, if it has no unit; else 0."""
+    found = re.fullmatch(rf"([0-9]{{1,{DIGITS_MAX}}})", _PER_MONTH.sub("", text).strip().replace("_", ""))
+    return int(found[1]) if found else 0
 
 
 def is_decimal_size(text: str) -> bool:

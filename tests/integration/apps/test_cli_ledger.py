@@ -748,6 +748,13 @@ def test_an_account_becomes_an_operator_and_registers_the_homes_node(desk: Ledge
     assert desk.run("stake", "register", "-y") == exits.UNAVAILABLE  # a node stands on the ledger once
 
 
+def test_a_country_is_registered_in_one_spelling(desk: LedgerDesk, capsys: Capture) -> None:
+    assert desk.run("stake", "bond", "150", "--region", "de", "--region", "DE", "-y", "--json") == exits.OK
+    assert json_of(capsys)["regions"] == ["DE"]
+    assert desk.run("node", "init", "--region", "De") == desk.run("node", "join", "--yes") == exits.OK
+    assert node_of(desk, 3).region == "DE"
+
+
 def test_joining_stakes_what_the_node_needs_once(desk: LedgerDesk, capsys: Capture) -> None:
     assert desk.run("node", "init", "--region", "east", "--capacity", "100TiB") == exits.OK
     node_id = capsys.readouterr().out.strip()

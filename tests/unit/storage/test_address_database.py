@@ -45,3 +45,9 @@ def test_a_file_that_a_spreadsheet_saved_is_read(tmp_path, encoding, separator):
     (database := AddressDatabase(tmp_path)).path.write_bytes(rows.replace(",", separator).encode(encoding))
     assert database.digest()
     assert [*database.regions([ip_address(f"5.9.{each}.0") for each in range(3)]).values()] == ["DE", "FI", UNLISTED]
+
+
+def test_a_country_has_one_name_however_it_is_typed(tmp_path):
+    typed = {"de": "DE", "De # Berlin": "DE", "uk": "GB", "zz": UNLISTED, "eu-west": "eu-west"}
+    (database := AddressDatabase(tmp_path)).path.write_text("".join(f"5.9.{at}.0/24,{each}\n" for at, each in enumerate(typed)))
+    assert [*database.regions([ip_address(f"5.9.{at}.0") for at in range(len(typed))]).values()] == [*typed.values()]

@@ -29,6 +29,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
+from dds.primitives.regions import is_same_region, standard_region
 from dds.primitives.units import MIB
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
@@ -328,7 +329,8 @@ class Network:
 
         records = [(node, record) for node in nodes if (record := self._directory.latest(node))]
         return [
-            Candidate(node, r.region, r.operator, r.subnet, min(max(r.free_bytes // MIB, 1), WEIGHT_MAX)) for node, r in records
+            Candidate(node, standard_region(r.region), r.operator, r.subnet, min(max(r.free_bytes // MIB, 1), WEIGHT_MAX))
+            for node, r in records
         ]
 
     def software(self) -> dict[NodeID, str]:
@@ -337,18 +339,18 @@ class Network:
     def labels(self, node: NodeID) -> tuple[str, str]:
         """Return the node's declared (region, operator). An unknown node counts as its own region and operator."""
         record = self._directory.latest(node)
-        return (record.region, record.operator) if record else (id_text(node), id_text(node))
+        return (standard_region(record.region), record.operator) if record else (id_text(node), id_text(node))
 
     def is_near(self, node: NodeID) -> bool:
         """Whether the node declares our region."""
         record = self._directory.latest(node)
-        return record is not None and record.region == self._config.region
+        return record is not None and is_same_region(record.region, self._config.region)
 
     def edges(self) -> list[tuple[NodeID, bool]]:
         """Return the edges, and whether each is in our region."""
         now, edges = self.now_ms(), self._directory.with_role(frozenset((EDGE_ROLE,)))
         records = ((node, self._nodes[node]) for node in edges)
-        return [(node, record.region == self._config.region) for node, record in records if is_current(record, NODE, now)]
+        return [(node, is_same_region(r.region, self._config.region)) for node, r in records if is_current(r, NODE, now)]
 
     def lied(self, node: NodeID) -> None:
         """Record that a node sent corrupt data: it is ranked lower and not paid."""

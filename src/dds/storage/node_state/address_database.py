@@ -23,6 +23,7 @@ from typing import Final
 from dds.placement.subnet import IP
 from dds.primitives.edited import encoding_of
 from dds.primitives.errors import ConfigError
+from dds.primitives.regions import standard_region
 from dds.primitives.units import KIB, MIB
 from dds.wire.ledger import LABEL_CHARS_MAX
 
@@ -31,6 +32,8 @@ FILE_BYTES_MAX: Final = 256 * MIB
 LINE_CHARS_MAX: Final = KIB
 CACHED_MAX: Final = 1 << 16  # addresses
 UNLISTED: Final = "unlisted"
+NO_COUNTRY: Final = "ZZ"  # in geofeeds and in DB-IP's file
+_COMMENT: Final = re.compile(r"\s#.*")
 _REGION: Final = re.compile(rf"[!-~]{{1,{LABEL_CHARS_MAX}}}")
 _SEPARATOR: Final = re.compile(r"[,;\t|]")
 _ADDRESS: Final = re.compile(r"[.:]")
@@ -94,15 +97,16 @@ class AddressDatabase:
     def _row(self, line: str, number: int) -> tuple[int, int, str]:
         try:
             separator = _SEPARATOR.findall(line)[0]  # an address contains none
-            cells = [each.strip() for each in next(csv.reader([line], delimiter=separator, skipinitialspace=True))]
+            bare = _COMMENT.sub("", line)
+            cells = [each.strip() for each in next(csv.reader([bare], delimiter=separator, skipinitialspace=True))]
             if "/" in cells[0] or not _ADDRESS.search(cells[1]):  # a geofeed may name a single address, and no country
                 prefix = ipaddress.ip_network(cells[0])
                 first, last, region = _number(prefix[0]), _number(prefix[-1]), cells[1] or UNLISTED
             else:
-                first, last, region = _parsed(cells[0]), _parsed(cells[1]), cells[2]
+                first, last, region = _parsed(cells[0]), _parsed(cells[1]), cells[2] or UNLISTED
             is_valid = first <= last and (first < _IPV6) == (last < _IPV6) and len(line) < LINE_CHARS_MAX
             if is_valid and _REGION.fullmatch(region):
-                return first, last, region
+                return first, last, UNLISTED if region.upper() == NO_COUNTRY else standard_region(region)
         except (csv.Error, IndexError, OSError, ValueError):
             pass
         raise ConfigError(f"{self.path}, line {number}: invalid row {line.strip()[:80]!r}", hint=_HINT)

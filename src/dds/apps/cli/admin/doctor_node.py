@@ -14,6 +14,7 @@ from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from dds import platforms
+from dds.apps.cli.admin.doctor_sizes import check_sizes
 from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, VERDICT, Check, Grade
 from dds.apps.cli.common.node_home import start_hint
 from dds.apps.cli.common.session import Session, fields, run_async
@@ -89,6 +90,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
     params, ledger = _ledger_checks(patient)
     least = requirements_of(params)
     yield from check_capacity(config, least)
+    yield from check_sizes(config, "node.toml")
     runs = bool(processes.find([files.root]))
     health = _health(patient) if runs else None
     yield from check_store_of(files, config, health)

@@ -17,6 +17,7 @@ from typing import Final, NamedTuple
 
 import dns.exception
 
+from dds.apps.cli.admin.doctor_sizes import check_sizes
 from dds.apps.cli.common.checks import Check, Grade
 from dds.apps.cli.common.session import printable
 from dds.client.named_links import find_address
@@ -57,6 +58,7 @@ def examine_servers(home: Home, sites: Sequence[str]) -> Iterator[Check]:
         gateway = gateway_config(home)
         if gateway is not None:
             settings_of(gateway, home)
+            yield from check_sizes(gateway, "gateway.toml")
             yield from _until_broken(_gateway(home, gateway, sites))
         elif sites:
             yield Check("gateway", "fail", "this home has no gateway.toml", "set it up: dds gateway setup DOMAIN")

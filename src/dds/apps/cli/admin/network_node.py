@@ -162,7 +162,10 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) ->
     others = tuple(each for each in known.bootstrap if not each.startswith(id_text(key.public)))
     config = replace(planned, ledger=known.ledger, ledger_hosts=known.ledger_hosts, ledger_genesis=known.ledger_genesis)
     config = replace(config, bootstrap=others or config.bootstrap)
-    is_moved = before is not None and (before.capacity_bytes, before.region) != (config.capacity_bytes, config.region)
+    is_moved = before is not None and (before.capacity_bytes, before.region.lower()) != (
+        config.capacity_bytes,
+        config.region.lower(),
+    )
     if is_moved and known.ledger and with_ledger(session, lambda desk: desk.client.find(NUMBERS, key.public)):
         raise InputError(
             "the node is already registered with a different capacity or region",

@@ -22,7 +22,8 @@ from dds import platforms
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.declarations import parameters_of
 from dds.apps.cli.common.linux_only import check_command
-from dds.primitives.amounts import is_decimal_size, minutes_warning, parse_rate
+from dds.apps.cli.common.missing_units import with_units
+from dds.primitives.amounts import is_decimal_size, parse_rate
 from dds.primitives.amounts import parse_size as parse_size
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError
@@ -152,8 +153,7 @@ class Command:
         check_command(self.function)
         try:
             rate = parse_rate(own.pop("limit_rate", 0))
-            if warning := minutes_warning(own.get("term") or ""):
-                told.say(f"warning: {warning}")
+            own = with_units(own, told.say, may_ask=not (told.json or own.get("yes")))
             self.function(dataclasses.replace(told, given=given.intersection(own), bytes_per_s_max=rate), **own)
         except KeyboardInterrupt:  # typer would otherwise handle both in its own way
             raise exits.Interrupted from None

@@ -81,6 +81,7 @@ def bond(
     To change only the regions, give an AMOUNT of 0 with --region.
     """
     from dds.ledger.records import OPERATORS
+    from dds.ledger_client.registered_nodes import network_spelling
     from dds.storage.disk.config_file import checked
     from dds.wire.ledger import Bond, Label
 
@@ -92,7 +93,7 @@ def bond(
         if have + units < params.bond_min:
             need = format_tokens(params.bond_min)
             raise InputError(f"an operator's bond must be at least {need}, but would be {format_tokens(have + units)}")
-        regions = named or list(known.regions if known else ())
+        regions = sorted({await network_spelling(desk.client, each) for each in named}) or list(known.regions if known else ())
         wait = span_text(params.unbonding_epochs, params)
         question = f"Bond {format_tokens(units)}? It can be slashed, and withdrawing it takes {wait}"
         await desk.warn_of_draining(units)
@@ -199,6 +200,7 @@ def register(
     for a node with two storage roles), and the term to 365 days.
     """
     from dds.apps.cli.common.node_home import load
+    from dds.ledger_client.registered_nodes import network_spelling
     from dds.storage.homes.keyfile import load_key
     from dds.wire.ledger import CONSENT_TAG, RegisterNode
 
@@ -217,9 +219,8 @@ def register(
         await desk.warn_of_draining(units)
         confirm(session, question, yes=yes or units == 0)
         consent = node_key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], await desk.staker())
-        body = RegisterNode(
-            node_key.public, consent, list(roles), config.region, config.subnet, size, pays, price, epochs, units
-        )
+        region = await network_spelling(desk.client, config.region)
+        body = RegisterNode(node_key.public, consent, list(roles), region, config.subnet, size, pays, price, epochs, units)
         done = await desk.send(body)
         made = await desk.node(id_text(node_key.public))
         told(session, done, f"{node_text(made)}: {terms}", node=made.number, id=id_text(node_key.public), ask_price=price)

@@ -11,7 +11,7 @@ import typer
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.node_home import warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
-from dds.primitives.amounts import parse_limit
+from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text, id_text
 
@@ -114,8 +114,8 @@ def init(
         operator=operator,
         subnet=subnet or _subnet(host, advertise or ()),
         capacity_bytes=session.size(capacity),
-        upload_bytes_per_s=parse_limit(upload),
-        download_bytes_per_s=parse_limit(download),
+        upload_bytes_per_s=parse_rate(upload),
+        download_bytes_per_s=parse_rate(download),
         memory_bytes_max=session.size(memory),
         lan=lan,
         bootstrap=tuple(bootstrap or known.bootstrap),

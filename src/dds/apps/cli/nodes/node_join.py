@@ -136,6 +136,7 @@ async def _with_asking_range(desk: LedgerSession, config: NodeConfig, terms: Ter
 
 async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
     from dds.ledger.records import NODES, OPERATORS, number_key
+    from dds.ledger_client.registered_nodes import network_spelling
     from dds.wire.ledger import CONSENT_TAG, REGIONS_MAX, Bond, RegisterNode
 
     if await desk.left(lambda body: isinstance(body, RegisterNode) and body.node_id == key.public):
@@ -161,7 +162,8 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     desk.session.say(f"node {short_id(key.public)} offers {offer}")
     await desk.warn_of_draining(bond + pool)
     confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)
-    regions = sorted({*(operator.regions if operator else ()), config.region})
+    region = await network_spelling(desk.client, config.region)
+    regions = sorted({*(operator.regions if operator else ()), region})
     if operator and len(regions) > REGIONS_MAX:
         regions = list(operator.regions)
     if bond or operator is None or regions != list(operator.regions):
@@ -169,7 +171,7 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     consent = key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], await desk.staker())
     await desk.send(
         RegisterNode(
-            key.public, consent, list(roles), config.region, config.subnet, config.capacity_bytes, payout, price, epochs, pool
+            key.public, consent, list(roles), region, config.subnet, config.capacity_bytes, payout, price, epochs, pool
         )
     )
     desk.session.say(f"staked: {stake}")
