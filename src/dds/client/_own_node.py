@@ -7,6 +7,7 @@ import json
 import logging
 import os
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
 from datetime import timedelta
 from typing import Any, Final
@@ -23,13 +24,16 @@ from dds.protocol._node_history import NodeHistory, day_of, month_around, start_
 from dds.protocol._verdict import VERDICT_PATH, Finding, Verdict, release_findings
 from dds.runtime.logs import event
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.fragments._disks import added_disks
+from dds.storage.fragments._disks import FIRST, REMOVING, added_disks, disk_limits
+from dds.storage.fragments.disk_space import DiskUse
 from dds.storage.homes.home import NodeConfig, NodeHome, parse_host_port
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
 from dds.wire.discovery import READY_PATH
 
 HISTORY_FILE: Final = "history.json"
+DISKS_PATH: Final = "/v1/disks"
+DISKS_TIMEOUT_S: Final = 60.0  # the node may have to count its files
 HEALTH_BYTES_MAX: Final = 64 * KIB
 HEALTH_TIMEOUT_S: Final = 15.0  # the node asks its ledger first
 LEDGER_TIMEOUT_S: Final = 10.0
@@ -62,10 +66,35 @@ def verdict_of(health: Json | None) -> Verdict:
     return Verdict.of(found)
 
 
-def disks_of(files: NodeHome) -> list[Json]:
+async def disk_uses(files: NodeHome, network: str) -> list[DiskUse] | None:
+    """As the running node measures them. None if it is stopped, or too old. Raises DDSError if it does not answer."""
+    if (state := files.read_state()) is None:
+        return None
+    async with PeerClient(key := load_key(files.key_file), network=network) as client:
+        client.learn(node := NodeID(key.public), [parse_host_port(state.address)])
+        try:
+            raw = await client.get(node, DISKS_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=DISKS_TIMEOUT_S)
+        except PeerRefused as error:
+            if error.status != 404:
+                raise
+            return None
+    return msgspec.json.decode(raw, type=list[DiskUse])
+
+
+def disks_of(files: NodeHome, uses: Sequence[DiskUse] = ()) -> list[Json]:
     """The store's directories. `free_bytes` is None for one that is missing."""
-    paths = [each.resolve() for each in (files.store_dir, *added_disks(files.store_dir))]
-    return [{"path": str(each), "free_bytes": shutil.disk_usage(each).free if os.path.isdir(each) else None} for each in paths]
+    limits = disk_limits(files.store_dir)
+    used = {each.name: each.used_bytes for each in uses}
+    return [
+        {
+            "path": str(path.resolve()),
+            "free_bytes": shutil.disk_usage(path).free if os.path.isdir(path) else None,
+            "used_bytes": used.get(name),
+            "limit_bytes": max(0, limits[name]) if name in limits else None,
+            "is_being_removed": limits.get(name) == REMOVING,
+        }
+        for name, path in ((FIRST, files.store_dir), *((each.name, each) for each in added_disks(files.store_dir)))
+    ]
 
 
 def load_history(files: NodeHome) -> NodeHistory:

@@ -117,8 +117,6 @@ async def run_node(config: NodeConfig, home: Path, *, ready: Callable[[], None],
         event(_log, logging.INFO, "stopped")
     except BaseException as error:
         event(_log, logging.ERROR, "node failed", error=error)
-        if isinstance(error, DDSError):
-            await tell_failure(config, files, error)
         raise
     finally:
         log.close()
@@ -136,8 +134,19 @@ class _Runs:
     restart: asyncio.Event = field(default_factory=asyncio.Event)
     wanted: NodeConfig | None = None  # after the restart
     proven: NodeConfig | None = None  # what ran before it, until the node has started with `wanted`
+    served: Node | None = None  # the last one that became ready
 
     async def serve(self, config: NodeConfig) -> None:
+        try:
+            await self._repeat(config)
+        except Exception as error:
+            if self.served is None:
+                await tell_failure(config, self.files, error)
+            else:
+                await tell_failure(self.served.live_config, self.files, error, self.served.node_id)
+            raise
+
+    async def _repeat(self, config: NodeConfig) -> None:
         while True:
             try:
                 await self._run(config)
@@ -163,6 +172,7 @@ class _Runs:
         async with open_node(config, self.files) as node, reloading(self.reloads, partial(self._reload, node), _log):
             self.proven = None
             node.say_ready()
+            self.served = node
             self.ready()
             await serve_until(self.stop, node.store, self.restart)
             event(_log, logging.INFO, "stopping", node=id_text(node.node_id))
@@ -407,6 +417,11 @@ class Node:
     def stats(self) -> Stats:
         """As of the last sweep, scrape or check."""
         return self._monitor.stats
+
+    @property
+    def live_config(self) -> NodeConfig:
+        """With the changes of node.toml since the start."""
+        return self._monitor.config
 
     def health(self) -> dict[str, object]:
         parts = {name: said for part in self._parts for name, said in part.health().items()}

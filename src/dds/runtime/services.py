@@ -5,6 +5,8 @@ Source: docs/manual/network.md, "Services".
 
 from __future__ import annotations
 
+import os
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -118,9 +120,17 @@ def exec_start(service: Service) -> str:
     return "ExecStart=" + " ".join(map(_quoted, (*command, *(each.replace("$", "$$") for each in arguments))))
 
 
-def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[str] = ()) -> str:
+def unit_text(
+    service: Service,
+    unit: str,
+    *,
+    user: str | None,
+    after: Sequence[str] = (),
+    disks: Sequence[Path] = (),
+    may_mail: bool = False,
+) -> str:
     """A system unit that runs as `user`, or a user unit. It restarts after every failure: at boot, the address that it binds or
-    the other hosts of a ledger may not be there yet."""
+    the other hosts of a ledger may not be there yet. `may_mail` allows set-ID programs, through which mail is queued."""
     online = ["network-online.target"] if user else []
     lines = [
         "[Unit]",
@@ -128,6 +138,7 @@ def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[
         *(f"Wants={target}" for target in online),
         *(f"After={target}" for target in (*online, *after)),
         *([f"RequiresMountsFor={_quoted(str(service.root))}"] if user else []),
+        *(line for disk in disks if user for line in _wanted_mounts(disk)),
         "StartLimitIntervalSec=0",
         "",
         "[Service]",
@@ -141,13 +152,28 @@ def unit_text(service: Service, unit: str, *, user: str | None, after: Sequence[
         f"TimeoutStopSec={service.stop_grace_s}",
         *([] if service.module else [f"SuccessExitStatus={TERMINATED}"]),
         f"LimitNOFILE={OPEN_FILES_MAX}",
-        "NoNewPrivileges=yes",
+        *([] if may_mail else ["NoNewPrivileges=yes"]),
         "UMask=0077",
         "",
         "[Install]",
         f"WantedBy={'multi-user' if user else 'default'}.target",
     ]
     return "\n".join(lines) + "\n"
+
+
+def _wanted_mounts(path: Path) -> list[str]:
+    """Wait for a disk at boot. With RequiresMountsFor, one dead disk would stop the node, and so its alerts.
+
+    This spells out WantsMountsFor, which only systemd 256 has.
+    """
+    units = " ".join(_mount_unit(each) for each in (path, *path.parents) if each.name)
+    return [f"# The disk at {_quoted(str(path))}", f"Wants={units}", f"After={units}"] if units else []
+
+
+def _mount_unit(path: Path) -> str:
+    """As `systemd-escape --path`."""
+    escaped = re.sub(rb"^\.|[^\w:./]", lambda found: b"\\x%02x" % found[0][0], os.fsencode(path).strip(b"/"))
+    return escaped.decode().replace("/", "-") + ".mount"
 
 
 def _quoted(word: str) -> str:

@@ -7,6 +7,7 @@ import pytest
 from aiohttp import web
 
 from dds.client.alerts.delivery import Alerts
+from dds.client.alerts.trial import send_trial
 from dds.protocol._node_history import DAY_MS, Cap, NodeHistory, cap_reached, month_around
 from dds.protocol._verdict import Finding, clock_findings, space_findings
 from dds.runtime.http_server import listening
@@ -55,6 +56,33 @@ async def test_a_file_s_name_stays_text_in_both_channels(tmp_path, hook):
     assert told["found"] == name and "<" not in told["text"] and told["content"].count("`") == 2
     assert (tmp_path / "variable").read_text() == told["message"] in (tmp_path / "input").read_text()
     assert "$(touch" in told["message"] and "\x1b" not in told["message"] and not (tmp_path / "run").exists()
+
+
+async def test_each_service_gets_what_it_needs_and_its_answer_is_shown_without_secrets():
+    async def handle(request):
+        requests.append((request.headers, dict(request.query), await request.json()))
+        return web.Response(status=403 if "services" in request.path else 200, text=f"seen\n{request.path}\x1b")
+
+    requests = []
+    paths = (
+        "/push/message?token=s3cret",
+        "/s3cret",
+        "/s3cret?tpl=1&p=1",
+        "/api/webhooks/1/s3cret?thread_id=7",
+        "/services/s3cret",
+    )
+    async with listening(handle, "127.0.0.1", [0]) as port:
+        trials = [
+            await send_trial(NodeConfig("n", "net", alert_url=f"http://127.0.0.1:{port}{each}"), b"", 0) for each in paths
+        ]
+    gotify, ntfy, own_template, discord, slack = requests
+    assert gotify[2]["priority"] == 8 and "priority" not in slack[2]
+    headers = [ntfy[0][f"X-{each}"] for each in ("Template", "Message", "Title", "Priority")]
+    assert headers == ["yes", "{{.message}}", "DDS home on net: test", "high"] and ntfy[2]["message"]
+    assert "X-Message" not in own_template[0] and "X-Priority" not in own_template[0]
+    assert discord[1] == {"thread_id": "7", "wait": "true"}
+    assert trials[1].answers == {"webhook": "200 seen /***\\x1b"} and "s3cret" not in str(trials)
+    assert "403" in trials[-1].failures["webhook"] and "seen" in trials[-1].answers["webhook"]
 
 
 def test_a_filled_capacity_is_healthy_and_one_wrong_peer_does_not_blame_the_clock():

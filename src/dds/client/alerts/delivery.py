@@ -21,7 +21,7 @@ from dds.protocol._verdict import Finding
 from dds.runtime.logs import event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import write_atomic
-from dds.storage.homes.home import NodeConfig, NodeHome
+from dds.storage.homes.home import NodeConfig, NodeHome, load_node_config
 from dds.storage.homes.keyfile import load_key
 
 FILE_NAME: Final = "alerts.json"
@@ -74,7 +74,7 @@ class Alerts:
             except UnavailableError as error:
                 failures[name] = error.message
                 if name not in self.failures:
-                    event(_log, logging.WARNING, "an alert was not delivered", channel=name, error=error)
+                    event(_log, logging.WARNING, "an alert was not delivered", channel=name, why=error.message)
         self.failures = failures
         if not self._is_saved:
             with suppress(ConfigError):  # the disk may be what is wrong
@@ -85,7 +85,7 @@ class Alerts:
         self._is_saved = True
 
     async def _send(
-        self, send: Callable[[Alert], None], config: Settings, each: Finding, state: Literal["problem", "warning", "resolved"]
+        self, send: Callable[[Alert], str], config: Settings, each: Finding, state: Literal["problem", "warning", "resolved"]
     ) -> None:
         alert = Alert(state, each.code, each.found, each.todo, each.until_ms, self._node, config.network, wall_clock_ms())
         await asyncio.to_thread(send, alert)
@@ -97,11 +97,18 @@ def _is_worse(now: Finding, told: Finding) -> bool:
     return is_other or now.is_problem > told.is_problem
 
 
-async def tell_failure(config: NodeConfig, files: NodeHome, error: DDSError) -> None:
-    """Report why the node exits. A service manager starts it again and again, so only if that can be remembered."""
-    if not channels_of(config) or error.fields.get("in_use"):
+async def tell_failure(config: NodeConfig, files: NodeHome, error: Exception, served_as: bytes = b"") -> None:
+    """Report why the node exits. `config` is its last valid one, and `served_as` its ID if it got as far as serving.
+
+    Such a node needs nothing from its home, whose disk may be what failed.
+    """
+    cause = error if isinstance(error, DDSError) else DDSError(f"{type(error).__name__}: {error}", hint=f"see {files.log_file}")
+    with suppress(DDSError, OSError):
+        config = load_node_config(files.config_file)
+    if not channels_of(config) or cause.fields.get("in_use"):
         return
-    with suppress(DDSError):
-        alerts = Alerts(files.root, load_key(files.key_file).public)
-        alerts.save()
-        await alerts.tell(config, {PROCESS: [Finding("stopped", f"the node has stopped: {error.message}", error.hint or "")]})
+    with suppress(DDSError, OSError):
+        alerts = Alerts(files.root, served_as or load_key(files.key_file).public)
+        if not served_as:
+            alerts.save()  # a service manager repeats a failed start, so it is told only if that can be remembered
+        await alerts.tell(config, {PROCESS: [Finding("stopped", f"the node has stopped: {cause.message}", cause.hint or "")]})

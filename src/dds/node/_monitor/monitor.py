@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import logging
+import os
 import re
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -19,9 +20,10 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 import dds
-from dds.client._own_node import HISTORY_FILE, catch_up, load_history
+from dds.client._own_node import DISKS_PATH, HISTORY_FILE, catch_up, load_history
 from dds.client.alerts.channels import channels_of, ping
 from dds.client.alerts.delivery import PROCESS, Alerts
+from dds.client.alerts.trial import TRIAL_PATH, send_trial
 from dds.ledger.versions import Rules
 from dds.ledger_client._node_standing import NodeStanding, read_standing
 from dds.node._monitor.outside import Outside
@@ -49,7 +51,8 @@ from dds.runtime.supervisor import seconds_to_beat
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import disk_errors, write_atomic
-from dds.storage.fragments._disks import MISSING_HINT, missing_disks
+from dds.storage.fragments._disks import FIRST, MISSING_HINT, missing_disks
+from dds.storage.fragments.draining import OBSTACLE_HINT
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.store_identity import HINT
 from dds.storage.homes.home import load_node_config
@@ -107,7 +110,11 @@ class Monitor(Part):
         metrics.gauge("dds_traffic_month_bytes", "Sent and received since the monthly reset.", lambda: self.traffic.used_bytes)
 
     def routes(self) -> list[Route]:
-        return [Route("GET", VERDICT_PATH, self._check_now, peer_required=True)]
+        return [
+            Route("GET", VERDICT_PATH, self._check_now, peer_required=True),
+            Route("GET", DISKS_PATH, self._measure_disks, peer_required=True),
+            Route("POST", TRIAL_PATH, self._test_alerts, peer_required=True),
+        ]
 
     def jobs(self) -> Mapping[str, Worker]:
         return {"monitor": Worker(self._step, first=self._wait(CHECK_S))}
@@ -133,6 +140,19 @@ class Monitor(Part):
         await self._check_ledger()
         await self._save()
         return Response(body=json.dumps(self._health()).encode(), content_type="application/json")
+
+    async def _measure_disks(self, request: Request) -> Response:
+        if request.peer != self._node.key.public:
+            return refusal(403, "not-owner", "only the holder of this node's key may list its disks")
+        uses = await asyncio.get_running_loop().run_in_executor(self._node.pool, self._node.store.disk_uses)
+        return Response(body=msgspec.json.encode(uses), content_type="application/json")
+
+    async def _test_alerts(self, request: Request) -> Response:
+        if request.peer != self._node.key.public:
+            return refusal(403, "not-owner", "only the holder of this node's key may test its alerts")
+        await self._check_local()
+        trial = await send_trial(self.config, self._node.key.public, wall_clock_ms())
+        return Response(body=msgspec.json.encode(trial), content_type="application/json")
 
     # -- the schedule -------------------------------------------------------------------------------------------------------
 
@@ -181,7 +201,7 @@ class Monitor(Part):
         self.traffic.record(self.config, wall_clock_ms())
 
     def _file_stamps(self) -> list[int]:
-        return [path.stat().st_mtime_ns if path.exists() else 0 for path in (self._node.files.config_file, Path(dds.__file__))]
+        return [_changed_ns(path) for path in (self._node.files.config_file, Path(dds.__file__))]
 
     def _examine_files(self) -> dict[str, list[Finding]]:
         found, store = {name: self._found.get(name, []) for name in ("config", "release")}, self._node.store
@@ -189,7 +209,7 @@ class Monitor(Part):
             self._stamps, found = stamps, {"config": self._reload(), "release": release_findings(dds.__version__, _installed())}
         try:
             with disk_errors("examining the disk"):
-                store.home.find_disks()
+                store.meter.refresh(store.time.wall_ms)
                 found["further-disks"] = _of_disks(store)
                 self.disk_bytes = max(0, store.device_free_bytes())
                 spare_bytes = store.spare_bytes[1] if self.disk_bytes or not store.home.disks else 0
@@ -203,19 +223,17 @@ class Monitor(Part):
             self.disk_bytes = 0
             spare_bytes = 0
         except DDSError as error:
-            self.disk_bytes, is_read_only = 0, error.fields.get("errno") == "EROFS"
-            code, text = (
-                ("disk-read-only", "the disk is read-only") if is_read_only else ("disk-error", "writes to the disk fail")
-            )
-            todo = "check the disk and the kernel's log (dmesg), mount it for writing, and restart the node if this stays"
-            return found | {"disk": [Finding(code, f"{text}, so the node accepts no new data", todo, STORE)]}
+            self.disk_bytes = 0
+            return found | {"disk": [_of_disk_error(store, error)]}
         space = space_findings(self.config.capacity_bytes, self.offered_bytes, self.disk_bytes + spare_bytes)
         return found | {"disk": space if self._node.stores else []}
 
     def _reload(self) -> list[Finding]:
         try:
             self.config = load_node_config(self._node.files.config_file)
-        except DDSError:
+        except (DDSError, OSError):
+            if not os.path.exists(path := self._node.files.config_file):
+                return [Finding("config", f"the node's home at {path.parent} is missing", "mount its disk", STORE)]
             return [
                 Finding("config", "node.toml is invalid, so the node would not start again", "run: dds doctor", STORE, False)
             ]
@@ -300,6 +318,19 @@ class Monitor(Part):
                 await asyncio.to_thread(write_atomic, self._node.files.root / HISTORY_FILE, raw)
 
 
+def _changed_ns(path: Path) -> int:
+    with suppress(OSError):
+        return path.stat().st_mtime_ns
+    return 0
+
+
+def _of_disk_error(store: FragmentStore, error: DDSError) -> Finding:
+    place = os.path.realpath(str(error.fields.get("disk", store.home.path)))
+    code, state = ("disk-read-only", "is read-only") if error.fields.get("errno") == "EROFS" else ("disk-error", "fails")
+    todo = "check the disk and the kernel's log (dmesg), mount it for writing, and restart the node if this stays"
+    return Finding(code, f"the disk {state} at {place}, so the node accepts no new data", todo, STORE)
+
+
 def _of_disks(store: FragmentStore) -> list[Finding]:
     found = []
     if missing := missing_disks(store.home.path, store.home.salt):
@@ -310,6 +341,10 @@ def _of_disks(store: FragmentStore) -> list[Finding]:
     if (failed := store.journal_copy.failed) is not None:
         text = f"the journal cannot be copied to the disk at {failed.resolve().parent}"
         found.append(Finding("journal-copy", text, "check that disk and its free space", STORE, is_problem=False))
+    for name, path in ((FIRST, store.home.path), *((each.name, each.resolve().parent) for each in store.home.disks)):
+        if obstacle := store.meter.obstacles.get(name):
+            text = f"data cannot be moved off the disk at {path}: {obstacle}"
+            found.append(Finding("disk-stuck", text, OBSTACLE_HINT, STORE, is_problem=False))
     return found
 
 

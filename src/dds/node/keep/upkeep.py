@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.node.part import Part
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, StorageError
 from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
 from dds.protocol._erasure import REWRITE_MS
@@ -28,6 +28,7 @@ from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.database import delete_damaged_copies
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments._disks import DISKS
+from dds.storage.fragments.draining import Drain
 from dds.storage.fragments.former_stores import FormerStores
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.reader import HoldKey
@@ -91,6 +92,7 @@ class StoreKeeper(Part):
         self._upkeep, self._pace, self._on_sweep, self._recheck = Upkeep(store), pace, on_sweep, recheck
         self._store, self._damaged = store, damaged
         self._formers = FormerStores(store)
+        self._drain = Drain(store)
         self._unlisted = UnlistedSearch(store)
         self._databases = databases
         self._returned = returned
@@ -111,7 +113,12 @@ class StoreKeeper(Part):
 
     async def _sweep(self) -> Wait:
         has_more = await self._tend_disks() | await self._keep_unlisted()
-        swept = await self._step(self._upkeep.sweep_step, SWEEP_ITEMS, await self._approved())
+        try:
+            swept = await self._step(self._upkeep.sweep_step, SWEEP_ITEMS, await self._approved())
+        except StorageError:
+            if not has_more:
+                raise
+            return Wait(self._pace.step_pause_s)  # a disk that refuses deletions must be emptied all the sooner
         for what, count in (("expired", swept.expired), ("purged", swept.purged), ("unlinked", swept.unlinked)):
             self._swept.add(count, what)
         await self._on_sweep()
@@ -141,7 +148,7 @@ class StoreKeeper(Part):
             if not (self._store.home.path / DISKS).exists():
                 return False, None
             use_returned_disks(self._store)
-        return self._store.journal_copy.step(), self._formers.step()
+        return self._drain.step() | self._store.journal_copy.step(), self._formers.step()
 
     async def _approved(self) -> Collection[HoldKey] | None:
         if self._recheck is None:

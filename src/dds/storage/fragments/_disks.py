@@ -3,6 +3,8 @@
     disks/N         a link to a directory on another disk, whose file DISK names this store and N
     frags/DDDDDDD   a link to ../disks/N/DDDDDDD, for the directories that are there
     disks/N.lost    a disk that was given up, and is used again if it returns
+    disks/N.limit   not a path: the most that disk N may hold, or that it is being removed. The first disk is 1
+    disks/N.removed a disk that was emptied; its number is not used again
     disks/node-ID   names the node, which can then recognize the store after it has lost its home
     disks/former-*  a link to a former store (former_stores.py)
 
@@ -23,6 +25,8 @@ from dds.storage.disk.fileops import FileOps, write_file_durably
 DISKS: Final = "disks"
 MARKER: Final = "DISK"
 DISKS_MAX: Final = 64
+FIRST: Final = "1"  # the name of the disk with the journal; the others have their links' names
+REMOVING: Final = -1  # instead of a limit
 COPY: Final = "journal"  # on a further disk (journal_copy.py)
 MISSING_HINT: Final = "mount it. If it is elsewhere: dds node move DIR. If it is lost: dds node lost --rebuild"
 
@@ -63,6 +67,32 @@ def lost_disks(store: Path) -> list[Path]:
     return _links(store, "*.lost")
 
 
+def removed_disks(store: Path) -> list[Path]:
+    return _links(store, "*.removed")
+
+
+def disk_limits(store: Path) -> dict[str, int]:
+    """Bytes by the disk's name."""
+    limits = {}
+    for link in _links(store, "*.limit"):
+        with suppress(FileNotFoundError):  # it has just been lifted
+            limits[link.stem] = int(os.readlink(link).removesuffix(" bytes"))
+    return limits
+
+
+def set_limit(store: Path, disk: str, limit_bytes: int | None) -> None:
+    """Also while the store is open. It is a link, so that a move and the journal's copy carry it along with the others."""
+    ops = FileOps()
+    link = store / DISKS / f"{disk}.limit"
+    if limit_bytes is not None:
+        ops.make_directory(link.parent)
+        ops.sync_directory(store)
+        set_link(link, Path(f"{limit_bytes} bytes"))
+    elif link.is_symlink():
+        ops.unlink(link)
+        ops.sync_directory(link.parent)
+
+
 def _links(store: Path, pattern: str) -> list[Path]:
     with suppress(FileNotFoundError, NotADirectoryError):
         return sorted(each for each in (store / DISKS).iterdir() if each.match(pattern) and each.suffix != ".new")
@@ -75,15 +105,18 @@ def require_disks(store: Path, salt: bytes) -> None:
         raise ConfigError(f"a part of this node's store is not at {places}: is its disk mounted?", hint=MISSING_HINT)
 
 
-def add_disk(store: Path, salt: bytes, place: Path) -> bool:
+def add_disk(store: Path, salt: bytes, place: Path, limit_bytes: int | None = None) -> bool:
     """Give the store a directory in `place`, also while it is open. Returns False if it has one there already."""
     ops, links = FileOps(), added_disks(store)
-    if any(link.resolve().parent == place for link in links):
-        return False
+    for link in links:
+        if link.resolve().parent == place:
+            _renew_limit(store, link, limit_bytes)
+            return False
     if len(links) >= DISKS_MAX:
         raise InputError(f"a store has at most {DISKS_MAX} further disks")
     for link in lost_disks(store):
         if (place / directory_name(salt, link) / MARKER).exists():
+            _renew_limit(store, link, limit_bytes)
             set_link(link, place / directory_name(salt, link))
             return True
     ops.make_directory(store / DISKS)
@@ -99,12 +132,19 @@ def add_disk(store: Path, salt: bytes, place: Path) -> bool:
     ops.make_directory(target := place / directory_name(salt, link))
     ops.sync_directory(place)
     write_file_durably(ops, target / MARKER, target.name.encode())
+    set_limit(store, link.name, limit_bytes)
     set_link(link, target)
     return True
 
 
+def _renew_limit(store: Path, link: Path, limit_bytes: int | None) -> None:
+    """A disk that is added again keeps its limit, but is no longer removed."""
+    if limit_bytes is not None or disk_limits(store).get(link.stem) == REMOVING:
+        set_limit(store, link.stem, limit_bytes)
+
+
 def next_link(store: Path) -> Path:
-    used = (int(link.stem) for link in (*added_disks(store), *lost_disks(store)))
+    used = (int(link.stem) for link in (*added_disks(store), *lost_disks(store), *removed_disks(store)))
     return store / DISKS / str(1 + max(used, default=1))
 
 
@@ -147,14 +187,19 @@ def set_aside(store: Path, salt: bytes, disk: Path) -> None:
 
 def abandon_missing(store: Path, salt: bytes) -> None:
     """Give up the disks that are gone, so that their fragments count as lost. Their numbers are not used again."""
-    ops = FileOps()
     for link in missing_disks(store, salt):
-        for each in (store / "frags").iterdir():
-            if each.is_symlink() and Path(os.readlink(each)).parent.name == link.name:
-                each.unlink()
-        ops.sync_directory(store / "frags")
-        ops.rename(link, link.with_suffix(".lost"))
-        ops.sync_directory(link.parent)
+        detach(store, link, ".lost")
+
+
+def detach(store: Path, link: Path, suffix: str) -> None:
+    """Take a disk out of the store. No file on it is touched."""
+    ops = FileOps()
+    for each in (store / "frags").iterdir():
+        if each.is_symlink() and Path(os.readlink(each)).parent.name == link.name:
+            each.unlink()
+    ops.sync_directory(store / "frags")
+    ops.rename(link, link.with_suffix(suffix))
+    ops.sync_directory(link.parent)
 
 
 def set_link(link: Path, target: Path) -> None:

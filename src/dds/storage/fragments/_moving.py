@@ -29,9 +29,11 @@ from dds.storage.fragments._disks import (
     COPY,
     DISKS,
     MARKER,
+    REMOVING,
     add_former,
     added_disks,
     directory_name,
+    disk_limits,
     formers,
     lost_disks,
     missing_disks,
@@ -75,6 +77,10 @@ class Move:
         for wanted in (disk, place):  # the second, if the switch has been made
             for link in links:
                 if wanted in (link.resolve(), link.resolve().parent):
+                    if disk_limits(files.store_dir).get(link.name) == REMOVING:
+                        raise InputError(
+                            f"the disk at {wanted} is being removed", hint="add the new one: dds node add-disk DIR"
+                        )
                     return cls(files, link, link.resolve(), place / directory_name(salt, link))
         raise InputError(f"the node has no further disk at {disk}", hint="'dds node status' lists its disks")
 
@@ -200,7 +206,7 @@ class Move:
 
 @contextmanager
 def changing_disks(files: NodeHome) -> Iterator[None]:
-    """Exclude other commands that move or add a disk."""
+    """Exclude other commands that change a disk."""
     with files.key_file.open("rb") as file:
         try:
             fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)

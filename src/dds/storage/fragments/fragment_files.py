@@ -6,17 +6,19 @@ journal names it; unlisted.py keeps intact files that it does not name. Numbers 
 
 from __future__ import annotations
 
+import errno
 import os
 import re
 import threading
-from collections.abc import Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from pathlib import Path
 
 from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments._disks import DISKS, MARKER
+from dds.storage.fragments._disks import DISKS, FIRST, MARKER
 from dds.storage.fragments.image import Image, identify
 from dds.storage.fragments.journal import BODY_BYTES_MAX, PutFile
 
@@ -37,6 +39,17 @@ class FragmentFiles:
         self._lock = threading.Lock()
         self._next = 0
         self._first_written: dict[int, int] = {}  # by directory: the first number that was taken since the start
+        self._allowed: Mapping[str, int] = {}  # bytes of files, for the disks that have a limit
+        self.bytes_on: Counter[str] = Counter()  # by disk; the store counts them, and writes and unlinks keep them current
+
+    def allow(self, allowed: Mapping[str, int]) -> None:
+        """From its return on, no file or directory is begun on a disk beyond these bytes."""
+        with self._lock:
+            self._allowed = allowed
+
+    def disk_of(self, number: int) -> str:
+        directory = self.directory_of(number)
+        return directory.readlink().parent.name if self._disks and directory.is_symlink() else FIRST
 
     def start_at(self, number: int) -> None:
         """Set the first free number."""
@@ -71,10 +84,12 @@ class FragmentFiles:
         """
         numbers: list[int] = []
         fds: list[int] = []
+        taken: Counter[str] = Counter()
         try:
             aligned: dict[int, memoryview] = {}
             for image in images:
-                number = self._take_number()
+                number = self._take_number(image.length)
+                taken[self.disk_of(number)] += image.length
                 fds.append(self._ops.create(self.path(number)))
                 numbers.append(number)
                 if image.aligned is None:
@@ -85,7 +100,11 @@ class FragmentFiles:
             for fd in fds:
                 self._ops.sync(fd)
         except OSError:
-            self.discard(numbers)
+            with self._lock:
+                self.bytes_on.subtract(taken)
+            with suppress(OSError):
+                for number in numbers:
+                    self._ops.unlink(self.path(number))
             raise
         finally:
             for fd in fds:
@@ -96,39 +115,64 @@ class FragmentFiles:
         """Remove files that the journal does not name. The next start finds what is left."""
         with suppress(OSError):
             for number in numbers:
-                self._ops.unlink(self.path(number))
+                self._remove(number)
 
-    def _take_number(self) -> int:
+    def _remove(self, number: int) -> None:
+        path = self.path(number)
+        length = 0
+        with suppress(OSError):
+            length = path.stat().st_size
+        self._ops.unlink(path)
         with self._lock:
-            while self._must_skip(self._next):
+            self.bytes_on[self.disk_of(number)] -= length
+
+    def _take_number(self, length: int) -> int:
+        with self._lock:
+            disk = self._emptiest(length)
+            while self._must_skip(self._next, length, disk):
                 self._next += FILES_PER_DIRECTORY - self._next % FILES_PER_DIRECTORY
             number = self._next
             slot = number // FILES_PER_DIRECTORY
             if slot not in self._first_written:
                 if not self.directory_of(number).is_dir():
-                    self._make_directory(self.directory_of(number))
+                    self._make_directory(self.directory_of(number), disk)
                 self._ops.sync_directory(self.directory)
                 self._first_written[slot] = number
             self._next += 1
+            self.bytes_on[self.disk_of(number)] += length
         return number
 
-    def _must_skip(self, number: int) -> bool:
+    def _must_skip(self, number: int, length: int, emptiest: Path) -> bool:
         """A directory is never continued on another disk, nor begun twice, so the files of a disk that returns still fit."""
         directory = self.directory_of(number)
+        if os.path.isdir(directory) and not self._fits(self.disk_of(number), length):
+            return True
         if number % FILES_PER_DIRECTORY == 0:
             return directory.is_symlink() or self._is_taken(directory)
-        return not os.path.isdir(directory) or (bool(self._disks) and self._is_crowded(directory))
+        return not os.path.isdir(directory) or (bool(self._disks) and self._is_crowded(number, emptiest))
 
-    def _is_crowded(self, directory: Path) -> bool:
-        """Whether to leave it unfinished for one on a much emptier disk."""
-        free = self._ops.free_bytes
-        return 2 * free(directory) < free(self._emptiest())
+    def _is_crowded(self, number: int, emptiest: Path) -> bool:
+        """Whether to leave its directory unfinished for one on a much emptier disk."""
+        return 2 * self._room(self.disk_of(number), self.directory_of(number)) < self._room(self._name(emptiest), emptiest)
 
-    def _emptiest(self) -> Path:
-        return max((*self._mounted(), self.directory), key=self._ops.free_bytes) if self._disks else self.directory
+    def _emptiest(self, length: int) -> Path:
+        disks = [each for each in (*self._mounted(), self.directory) if self._fits(self._name(each), length)]
+        if not disks:
+            raise OSError(errno.ENOSPC, "every disk is at its limit")
+        return max(disks, key=lambda each: self._room(self._name(each), each)) if len(disks) > 1 else disks[0]
 
-    def _make_directory(self, path: Path) -> None:
-        self._ops.make_directory((disk := self._emptiest()) / path.name)
+    def _name(self, disk: Path) -> str:
+        return FIRST if disk == self.directory else disk.name
+
+    def _fits(self, disk: str, length: int) -> bool:
+        return disk not in self._allowed or max(0, self.bytes_on[disk]) + length <= self._allowed[disk]
+
+    def _room(self, disk: str, path: Path) -> int:
+        free = self._ops.free_bytes(path)
+        return min(free, self._allowed[disk] - self.bytes_on[disk]) if disk in self._allowed else free
+
+    def _make_directory(self, path: Path, disk: Path) -> None:
+        self._ops.make_directory(disk / path.name)
         if disk != self.directory:
             self._ops.sync_directory(disk)
             with suppress(FileExistsError):  # `link_directories` was faster
@@ -137,7 +181,7 @@ class FragmentFiles:
     def unlink(self, numbers: list[int]) -> None:
         """Remove files and sync their directories, so that a power loss cannot bring them back."""
         for number in numbers:
-            self._ops.unlink(self.path(number))
+            self._remove(number)
         self.sync_directories(numbers)
 
     def sync_directories(self, numbers: Iterable[int]) -> None:

@@ -14,10 +14,8 @@ import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 
-from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, DiskFullError, InputError, IntegrityError, LimitError, StorageError
 from dds.primitives.hashing import Buffer
@@ -28,6 +26,8 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import FileOps, disk_errors, write_file_durably
 from dds.storage.fragments._disks import MARKER, DiskMissingError, link_directories, lost_disks
 from dds.storage.fragments.commit import CommitPlan, Committed, ManifestNote, Prepared, Wanted, check_inline, draft_manifest
+from dds.storage.fragments.disk_meter import DiskMeter
+from dds.storage.fragments.disk_space import DiskUse, room_bytes
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.guarded_ops import GuardedOps
 from dds.storage.fragments.image import Image, ImageBuffer, build_image, build_sealed, layout_of
@@ -121,7 +121,6 @@ class FragmentStore(FragmentReader):
         self.compacting = threading.Lock()  # two steps at once could drop a pack that only one has finished
         self.keeping = threading.Lock()  # held while files of `unlisted` are examined
         self.spare_bytes = (0, 0)  # what the garbage collector would free for an upload: of the quota, and of the device
-        self._disk_of = cache(lambda directory: file_system(directory).disk)  # every write asks
         self._has_failed = False  # a write has, and `check_writable` has not succeeded since
         with disk_errors(f"opening the store {path}"):
             self.home = StoreHome(path, self.ops)
@@ -148,6 +147,8 @@ class FragmentStore(FragmentReader):
             if self.recovery.rebuilt_index and self.recovery.replayed_records:  # the date of the next rewrite is lost
                 index.set("rewrite_by_ms", clock() + HOUR_MS)
             super().__init__(self.ops, Index(self.home.index, read_only=True), log, files)
+            self.meter = DiskMeter(self.home, self)
+            self.meter.refresh(index.get("wall_ms"))
         except BaseException:
             index.close()
             log.close()
@@ -236,7 +237,7 @@ class FragmentStore(FragmentReader):
             operations += [Stage(upload, owner, root, at_ms) for root in wanted.images if root not in known]
             return Draft(True, operations, blobs, self._directories(files))
 
-        return self._submit_with_files(prepare, files)
+        return self.submit_with_files(prepare, files)
 
     def _compare(self, incoming: list[Image]) -> Wanted:
         """Compare incoming fragments with the stored ones.
@@ -280,7 +281,7 @@ class FragmentStore(FragmentReader):
     def _directories(self, files: dict[FragmentRoot, int]) -> set[Path]:
         return {self.files.directory_of(number) for number in files.values()}
 
-    def _submit_with_files(self, prepare: Callable[[Index], Draft[bool]], files: dict[FragmentRoot, int]) -> bool:
+    def submit_with_files(self, prepare: Callable[[Index], Draft[bool]], files: dict[FragmentRoot, int]) -> bool:
         """Submit a request, and remove the files that the journal does not name. If unsure, leave them until the next start."""
         try:
             outcome = self.writer.submit(prepare)
@@ -424,7 +425,7 @@ class FragmentStore(FragmentReader):
 
         with disk_errors("sealing a fragment"), self._reserving([image]):
             files = self._write_files([image])
-            return self._submit_with_files(prepare, files)
+            return self.submit_with_files(prepare, files)
 
     # Manifests
 
@@ -479,27 +480,32 @@ class FragmentStore(FragmentReader):
 
     def device_free_bytes(self) -> int:
         """The usable space on the store's disks. Every write needs some on the first. Raises OSError."""
-        reserve, home = self.config.device_reserve_bytes, self.home
-        rewrite_bytes = max(self.log.sizes.values(), default=0)  # erasing a small fragment needs room to copy its pack
-        first = self.ops.free_bytes(home.path) - reserve - rewrite_bytes
-        if not home.disks or first <= 0:
+        reserve = self.config.device_reserve_bytes
+        first = self.ops.free_bytes(self.home.path) - reserve - self.meter.rewrite_bytes()
+        if first <= 0 or not (self.home.disks or self.home.limits):
             return first
-        free: dict[str, int] = {}
-        for path in (home.path, *home.mounted_disks()):
-            disk = self._disk_of(path)
-            free[disk] = max(free.get(disk, 0), self.ops.free_bytes(path) - reserve)  # quotas may differ within a pool
-        return sum(free.values()) - rewrite_bytes
+        return room_bytes(self.meter.disks(reserve))
+
+    def disk_uses(self) -> list[DiskUse]:
+        """Measure the mounted disks. Raises StorageError."""
+        with disk_errors("measuring the disks"):
+            self.meter.refresh(self.time.wall_ms, is_asked=True)
+            return self.meter.disks(self.config.device_reserve_bytes)
 
     def check_writable(self) -> None:
-        """Raise StorageError if writes fail. It writes only after a failure, so that idle disks can sleep."""
-        with disk_errors("writing"):
-            if self.writer.broken is not None:
-                raise self.writer.broken
-            for path in (self.home.path / "FORMAT", *(disk / MARKER for disk in self.home.mounted_disks())):
-                self.ops.close(self.ops.open(path, write=True))
-            for directory in (self.home.path, *self.home.mounted_disks()) if self._has_failed else ():
-                write_file_durably(self.ops, directory / "PROBE", b"\n")
-                self.ops.unlink(directory / "PROBE")
+        """Raise StorageError, with the field `disk`, if writes fail. It writes only after a failure, so idle disks sleep."""
+        if self.writer.broken is not None:
+            raise self.writer.broken
+        for marker in (self.home.path / "FORMAT", *(disk / MARKER for disk in self.home.mounted_disks())):
+            try:
+                with disk_errors("writing"):
+                    self.ops.close(self.ops.open(marker, write=True))
+                    if self._has_failed:
+                        write_file_durably(self.ops, marker.with_name("PROBE"), b"\n")
+                        self.ops.unlink(marker.with_name("PROBE"))
+            except StorageError as error:
+                error.fields["disk"] = str(marker.parent)
+                raise
         self._has_failed = False
 
     def shares_on_lost_disks(self) -> list[tuple[SegmentID, int]]:

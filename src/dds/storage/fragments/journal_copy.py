@@ -18,7 +18,7 @@ from typing import Final
 
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import FileOps, write_file_durably
-from dds.storage.fragments._disks import COPY, DISKS, set_aside, set_link
+from dds.storage.fragments._disks import COPY, DISKS, REMOVING, detach, set_aside, set_link
 from dds.storage.fragments.blanking import Span, blank
 from dds.storage.fragments.packs import PackLog
 from dds.storage.fragments.store_home import StoreHome
@@ -62,7 +62,7 @@ class JournalCopy:
             self.failed = None
             if not self._compared:
                 return False
-            chosen, *others = sorted(self._compared, key=self._nearness)
+            chosen, *others = sorted(self._compared, key=lambda disk: (self._tightness(disk), self._nearness(disk)))
             try:
                 if self._extend(chosen / COPY, dict(self._log.sizes)):
                     return True
@@ -75,6 +75,22 @@ class JournalCopy:
                 if error.errno in (errno.ENOSPC, errno.EDQUOT):  # any other error may be of the journal's own disk
                     self._drop_outdated()
             return False
+
+    def release(self, disk: Path) -> bool:
+        """Take an emptied disk out of the store, unless its copy is still needed. Raises OSError."""
+        with self._turn:  # or a commit could begin a new copy there
+            has_successor = any(self._home.limits.get(each.name) != REMOVING for each in self._compared)
+            if disk not in self._compared or (has_successor and (disk / COPY).exists()):
+                return False
+            _delete(disk / COPY)
+            detach(self._home.path, disk, ".removed")
+            self._compared.remove(disk)
+            self._home.find_disks()
+            return True
+
+    def _tightness(self, disk: Path) -> tuple[bool, bool]:
+        limit = self._home.limits.get(disk.name)
+        return limit == REMOVING, limit is not None and limit < self._log.bytes_total
 
     def _drop_outdated(self) -> None:
         """A copy that has no room to follow a rewrite would keep erased fragments. It begins again."""

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from dds.primitives.errors import ConfigError, UnsupportedVersion
 from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, write_file_durably
-from dds.storage.fragments._disks import Former, added_disks, formers, is_mounted
+from dds.storage.fragments._disks import Former, added_disks, disk_limits, formers, is_mounted
 from dds.storage.fragments.packs import SALT_BYTES
 from dds.wire.codec import UPGRADE_HINT, newer
 
@@ -55,6 +55,7 @@ class StoreHome:
             self._lock_path, self._locked = str(path / "LOCK"), os.fstat(self._lock)
             self.version, self.salt = self._read_format(create)
             self.disks: list[Path] = []
+            self.limits: dict[str, int] = {}
             self.find_disks()
         except BaseException:
             self.close()
@@ -77,7 +78,8 @@ class StoreHome:
         return self.path / INDEX_FILES[0]
 
     def find_disks(self) -> None:
-        """Notice the disks that were added or given up. `disks` includes those that are missing."""
+        """Notice the disks that were added, limited or given up. `disks` includes those that are missing."""
+        self.limits = disk_limits(self.path)
         self.disks[:] = added_disks(self.path)
 
     def mounted_disks(self) -> list[Path]:

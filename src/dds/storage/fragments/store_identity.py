@@ -17,14 +17,17 @@ from dds.storage.disk.fileops import FileOps, disk_errors, write_atomic
 from dds.storage.fragments._disks import (
     COPY,
     DISKS,
+    FIRST,
     abandon_missing,
     add_former,
     added_disks,
     directory_name,
+    disk_limits,
     is_mounted,
     link_directories,
     next_link,
     require_disks,
+    set_limit,
     set_link,
 )
 from dds.storage.fragments.packs import PackLog
@@ -126,7 +129,11 @@ def fail_over(files: NodeHome) -> None:
         if first != target:  # or else a crash has interrupted the last two steps
             add_former(copy, first, salt, copies[copy])
             if not any(link.readlink().parent == first and not os.path.isdir(link) for link in added_disks(copy)):
-                set_link(link := next_link(copy), first / directory_name(salt, link))
+                set_limit(copy, (link := next_link(copy)).name, disk_limits(copy).get(FIRST))
+                set_link(link, first / directory_name(salt, link))
+            # The store now shares a place with the copy's disk, and must not get round that disk's limit.
+            is_limited = copy.parent.name.rpartition("-")[2] in disk_limits(copy)
+            set_limit(copy, FIRST, 0 if is_limited else None)
         for link in added_disks(copy):
             if is_mounted(link, salt):
                 link_directories(copy, link)

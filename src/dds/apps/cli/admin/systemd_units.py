@@ -15,6 +15,7 @@ from dds.primitives.errors import ConfigError, InputError
 
 if TYPE_CHECKING:
     from dds.runtime.services import Service
+    from dds.storage.homes.home import NodeHome
 
 SystemOption = Annotated[
     bool | None,
@@ -30,6 +31,7 @@ def plan_units(
     session: Session, services: list[Service], system: bool | None, directory: Path | None, name: str | None
 ) -> tuple[dict[Path, str], list[str]]:
     """Return the units by their paths, and the commands that enable them."""
+    from dds.client.alerts.channels import home_settings
     from dds.runtime.services import services_of, unit_text
     from dds.storage.disk.config_file import checked
     from dds.storage.homes.home import Label
@@ -43,10 +45,25 @@ def plan_units(
     for service in services:
         unit = f"dds-{label}-{service.name}.service"
         after = daemons[: daemons.index(unit)] if unit in daemons else daemons
-        units[folder / unit] = unit_text(service, unit, user=_user() if is_system else None, after=after)
+        is_node = service.name == "node"  # which takes up an alert command at any time
+        may_mail = is_node or (service.name != "ledger" and bool(home_settings(home).alert_command))
+        disks = _disks_of(home.node) if is_node else []
+        user = _user() if is_system else None
+        units[folder / unit] = unit_text(service, unit, user=user, after=after, disks=disks, may_mail=may_mail)
     steps = [command_hint("service stop", session)] if any(each.module for each in services) else []
     steps += _system_steps([*units]) if is_system else _user_steps([*units], is_elsewhere=directory is not None)
     return units, steps
+
+
+def _disks_of(node: NodeHome) -> list[Path]:
+    """Where its store is, apart from plain directories in its home."""
+    from dds.storage.fragments._disks import added_disks
+
+    links = [each for each in (node.store_dir, *added_disks(node.store_dir)) if each != node.root / "store"]
+    if os.path.islink(node.root / "store") or os.path.ismount(node.root / "store"):
+        links.append(node.root / "store")
+    paths = (Path(os.path.realpath(each)) for each in links)
+    return sorted({each.parent if each.name.startswith("dds-store-") else each for each in paths})
 
 
 def _system_steps(units: list[Path]) -> list[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 from urllib.parse import urlsplit
 
@@ -12,11 +11,11 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.ledger_text import facts
 from dds.apps.cli.common.node_home import load
-from dds.apps.cli.common.session import Session, command_hint
-from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.ids import id_text
+from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.primitives.errors import InputError
 
 if TYPE_CHECKING:
+    from dds.client.alerts.trial import Trial
     from dds.storage.homes.home import NodeConfig, NodeHome
 
 
@@ -33,7 +32,9 @@ def alerts(
         str | None,
         typer.Option(metavar="URL", help="URL to fetch every four minutes, for a service that notices silence; '' for none."),
     ] = None,
-    test: Annotated[bool, typer.Option("--test", help="Send a test alert and a heartbeat now.")] = False,
+    test: Annotated[
+        bool, typer.Option("--test", help="Have the node send a test alert and a heartbeat, and show the answers.")
+    ] = False,
     off: Annotated[bool, typer.Option("--off", help="Remove the webhook, the command and the heartbeat.")] = False,
 ) -> None:
     """Have the node tell you when something is wrong, and when it is over.
@@ -51,13 +52,42 @@ def alerts(
     }
     if test and not any(shown.values()):
         raise InputError("there is nothing to test", hint="give --url, --command or --heartbeat")
-    failures = _try(files, config) if test else {}
-    rows = [(name, text + f": {failures.get(name, 'delivered')}" * test if text else "none") for name, text in shown.items()]
-    session.result({**shown, "failures": failures}, facts(rows))
-    if failures:
-        raise typer.Exit(exits.UNAVAILABLE)
-    if any(given.values()) and not test:
+    if command:
+        _warn_of_servers(session)
+    if test:
+        _report(session, shown, *_try(files, config))
+        return
+    session.result({**shown, "failures": {}}, facts([(name, text or "none") for name, text in shown.items()]))
+    if any(given.values()):
         session.say(f"try it with: {command_hint('node alerts --test', session)}")
+
+
+def _report(session: Session, shown: dict[str, str], trial: Trial, is_from_node: bool) -> None:
+    rows = []
+    for name, text in shown.items():
+        outcome = trial.failures.get(name, "exited with status 0" if name == "command" else "delivered")
+        answer = f"; answer: {trial.answers[name]}" if trial.answers.get(name) else ""
+        rows.append((name, f"{text}: {outcome}{answer}" if text else "none"))
+    rows.append(("sent by", "the running node" if is_from_node else "this command"))
+    session.result({**shown, "failures": trial.failures, "answers": trial.answers, "from_node": is_from_node}, facts(rows))
+    if not is_from_node:
+        session.say("no node of this release runs here; a service may have other rights and variables than this terminal")
+    elif shown["command"] and trial.is_confined:
+        session.say(f"warning: the node runs with {_confinement(session)}")
+    if trial.failures:
+        raise typer.Exit(exits.UNAVAILABLE)
+
+
+def _warn_of_servers(session: Session) -> None:
+    from dds.runtime.services import servers_of
+
+    if servers_of(session.open_home()):
+        session.say(f"warning: the units of this home's servers may have {_confinement(session)}")
+
+
+def _confinement(session: Session) -> str:
+    install = command_hint("service install --force", session)
+    return f"NoNewPrivileges, under which most mail programs fail; run '{install}', reload systemd and restart"
 
 
 def _change(session: Session, changes: dict[str, Any]) -> tuple[NodeHome | None, NodeConfig]:
@@ -92,28 +122,17 @@ def _checked(url: str | None) -> str | None:
     raise InputError("that is not a valid URL", hint="it begins with https:// or http://, and has no spaces; '' removes it")
 
 
-def _try(files: NodeHome | None, config: NodeConfig) -> dict[str, str]:
-    from dds.client.alerts.channels import Alert, channels_of, ping
+def _try(files: NodeHome | None, config: NodeConfig) -> tuple[Trial, bool]:
+    """Also returns whether the running node has sent it."""
+    from dds.client.alerts.trial import request_trial, send_trial
+    from dds.runtime import processes
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.keyfile import load_key
 
-    node = "" if files is None else id_text(load_key(files.key_file).public)
-    alert = Alert(
-        "test",
-        "test",
-        f"alerts from this {'node' if node else 'home'} arrive here",
-        "",
-        None,
-        node,
-        config.network,
-        wall_clock_ms(),
-    )
-    sends, failures = {name: partial(send, alert) for name, send in channels_of(config).items()}, {}
-    if config.heartbeat_url:
-        sends["heartbeat"] = partial(ping, config.heartbeat_url)
-    for name, each in sends.items():
-        try:
-            each()
-        except UnavailableError as error:
-            failures[name] = error.message
-    return failures
+    if files is None:
+        return run_async(send_trial(config, b"", wall_clock_ms())), False
+    key = load_key(files.key_file)
+    state = files.read_state() if processes.find([files.root]) else None
+    if state is not None and (trial := run_async(request_trial(key, config.network, state.address))):
+        return trial, True
+    return run_async(send_trial(config, key.public, wall_clock_ms())), False

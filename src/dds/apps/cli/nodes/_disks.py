@@ -17,6 +17,7 @@ from dds.apps.cli.nodes.node_join import stake_for
 from dds.apps.cli.nodes.node_set import set_node
 from dds.placement.roles import STORAGE_ROLES
 from dds.platforms._mounts import file_system
+from dds.primitives.amounts import NO_LIMIT
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.units import GIB, human_bytes
 
@@ -60,6 +61,7 @@ def move(
         clean_up(files)
         note_disks(files)
         _find_given_up(session, files, plan.target.parent)
+    remind_of_unit(session)
     session.result({"path": str(plan.target)}, [f"the data is now in {plan.target}"])
 
 
@@ -116,21 +118,25 @@ def add_disk(
     directory: PlaceArgument,
     capacity: Annotated[
         str | None,
-        typer.Option(metavar="SIZE", help="The node's new capacity on all disks. [default: more by 90 % of the free space]"),
+        typer.Option(metavar="SIZE", help="The node's new capacity on all disks. [default: more by the limit]"),
     ] = None,
     wallet: WalletOption = None,
     yes: YesOption = False,
+    disk_limit: Annotated[
+        str | None,
+        typer.Option(
+            "--limit", metavar="SIZE", help="The most to store there. [default: 90 % of the free space; with --capacity, none]"
+        ),
+    ] = None,
 ) -> None:
     """Give the node another disk, and offer its space.
 
     The node keeps its key, bond and standing, and needs no restart. You are asked before more is staked.
     """
-    from dds.ledger.records import NUMBERS
     from dds.storage.disk.fileops import disk_errors
     from dds.storage.fragments import _disks
     from dds.storage.fragments._moving import changing_disks
     from dds.storage.fragments.store_identity import check_store, note_disks, own_salt
-    from dds.storage.homes.keyfile import load_key
 
     (files, config), place = load(session), _existing(session, directory)
     check_store(files)
@@ -140,27 +146,53 @@ def add_disk(
         used = [each.resolve() for each in (files.store_dir, *_disks.added_disks(files.store_dir))]
         if any(map(place.is_relative_to, used)):
             raise InputError(f"{place} is inside the store", hint="choose a directory on the new disk")
-        total = config.capacity_bytes + _offered(place, used) if capacity is None else session.size(capacity)
+        limit = None if disk_limit is None else parse_disk_limit(session, disk_limit)
+        total = config.capacity_bytes + _offered(place, used, limit) if capacity is None else session.size(capacity)
+        if capacity is None and disk_limit is None:
+            limit = total - config.capacity_bytes or None
         if total < config.capacity_bytes:
             hint = f"--capacity counts all disks together; to offer less: {command_hint('node set --capacity SIZE', session)}"
             raise InputError(f"the node already offers {human_bytes(config.capacity_bytes)}", hint=hint)
-
-        async def stake(desk: LedgerSession) -> None:
-            if (entry := await desk.client.find(NUMBERS, load_key(files.key_file).public)) is not None:
-                await stake_for(desk, await desk.node(str(entry.number)), total, yes=yes)
-
-        if config.ledger:
-            with_ledger(session, stake, wallet=wallet, node=config)
-        _disks.add_disk(files.store_dir, salt, place)
+        stake_for_capacity(session, total, wallet, yes=yes)
+        _disks.add_disk(files.store_dir, salt, place, limit)
         note_disks(files)
         _find_given_up(session, files, place)
-    session.say(f"the node also stores in {place}")
+    session.say(f"the node also stores in {place}" + (f", up to {human_bytes(limit)}" if limit else ""))
+    remind_of_unit(session)
     set_node(session, capacity=str(total))
     if total == config.capacity_bytes:
         session.say(f"the capacity is unchanged; to offer more: {command_hint('node set --capacity SIZE', session)}")
 
 
-def _offered(place: Path, used: list[Path]) -> int:
+def parse_disk_limit(session: Session, text: str) -> int | None:
+    if text.strip().lower() in NO_LIMIT:
+        return None
+    if not (limit := session.size(text)):
+        raise InputError("a limit of 0 is ambiguous", hint="for no limit write 'none'; to empty the disk: dds node remove-disk")
+    return limit
+
+
+def stake_for_capacity(session: Session, total_bytes: int, wallet: str | None, *, yes: bool) -> None:
+    from dds.ledger.records import NUMBERS
+    from dds.storage.homes.keyfile import load_key
+
+    files, config = load(session)
+
+    async def stake(desk: LedgerSession) -> None:
+        if (entry := await desk.client.find(NUMBERS, load_key(files.key_file).public)) is not None:
+            await stake_for(desk, await desk.node(str(entry.number)), total_bytes, yes=yes)
+
+    if config.ledger:
+        with_ledger(session, stake, wallet=wallet, node=config)
+
+
+def remind_of_unit(session: Session) -> None:
+    session.say(
+        f"if a system unit runs the node, give it the new list of disks: {command_hint('service install --force', session)}"
+    )
+
+
+def _offered(place: Path, used: list[Path], limit: int | None = None) -> int:
     from dds.storage.disk.fileops import FileOps
 
     if any(each.parent == place for each in used[1:]):
@@ -168,7 +200,8 @@ def _offered(place: Path, used: list[Path]) -> int:
     if any(file_system(each).disk == file_system(place).disk for each in used):
         hint = "check that the new disk is mounted; to go on anyway, give the new total with --capacity SIZE"
         raise InputError(f"the node already uses the disk of {place}", hint=hint)
-    return FileOps().free_bytes(place) * OFFERED_PERCENT // 100 // GIB * GIB
+    free = FileOps().free_bytes(place)
+    return free * OFFERED_PERCENT // 100 // GIB * GIB if limit is None else min(limit, free)
 
 
 def _existing(session: Session, text: str) -> Path:

@@ -10,6 +10,7 @@ from dds.apps.cli.nodes import (
     _away,
     _disks,
     _page,
+    disk_limits,
     node_earnings,
     node_fsck,
     node_init,
@@ -45,6 +46,8 @@ def app() -> typer.Typer:
     command(made, "away")(_away.away)
     command(made, "move")(_disks.move)
     command(made, "add-disk")(_disks.add_disk)
+    command(made, "resize-disk")(disk_limits.resize_disk)
+    command(made, "remove-disk")(disk_limits.remove_disk)
     command(made, "fsck")(node_fsck.fsck)
     command(made, "usage")(node_usage.usage)
     return made

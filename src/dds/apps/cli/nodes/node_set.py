@@ -20,7 +20,7 @@ from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger_client._witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives.amounts import duration_text, parse_limit, parse_monthly, parse_rate
+from dds.primitives.amounts import duration_text, parse_monthly, parse_rate
 from dds.primitives.errors import ConfigError, InputError, LedgerRefused
 from dds.primitives.units import GIB, human_bytes
 from dds.protocol._ledger_words import ask_text, roles_text
@@ -90,8 +90,8 @@ def set_node(
     line: dict[str, Any] = {
         "monthly_traffic_bytes": None if traffic is None else parse_monthly(traffic),
         "traffic_reset_day": traffic_reset_day,
-        "upload_bytes_per_s": None if upload is None else parse_rate(parse_limit(upload)),
-        "download_bytes_per_s": None if download is None else parse_rate(parse_limit(download)),
+        "upload_bytes_per_s": None if upload is None else parse_rate(upload),
+        "download_bytes_per_s": None if download is None else parse_rate(download),
         "rebalance": rebalance,
     }
     line = {name: value for name, value in line.items() if value is not None}
@@ -151,6 +151,22 @@ def set_node(
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
         when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else RESTART
         session.say(f"the change takes effect after a restart; restart the node {when}")
+
+
+def set_capacity(session: Session, capacity_bytes: int) -> None:
+    """For a change of disks. It hands nothing over: what the node has promised stays within its capacity."""
+    from dds.storage.homes.home import write_node_config
+    from dds.storage.homes.keyfile import load_key
+
+    files, config = load(session)
+    changed = replace(config, capacity_bytes=capacity_bytes)
+    if capacity_bytes > config.capacity_bytes:
+        files.shrinking_file.unlink(missing_ok=True)
+    if config.ledger:
+        key = load_key(files.key_file)
+        if node := with_ledger(session, lambda desk: _on_ledger(desk, key, changed, None, None), node=config):
+            changed = replace(changed, capacity_bytes=max(capacity_bytes, min(config.capacity_bytes, node.capacity_bytes)))
+    write_node_config(files.config_file, changed)
 
 
 def _line_text(config: NodeConfig) -> list[str]:

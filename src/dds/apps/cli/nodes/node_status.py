@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 import typer
@@ -34,7 +35,7 @@ def status(session: Session) -> None:
 
     Exits with status 4 if the node is not serving.
     """
-    from dds.client._own_node import disks_of, load_history, verdict_of
+    from dds.client._own_node import load_history, verdict_of
     from dds.runtime import processes
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.keyfile import load_or_create_key
@@ -59,16 +60,15 @@ def status(session: Session) -> None:
     jobs = _jobs(session, config.network) if "origin" in config.roles and data["state"] == "running" else []
     shown = {**data, "roles": roles_text(config.roles), "health": None}
     lines = [f"{name:<10} {value}" for name, value in shown.items() if value not in (None, "")]
-    verdict, disks = verdict_of(data.get("health")), disks_of(node) if node.store_dir.exists() else []
+    verdict = verdict_of(data.get("health"))
+    disks = _disks(node, config.network, is_running="health" in data)
     data |= {**verdict.to_dict(), "disks": disks}
     lines += [f"{name:<10} {text}" for name, text in health_facts(data.get("health", {}))]
     lines += [f"{'kept':<10} {why}" for why in _kept(data.get("health", {}))]
     if process:
         used, cap = load_history(node).traffic_bytes(wall_clock_ms(), config.traffic_reset_day), config.monthly_traffic_bytes
         lines.append(f"{'traffic':<10} {human_bytes(used)} this month" + f", of a cap of {human_bytes(cap)}" * bool(cap))
-    for disk in disks:
-        free = "missing" if disk["free_bytes"] is None else f"{human_bytes(disk['free_bytes'])} free"
-        lines.append(f"{'disk':<10} {disk['path']}: {free}")
+    lines += [f"{'disk':<10} {_disk_text(disk)}" for disk in disks]
     if leaving := data.get("health", {}).get("leaving"):
         lines.append(f"{'leaving':<10} {leaving['left']:,} shares left; see {command_hint('node leave --status', session)}")
     if store := list(check_store_of(node, config, data.get("health"))):
@@ -101,6 +101,26 @@ def status(session: Session) -> None:
         else:
             session.say(f"the node is not serving; see {node.log_file}")
         raise typer.Exit(exits.UNAVAILABLE)
+
+
+def _disks(files: NodeHome, network: str, *, is_running: bool) -> list[dict[str, Any]]:
+    from dds.client._own_node import disk_uses, disks_of
+
+    disks = disks_of(files) if files.store_dir.exists() else []
+    if is_running and (len(disks) > 1 or any(each["limit_bytes"] for each in disks)):
+        with suppress(DDSError):
+            uses = run_async(disk_uses(files, network))
+            return disks_of(files, uses or ())
+    return disks
+
+
+def _disk_text(disk: dict[str, Any]) -> str:
+    parts = ["missing" if disk["free_bytes"] is None else f"{human_bytes(disk['free_bytes'])} free"]
+    if disk["used_bytes"] is not None:
+        parts.append(f"holds {human_bytes(disk['used_bytes'])}")
+    if disk["limit_bytes"] is not None:
+        parts.append("being removed" if disk["is_being_removed"] else f"limit {human_bytes(disk['limit_bytes'])}")
+    return f"{disk['path']}: {', '.join(parts)}"
 
 
 def _ask(files: NodeHome, network: str) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""What a volunteer does to a node: shrink it, move its store, add a disk, go away, let it give shares to newcomers, and exit.
+"""What a volunteer does to a node: shrink it, move its store, add or remove a disk, go away, rebalance, and exit.
 
 Nodes and commands are killed in the middle of each. None of this counts as a fault, so no share may be lost and no node fined.
 """
@@ -28,6 +28,7 @@ from dds.ledger.records import Holding
 from dds.ledger.rules._rebalancing import REST_EPOCHS
 from dds.primitives.money import share_ppm
 from dds.storage.disk.fileops import FileOps
+from dds.storage.fragments._disks import added_disks
 
 CHORES: Final = {
     "objects": ("shrink_node", "move_store", "add_disk", "rebalance", "short_absence", "long_absence", "exit_node")
@@ -63,7 +64,9 @@ class Volunteers(Objects):
             world, held = self._world, self._held_bytes
             await self._changes.grow()
             wanted = max(1, 3 * held // 4)
-            await self._insist(lambda: world.dds(host, "node set", "--capacity", wanted, *self._users.options("node set")))
+            await self._insist(
+                lambda: world.dds(host, "node set", "--capacity", f"{wanted}B", *self._users.options("node set"))
+            )
             for _ in range(SHRINK_TRIES):
                 if host.home.node.shrinking_file.exists():
                     await world.leap(HOUR_S / 4)
@@ -78,11 +81,11 @@ class Volunteers(Objects):
             await self._move(host, host.home.node.store_dir)
 
     async def add_disk(self) -> None:
-        """New data goes to the new disk, which is then replaced, or the first one is."""
+        """New data goes to the new disk, which is then replaced, or the first one is. In the end it is removed."""
         async with self._story() as host:
             world, place = self._world, self._new_disk(host)
             self._nearly_full.append(host.home.root)
-            words = place, "--capacity", CAPACITY_BYTES + 1, "--yes"
+            words = place, "--capacity", CAPACITY_BYTES + 1, "--limit", CAPACITY_BYTES // 2, "--yes"
             kill_after_s = self._random.uniform(0, STRIDE_MAX * (DISK_STEP_S + world.network.distance_s))
             await world.dds(host, "node add-disk", *words, kill_after_s=kill_after_s)
             await self._insist(lambda: world.dds(host, "node add-disk", *words))
@@ -93,6 +96,7 @@ class Volunteers(Objects):
                 await self._move(host, place, "--disk", place)
             else:
                 await self._move(host, host.home.node.store_dir)
+            await self._remove_disk(host)
 
     async def rebalance(self) -> None:
         async with self._story():
@@ -218,6 +222,30 @@ class Volunteers(Objects):
         shutil.rmtree(old, ignore_errors=True)
         await self._restart(host)
 
+    async def _remove_disk(self, host: Host) -> None:
+        """Halve its data while the node works. Then kill the removal ever later; the command or the node goes on with it."""
+        world = self._world
+        random = self._users.stream("disk removal")
+        await self._faults.end()
+        await world.all_started()
+        place = added_disks(host.home.node.store_dir)[-1].resolve().parent
+        half = f"{1 + sum(each.stat().st_size for each in place.rglob('*.frag')) // 2}B"
+        await asyncio.gather(self._insist(lambda: world.dds(host, "node resize-disk", place, half, "--yes")), self._put_large())
+        kill_after_s = 0.0
+        while True:
+            world.power_off(host)
+            kill_after_s += DISK_STEP_S * random.uniform(1, STRIDE_MAX)
+            if (answer := await world.dds(host, "node remove-disk", place, kill_after_s=kill_after_s)).status is not None:
+                break
+            world.history.counts.subtract(("dds node remove-disk", "dds node remove-disk failed"))  # the same try goes on
+            if random.random() < 1 / 4:
+                await self._restart(host)
+        require(answer)
+        if any(place.glob("*-disk-*/*/*")):
+            raise Violation(f"{host.name} has left files on a removed disk")
+        await self._restart(host)
+        await self._insist(lambda: world.dds(host, "node set", "--capacity", CAPACITY_BYTES))
+
     async def _restart(self, host: Host) -> None:
         self._world.start(host)
         await self._world.all_started()
@@ -247,7 +275,7 @@ class Volunteers(Objects):
 
     def _slowed(self, change: Callable[..., Any]) -> Callable[..., Any]:
         def slowly(*arguments: Any, **named: Any) -> Any:
-            if self._world.scheduler.current.name.endswith(("node move", "node add-disk")) and getcurrent().parent:
+            if self._world.scheduler.current.name.endswith(("node move", "-disk")) and getcurrent().parent:
                 time.sleep(DISK_STEP_S)  # in virtual time; a kill can land here
             return change(*arguments, **named)
 
