@@ -42,7 +42,7 @@ def test_a_terminal_is_asked_and_only_about_what_is_implausible(monkeypatch):
     terminal.isatty = lambda: True
     monkeypatch.setattr("sys.stdin", terminal)
     said = []
-    plain = {"capacity": "21474836480", "quota": "500B", "held": "0", "term": "30", "over": "6m", "size": "20"}
+    plain = {"capacity": "21474836480", "quota": "500B", "total_quota": "0", "term": "30", "over": "6m", "size": "20"}
     assert with_units({"traffic": "500", **plain}, said.append, may_ask=True) == {"traffic": "500GB", **plain}
     assert [each.split()[-1] for each in said] == ["30d", "6mo", "20GB"]
 

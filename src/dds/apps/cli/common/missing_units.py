@@ -13,12 +13,12 @@ from dds.primitives.amounts import QUOTA_BYTES_PLAUSIBLE, SPACE_BYTES_PLAUSIBLE,
 from dds.primitives.errors import InputError
 
 SETTINGS: Final = {  # the least plausible number of bytes, and the usual unit
-    **dict.fromkeys(("capacity", "traffic", "disk_limit", "held"), (SPACE_BYTES_PLAUSIBLE, "GB")),
+    **dict.fromkeys(("capacity", "traffic", "disk_limit"), (SPACE_BYTES_PLAUSIBLE, "GB")),
     **dict.fromkeys(("max_upload", "key_quota", "quota"), (QUOTA_BYTES_PLAUSIBLE, "MB")),
     "total_quota": (QUOTA_BYTES_PLAUSIBLE, "GB"),
     "memory": (SPACE_BYTES_PLAUSIBLE, "MiB"),
 }
-CONTENT_SIZES: Final = ("size", "max_size")  # may well be a few bytes, and change nothing
+CONTENT_SIZES: Final = ("size", "max_size", "held")  # these change nothing, so a note is enough
 TERMS: Final = ("term", "over", "after")  # a bare number counts epochs
 LONG_SPANS: Final = (*TERMS, "epochs", "span", "keep", "years", "node_life")
 DAYS_LIKELY: Final = (7, 14, 30, 31, 60, 90, 180, 365)
