@@ -42,6 +42,7 @@ def test_what_the_shortcut_accepts_typer_reads_the_same(monkeypatch: pytest.Monk
         calls.append(repr((dataclasses.replace(session, given=sorted(session.given)), sorted(values.items()))))
 
     monkeypatch.setattr("dds.apps.cli.common.session.parse_rate", str)
+    monkeypatch.setattr("dds.apps.cli.common.session.with_units", lambda values, say, may_ask: values)
     monkeypatch.setattr(Command, "run", lambda self, *rest: run(Command(record, transfers=False), *rest))
     commands = {name: declared(name)[name] for name in (*COMMANDS, *GROUPS)}
     accepted = 0
