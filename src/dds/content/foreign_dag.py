@@ -63,6 +63,7 @@ class ForeignDag:
     blocks: int = 0
     unique_bytes: int = 0
     _done: dict[bytes, Sums] = field(default_factory=dict)
+    leaves: dict[CID, int] = field(default_factory=dict, kw_only=True)  # treated like raw blocks, with their file's bytes
 
     def run(self, root: bytes, sink: Sink | None = None) -> Sums:
         """Pass every block with its position to `sink`; without a sink, raw blocks are not read.
@@ -102,7 +103,7 @@ class ForeignDag:
     def _open(self, link: bytes, begins: int, sink: Sink | None) -> _Open | None:
         """Start on a new block; None if it is a leaf or missing, and so already done."""
         kept = kept_cid(link)
-        if kept is not None and codec_of(kept) == RAW:
+        if kept is not None and (codec_of(kept) == RAW or kept in self.leaves):
             length = self.source.length(kept)
             if length is None:
                 self._miss(link)
@@ -111,7 +112,7 @@ class ForeignDag:
                 self._hand_on(kept, self._read(kept), begins, sink)
             else:
                 self._count(length)
-            self._done[link] = Sums(length, length, 1)
+            self._done[link] = Sums(length, self.leaves.get(kept, length), 1)
             return None
         block = inline_block(CID(link)) if kept is None else self.source.read(kept)
         if block is None:

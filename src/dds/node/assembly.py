@@ -127,6 +127,8 @@ class Assembly:
         (origin, home), edge = make_home(context), make_edge(context, meter)
         self.edge = None if edge is None else edge.edge
         self._keeper = ManifestKeeper(store, None if audits is None else audits.ledger, HeadFile(context.files.root).is_alarmed)
+        if self._manifests is not None:
+            self._manifests.meet = self._keeper.meet
         self._admission = None if audits is None else audits.admission()
         self.routes = self._routes(meter, popularity, collector)
         self.routes.serve_blocks(*(source.block for source in (None if origin is None else origin.origin, self.edge) if source))
@@ -315,6 +317,7 @@ class Assembly:
             self._keeper.make_room,
             None if self._manifests is None else self._manifests.packed,
             None if collector is None else collector.room_maker,
+            self._keeper.meet,
         )
         return NodeRoutes(service, context.pool, self._quota, faces)
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from collections import Counter
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
@@ -36,6 +37,7 @@ from dds.wire.manifest import Manifest, SegmentRow, open_manifest
 log = logging.getLogger(__name__)
 
 MANIFESTS_LOOKED_AT_MAX: Final = 16  # per object, while searching for this home's own
+EARLY_PER_PUBLISHER_MAX: Final = 4  # a copied key can give each holder another forgery
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,15 +102,22 @@ class Resolver:
         seen: set[bytes] = set()
         search = ManifestSearch(self._network, content, hints, lambda: self.providers(content))
         rest: list[tuple[int, Found]] = []  # with its position in the reply
+        early = Counter[bytes]()  # by publisher
         nothing = True
+
+        def is_spent(found: Found) -> bool:
+            return early[found.manifest.publisher] >= EARLY_PER_PUBLISHER_MAX
+
         async with contextlib.aclosing(search.replies()) as replies:
             async for node, reply in replies:
                 fresh = [Found(manifest, raw, node, reply) for raw, manifest in self._manifests_in(reply, content, seen)]
-                rest += list(enumerate(fresh))[1:]
-                for found in fresh[:1]:
+                first = [each for each in fresh if not is_spent(each)][:1]
+                rest += [(at, each) for at, each in enumerate(fresh) if each not in first]
+                for found in first:
+                    early[found.manifest.publisher] += 1
                     nothing = False
                     yield found
-        for _, found in sorted(rest, key=lambda each: each[0]):
+        for _, found in sorted(rest, key=lambda each: (is_spent(each[1]), each[0])):
             yield found
         if nothing and content in self._unknown:
             raise _unsupported_error(f"{cid_text(content)} cannot be read", self._unknown[content])

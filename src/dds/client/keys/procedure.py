@@ -16,6 +16,7 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.keys import objects, stores
 from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.journal import Journal, is_unfinished
+from dds.client.keys.manifests import inherit_remains
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, read_ring, secret_of
 from dds.client.keys.sites import inherit_sites
 from dds.client.keys.succession import SCRATCH, Succession, scratch_client
@@ -248,6 +249,7 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     await objects.inherit_unverified(succession)
     await objects.inherit_unlisted(succession)
     await inherit_keys(new.ledger(), succession.root, succession.old.network.key.public, new.network.key, succession.since_ms)
+    await inherit_remains(succession)
     options.on_step("storing the catalog")
     await new.dates()  # the catalog is paid for as long as the ledger says that the objects are
     succession.notes += (await new.catalog_sync.sync(with_point=True)).notes

@@ -10,11 +10,13 @@ import shutil
 from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.client.keys.encodings import restore_encodings
+from dds.client.keys.estate import Estate
 from dds.client.keys.manifests import inherit_objects
 from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment._executor import Executor
@@ -62,6 +64,11 @@ class Succession:
     obsolete_rooms: set[SegmentID] = field(default_factory=set)  # likewise the old key's heads and logs, inherited or not
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # while there are any, the succession is unfinished
+    estate: Estate = field(init=False)
+
+    def __post_init__(self) -> None:
+        restore = partial(restore_encodings, self)
+        self.estate = Estate(self.new.network, self.new.ledger(), self.old.network.key.public, self.since_ms, restore)
 
     @property
     def is_revocation(self) -> bool:

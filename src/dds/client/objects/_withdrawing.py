@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Sequence
 from contextlib import aclosing, closing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Final
 
+from dds.client.discovery.former_keys import former_keys
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.manifest_search import ManifestSearch
 from dds.client.discovery.network import Network
@@ -19,7 +21,7 @@ from dds.client.transfer.manifest import takes_manifest
 from dds.ledger.rules.content_endowments import endowed_contract_id
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, UnavailableError
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.protocol._keeping import outlasts_erasure, running
 from dds.protocol._replacement import paying
 from dds.runtime.tasks import gather_all
@@ -29,6 +31,8 @@ from dds.wire._withdrawals import withdrawal_of
 from dds.wire.api import MANIFESTS_PER_REPLY_MAX
 from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Manifest, open_manifest
+
+FORMER_SEGMENTS_MAX: Final = 256  # that the withdrawal of a former key's manifest names besides its own
 
 
 @dataclass(slots=True)
@@ -52,7 +56,10 @@ class Withdrawal:
         self.segments = set(await asyncio.to_thread(self.catalog.removed.segments, self.content))
         served = await self._served(await self._holders(self.segments))
         own = [each for each in served if each.publisher == self.network.key.public and each.created_ms <= self.through_ms]
-        if any(each.publisher != self.network.key.public for each in served):
+        others = [each for each in served if each.publisher != self.network.key.public]
+        keys = await former_keys(self.network) if others else ()
+        inherited = [each for each in others if each.publisher in keys and each.class_name != LOGGED_CLASS]
+        if len(inherited) < len(others):
             self.stays = "another publisher has stored it too, so it stays readable while they pay"
         self.is_logged = any(each.class_name == LOGGED_CLASS for each in own)
         stored = [each for each in own if each.class_name != LOGGED_CLASS and named_segments(each)]
@@ -61,6 +68,14 @@ class Withdrawal:
         if await self._may_withdraw(named):
             for each in stored:
                 await self._withdraw(each, served[each], named)
+            for each in filter(named_segments, inherited):
+                # A thief may have chosen its segments, so it must not hold the erasure up.
+                try:
+                    await self._withdraw(
+                        each, served[each], {named_segments(each)[0], *sorted(self.segments)[:FORMER_SEGMENTS_MAX]}
+                    )
+                except UnavailableError:
+                    self.stays = "some nodes still serve a former key's manifest of it; erase it again later"
 
     async def _holders(self, segments: Collection[SegmentID]) -> list[NodeID]:
         if (ledger := self.network.configured_ledger()) is None or not segments:
@@ -124,7 +139,8 @@ class Withdrawal:
         await find_addresses(network, nodes)
 
         async def send(to: Sequence[NodeID]) -> list[NodeID]:
-            raw = withdrawal_of(manifest, segments, missed).sign(network.key, network.name)
+            withdrawal = replace(withdrawal_of(manifest, segments, missed), publisher=PublisherID(network.key.public))
+            raw = withdrawal.sign(network.key, network.name)
             taken = await gather_all([takes_manifest(network, node, raw, missed) for node in to])
             return [node for node, took in zip(to, taken, strict=True) if took]
 

@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dds.client.discovery.fingerprints import SEGMENTS_PER_BLOCK_MAX, Hooks
+from dds.client.discovery.former_keys import is_own, is_trusted
 from dds.client.discovery.network import Network
 from dds.client.discovery.pointers import Pointer, PointerSearch, pointed_segment
 from dds.client.discovery.resolver import Resolver, own_manifest
@@ -102,7 +103,8 @@ class _Known(_Usable):
     """One that a hook has led to."""
 
     segment: Segment
-    verified: set[CID] = field(default_factory=set)  # blocks read back; our own segments need none
+    is_trusted: bool  # its blocks need no read-back
+    verified: set[CID] = field(default_factory=set)  # blocks read back
     announcer: bytes = b""
     changed: bool = False  # not yet saved to the catalog
     given_up: bool = False
@@ -309,7 +311,7 @@ class Reuse:
             known = self._in_open(block)
             if known is not None:
                 batch.segments[block], batch.checks[block] = known, None
-                if not known.is_ours and block not in known.verified:
+                if not known.is_trusted and block not in known.verified:
                     groups.setdefault(known.segment.segment_id, []).append(block)
         for segment_id, blocks in groups.items():
             task = self._spawn(self._read_back(self._open[segment_id], blocks))
@@ -441,10 +443,11 @@ class Reuse:
         await self._fetcher.index(segment)
         if not await claim_if_borrowed(self._stored, self._catalog, segment_id, sorted(stored.confirmed)):
             return None
-        is_ours = segment.publisher == self._network.key.public
+        is_ours = is_own(self._network, self._catalog, segment.publisher)
         sizes = array("I", (entry.stored_bytes for entry in segment.entries or ()))
         geometry = Geometry(segment.record.width - m, m)
-        return _Known(segment_id, geometry, stored, is_ours, sizes, segment, announcer=hook.publisher, changed=is_ours)
+        trusted = is_trusted(self._network, self._catalog, segment.publisher)
+        return _Known(segment_id, geometry, stored, is_ours, sizes, segment, trusted, announcer=hook.publisher, changed=is_ours)
 
     async def _remember(self, known: _Known) -> None:
         """Save a segment to the catalog. For another publisher's segment, only blocks that were read back are saved."""
@@ -452,7 +455,7 @@ class Reuse:
             return
         segment = known.segment
         index = encode_index(segment.entries or [])
-        only = None if known.is_ours else frozenset(known.verified)
+        only = None if known.is_trusted else frozenset(known.verified)
         await asyncio.to_thread(
             self._catalog.add_segment, segment.segment_id, known.stored.holders, segment.encoding, index, only
         )
@@ -497,7 +500,7 @@ class Reuse:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
             geometry = Geometry(segment.record.width - m, m)
-            return _Usable(segment_id, geometry, stored, segment.publisher == self._network.key.public, sizes)
+            return _Usable(segment_id, geometry, stored, is_own(self._network, self._catalog, segment.publisher), sizes)
         payment = self._stored.desk
         if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
@@ -525,7 +528,7 @@ class Reuse:
         return is_paid and await follow_move(self._network, self._catalog, payment.ledger, segment_id, entry)
 
     def _is_strong(self, segment: Segment) -> bool:
-        is_ours = segment.publisher == self._network.key.public
+        is_ours = is_own(self._network, self._catalog, segment.publisher)
         return is_strong(
             segment.record, self._geometry, may_narrow=self._is_default and is_ours, can_widen=self._stored.can_widen
         )

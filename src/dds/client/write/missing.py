@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from dds.client.discovery.former_keys import is_own
 from dds.client.discovery.segments import Segment, stripes_of
-from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_plan import Missing
 from dds.client.results import PutOptions
 from dds.client.write.dedup import SEGMENTS_AHEAD_MAX
@@ -78,7 +78,7 @@ def _missing(
     def reusable() -> Iterator[tuple[Segment, set[int]]]:
         for segment_id, bits in survey.known.items():
             segment = None if segment_id in dropped else cached_segment(catalog, stored.network.name, segment_id)
-            if segment is not None and _is_fit(segment, states[segment_id], payment, options, can_widen=stored.can_widen):
+            if segment is not None and _is_fit(segment, states[segment_id], stored, catalog, options):
                 yield segment, set(rows_of(bits))
 
     ahead_epochs = -(-ahead_ms // payment.terms.params.epoch_ms)
@@ -135,15 +135,17 @@ def _missing(
     )
 
 
-def _is_fit(segment: Segment, state: Stored, payment: PutPayment, options: PutOptions, *, can_widen: bool) -> bool:
+def _is_fit(segment: Segment, state: Stored, stored: StoredSegments, catalog: Catalog, options: PutOptions) -> bool:
     """Whether the put will reuse it as it is. One that needs a repair first is quoted as new, because the repair may fail."""
     record = segment.record
-    may_narrow = (options.by_default or options.class_name in SIZED_CLASSES) and segment.publisher == payment.key.public
+    assert stored.desk is not None
+    is_ours = is_own(stored.network, catalog, segment.publisher)
+    may_narrow = (options.by_default or options.class_name in SIZED_CLASSES) and is_ours
     is_current = state.entry is not None and state.entry.segment_root == record.root()
     return (
         is_current
         and state.is_reusable(record.loss_tolerance)
-        and is_strong(record, payment.geometry, may_narrow=may_narrow, can_widen=can_widen)
+        and is_strong(record, stored.desk.geometry, may_narrow=may_narrow, can_widen=stored.can_widen)
     )
 
 

@@ -18,10 +18,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Contract, Segment
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, PREDECESSORS, SEGMENTS, Contract, Segment
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.service import has_encoded, named_segments, own_manifest
@@ -35,8 +36,11 @@ from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.fragments import strangers
 from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.heirs import heirs_of, note_heir
 from dds.storage.fragments.manifest_anchors import unsettled_after
 from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.manifest_order import parse_stored
+from dds.wire._withdrawals import KIND as WITHDRAWAL
 from dds.wire.manifest import Manifest
 
 ROUND_S: Final = 6 * 3600.0
@@ -45,6 +49,7 @@ MANIFESTS_PER_STEP: Final = 256  # rows of the index; only those in doubt are re
 MANIFESTS_PER_CONTENT: Final = 32  # checked per round; 8 MiB in memory
 STEP_PAUSE_S: Final = 0.1
 SUSPECTS_MAX: Final = 1 << 16  # remembered from one round to the next; the rest waits for a later one
+PREDECESSORS_S: Final = 3.0  # for the ledger to name a publisher's former keys
 SEGMENTS_ASKED_MAX: Final = 16  # per manifest, looked up on the ledger
 SEGMENTS_COMPARED_MAX: Final = 512  # the same for fallbacks; more than a put lists in a root section
 
@@ -58,6 +63,7 @@ class ManifestKeeper(Part):
         self._store, self._ledger, self._is_rolled_back = store, ledger, is_rolled_back
         self._suspects: set[bytes] = set()  # hashes of manifests that were found superfluous in the last round
         self._making_room = asyncio.Lock()  # anyone can trigger it, so one at a time
+        self._meeting = asyncio.Lock()  # the same
         self._seed = b""  # varies which manifests of an object each round checks
 
     def jobs(self) -> Mapping[str, Worker]:
@@ -98,6 +104,30 @@ class ManifestKeeper(Part):
             for publisher in paying:
                 await asyncio.to_thread(strangers.own, self._store, refused.content, PublisherID(publisher))
         return bool(paying)
+
+    async def meet(self, raws: Sequence[bytes]) -> None:
+        """Call before these manifests are ranked: a publisher who seems a stranger may be an heir. If the ledger does not say,
+        the next round asks again.
+        """
+        if self._ledger is None or not raws:
+            return
+        with suppress(DDSError, TimeoutError):
+            if publishers := await asyncio.to_thread(self._possible_heirs, raws):
+                async with asyncio.timeout(PREDECESSORS_S), self._meeting:
+                    found = await self._ledger.find_many([(PREDECESSORS, each) for each in publishers])
+                for publisher, former in zip(publishers, found, strict=True):
+                    if former is not None:
+                        await asyncio.to_thread(note_heir, self._store, publisher, former.accounts)
+
+    def _possible_heirs(self, raws: Sequence[bytes]) -> list[PublisherID]:
+        """A withdrawal may be meant for a former key's manifest, and a root may have taken its place back."""
+        found = set()
+        for manifest in filter(None, map(parse_stored, raws)):
+            held = self._store.known(named_segments(manifest))
+            is_in_doubt = manifest.kind == WITHDRAWAL or heirs_of(self._store, manifest.publisher)
+            if held and (is_in_doubt or not has_encoded(self._store, manifest.publisher, held)):
+                found.add(manifest.publisher)
+        return sorted(found)
 
     async def _look_at(self, content: CID, before: set[bytes]) -> int:
         try:
@@ -149,6 +179,7 @@ class ManifestKeeper(Part):
             )
         if await asyncio.to_thread(self._store.manifest_rank, *key) != Rank.ALONE:
             return False
+        await self.meet([raw])
         is_owner = await asyncio.to_thread(has_encoded, self._store, manifest.publisher, held)
         payers = None if is_owner else await self._payers(held)
         if is_owner or (payers is not None and manifest.publisher in payers):

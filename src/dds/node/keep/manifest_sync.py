@@ -105,6 +105,7 @@ class ManifestSync(Part):
         self._fresh: dict[SegmentID, bool] = {}  # whether it came from a repair
         self._unanswered: dict[SegmentID, int] = {}  # arrivals for which no holder answered -> retries left
         self._arrived = asyncio.Event()
+        self.meet: Callable[[list[bytes]], Awaitable[None]] | None = None  # `ManifestKeeper.meet`
         self.exchange, self._relay = parts.exchange, Relay(parts.store, parts.client, parts.learn)
         self._step = self._step_now() - 1  # the last completed step
 
@@ -218,6 +219,8 @@ class ManifestSync(Part):
                 reply = await parts.client.call(
                     node, COMPARE_PATH, asked, CompareReply, max_bytes=COMPARE_REPLY_BYTES_MAX, timeout_s=TIMEOUT_S
                 )
+                if self.meet is not None:
+                    await self.meet(reply.manifests)
                 for manifest in await asyncio.to_thread(self._keep, reply.manifests):
                     parts.published(manifest)
                 if reply.after <= after:

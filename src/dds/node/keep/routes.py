@@ -113,6 +113,7 @@ class RouteHooks:
     make_room: Callable[[Manifest], Awaitable[bool]] | None = None  # for a rejected manifest; may query the ledger
     packed: Callable[[SegmentID], None] | None = None  # instead of `published`, for a pack from its own publisher
     room_maker: RoomMaker | None = None  # on a paid node
+    meet: Callable[[list[bytes]], Awaitable[None]] | None = None  # before manifests are ranked; may query the ledger
 
 
 class NodeRoutes:
@@ -361,6 +362,8 @@ class NodeRoutes:
         async def is_paid() -> bool:
             return await self._run(self._service.is_by_encoder, message.manifest) or await self._pays(_writer(request))
 
+        if self._faces.meet is not None:
+            await self._faces.meet([message.manifest])
         manifest, kept = await self._write(
             lambda: self._run(self._service.keep_manifest, message.manifest, request.peer), is_paid
         )

@@ -32,6 +32,7 @@ from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.commit import Committed, ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.heirs import heirs_of, with_former
 from dds.storage.fragments.image import ImageBuffer
 from dds.storage.fragments.manifest_anchors import file_now
 from dds.storage.fragments.manifest_index import Rank
@@ -201,6 +202,10 @@ class NodeService:
         if manifest.kind == _withdrawals.KIND:  # a manifest is served while its shares are in the trash
             held = self._store.known(named)
         if self.is_withdrawn(manifest):
+            is_heir = len(with_former(self._store, manifest.publisher)) > 1
+            is_new = is_heir and self._store.manifest_of(manifest.content, manifest.publisher) is None
+            if is_new and has_encoded(self._store, manifest.publisher, held):  # it must still hide those of its former keys
+                self._store.put_manifest(_note(manifest, raw), Rank.OWNED)
             return manifest, False
         if (before := self._store.manifest_of(manifest.content, manifest.publisher)) and self.is_withdrawn(
             own_manifest(before)
@@ -220,7 +225,16 @@ class NodeService:
         return has_encoded(self._store, manifest.publisher, self._store.known(named_segments(manifest)))
 
     def is_withdrawn(self, manifest: Manifest) -> bool:
-        return self._store.manifest_of(_withdrawals.withdrawal_name(manifest), manifest.publisher) is not None
+        name = _withdrawals.withdrawal_name(manifest)
+        signers = manifest.publisher, *heirs_of(self._store, manifest.publisher)
+        return any(self._store.manifest_of(name, each) is not None for each in signers)
+
+    def _is_served(self, manifest: Manifest) -> bool:
+        """An heir's manifest hides those of its former keys, also once it is withdrawn itself."""
+        return not self.is_withdrawn(manifest) and not any(
+            self._store.manifest_of(manifest.content, heir) or members(self._store, manifest.content, 1, publisher=heir)
+            for heir in heirs_of(self._store, manifest.publisher)
+        )
 
     def _rank_of(self, content: CID, publisher: PublisherID) -> Rank:
         packed = members(self._store, content, 1, publisher=publisher)
@@ -236,7 +250,7 @@ class NodeService:
         """
         self.check_refused(content=cid)
         manifests = all_manifests(self._store, cid, MANIFESTS_PER_REPLY_MAX, self.node_id)
-        if not (manifests := [raw for raw in manifests if not self.is_withdrawn(own_manifest(raw))]):
+        if not (manifests := [raw for raw in manifests if self._is_served(own_manifest(raw))]):
             raise NotFoundError(f"no manifest of {cid_text(cid)} is held here")
         return ContentReply(manifests, *self._parts_of(manifests))
 
@@ -446,9 +460,9 @@ def own_manifest(raw: bytes) -> Manifest:
 
 
 def has_encoded(store: FragmentStore, publisher: PublisherID, segments: Sequence[SegmentID]) -> bool:
-    """Whether this publisher encoded one of these segments held here. Checks only the first few."""
+    """Whether this publisher, or a former key of it, encoded one of these segments held here. Checks only the first few."""
     found = (raw for segment in segments[:OWN_SEGMENTS_LOOKED_AT_MAX] for raw, _ in store.segment(segment))
-    return any(_signer(raw) == publisher for raw in found)
+    return any(signer == publisher or signer in with_former(store, publisher) for signer in map(_signer, found))
 
 
 def _signer(encoding: bytes) -> bytes:

@@ -20,6 +20,7 @@ from dds.primitives.units import KIB
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.heirs import heirs_of
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
@@ -118,7 +119,7 @@ def anchored(store: FragmentStore, segment: SegmentID, rank_min: Rank = Rank.ALO
 
 def has_withdrawal(store: FragmentStore, segment: SegmentID, publisher: bytes) -> bool:
     query = "SELECT 1 FROM manifest_anchors WHERE segment = ? AND publisher = ? LIMIT 1"
-    return bool(store.query(query, (_WITHDRAWN + segment, publisher)))
+    return any(store.query(query, (_WITHDRAWN + segment, each)) for each in (publisher, *heirs_of(store, publisher)))
 
 
 def digest_of(manifests: Iterable[Anchored]) -> bytes:

@@ -11,6 +11,7 @@ from contextlib import aclosing, closing, suppress
 from typing import Final, TypeVar
 
 from dds.client.discovery.annotations import manifests_at
+from dds.client.discovery.former_keys import is_trusted
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
 from dds.client.discovery.segments import open_segment
@@ -70,7 +71,7 @@ async def learn_segment(
             holders = [min(held.holders.get(index) or held.nodes) for index in range(held.record.width)]
             segment.learn_holders(holders)
             index = await Fetcher(network).index(segment)
-            trusted = None if segment.publisher == network.key.public else ()  # blocks that a put may reuse unread
+            trusted = None if is_trusted(network, catalog, segment.publisher) else ()  # blocks that a put may reuse unread
             await asyncio.to_thread(catalog.add_segment, segment_id, holders, held.encoding, index, trusted)
 
 
