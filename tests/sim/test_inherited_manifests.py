@@ -86,7 +86,7 @@ async def an_heir_works_with_what_it_got(world):
     assert [await me.get(each) for each in ("photo", "removed", "erased")] == [*map(data, ("photo", "removed", "erased"))]
     assert [await is_readable(world, it, each["content"]) for each in (second, part, posts[1], posts[0])] == [1, 1, 1, 0]
     checks = (await world.dds(it.home, "doctor")).results[0]["checks"]
-    assert [each["status"] for each in checks if each["name"] == "releases"] == ["ok"], checks
+    assert [each["grade"] for each in checks if each["name"] == "releases"] == ["ok"], checks
 
 
 async def replace_a_holder(it, manifest):

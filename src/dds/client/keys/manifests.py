@@ -10,22 +10,25 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field, replace
-from typing import TYPE_CHECKING, Final
+from typing import Final, Protocol
 
 from dds.client.discovery.annotations import annotate, indexed_keys, own_annotations
 from dds.client.discovery.former_keys import former_keys, note_former
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
+from dds.client.keys.estate import Estate
 from dds.client.keys.rebuilding import Rebuilding
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.usage import bodies_of
 from dds.client.objects.home_terms import need_of
 from dds.client.payment.books import read_books
 from dds.client.read.content_stat import Usage
+from dds.client.session import ClientSession
 from dds.client.transfer.manifest import takes_manifest
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
+from dds.primitives.keys import SigningKey
 from dds.protocol._replacement import paying
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.term_records import Need, pack_needs, unpack_needs
@@ -37,11 +40,25 @@ from dds.wire.catalog import Entry
 from dds.wire.manifest import Body, Manifest
 from dds.wire.pack_manifest import MEMBER_RUNS_MAX, MEMBERS_MAX, pack_manifest
 
-if TYPE_CHECKING:
-    from dds.client.keys.succession import Succession
-
 SILENCES_MAX: Final = 16  # in a row; then a node is skipped for the rest of the page
 PAGE_OBJECTS: Final = 4096  # they share their requests to the ledger
+
+
+class Succession(Protocol):
+    """What this step uses of succession.py, which calls it."""
+
+    root: SigningKey
+    old: ClientSession
+    new: ClientSession
+    since_ms: int | None
+    estate: Estate
+    entries: dict[CID, Entry]
+    unverified: set[CID]
+    inherited: dict[CID, Entry]
+    failed: dict[CID, DDSError]
+    notes: list[str]
+
+    async def move(self, segments: Collection[SegmentID]) -> None: ...
 
 
 async def inherit_objects(succession: Succession, contents: Sequence[CID]) -> None:
