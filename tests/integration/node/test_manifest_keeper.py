@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from dds.ledger.facts import Key
-from dds.ledger.records import ENDOWMENTS, SEGMENTS
+from dds.ledger.records import ENDOWMENTS, PREDECESSORS, SEGMENTS
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.service import NodeService
 from dds.primitives.errors import LimitError, PeerUnreachable
@@ -48,6 +48,8 @@ class Books:
 
     def _payer(self, table: Any, contract: bytes) -> Any:
         key = contract.removeprefix(b"contract of ")
+        if table is PREDECESSORS:
+            return None
         if table is ENDOWMENTS:
             return SimpleNamespace(manifest_key=key)
         return SimpleNamespace(publisher=contract if key in self.endowments else key)
