@@ -1,0 +1,153 @@
+"""Sites keep their addresses through `dds key protect` and `revoke`, on the real programs in virtual time."""
+
+import asyncio
+
+from msgspec.structs import replace
+
+from dds.client.session import open_client
+from dds.harness.sim.tester.theft import sites as thief
+from dds.storage.homes.working_key import working_key_of, write_key_info
+from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_restore import now, wait_days
+from tests.sim.test_working_keys import protect
+from tests.support.virtual_time import play
+
+YEAR_MS = 365 * 86_400_000
+
+
+def page(it, text):
+    return it.users.write({"a": text.encode()}, "site")
+
+
+async def publish(it, text, *words, name="blog", home=None):
+    return await it.dds(home or it.home, "publish", page(it, text), "--name", name, "--yes", *words)
+
+
+async def shown(it, site):
+    it.world.connect(reader := it.world.new_host(f"reader-{len(it.world.network.machines)}"))
+    await it.dds(reader, "get", site["address"] + "/a", "-o", out := it.users.write({}, "out"))
+    return out.read_text()
+
+
+async def misuse(it, home, *names):
+    async def run():
+        async with open_client(home.home) as client:
+            await thief.attack(client, names)
+
+    await it.world.embed(home, "script").call(run())
+
+
+async def years(it):
+    """For how long each site's anchors and live version are prepaid."""
+    rows = (await it.dds(it.home, "list"))["contents"]
+    found = {}
+    for name in (each["name"] for each in (await it.dds(it.home, "site list"))["sites"]):
+        live = (await it.dds(it.home, "site history", name))["content"]
+        ends = [each["paid_until_ms"] for each in rows if each["content"] == live or each["name"] == f"{name}.site.head"]
+        assert len(ends) == 3
+        found[name] = round((min(ends) - it.world.now_ms()) / YEAR_MS)
+    return found
+
+
+async def daily_work(world):
+    it, _ = await begin(world)
+    blog = await publish(it, "one", "--term", "5y")
+    gone = await publish(it, "gone", "--term", "1y", name="gone")
+    await it.dds(it.home, "rm gone --force --yes")
+    backup = await protect(it)
+    assert await years(it) == {"blog": 5}
+    await it.dds(it.home, "restore gone --yes")
+    second = await publish(it, "two")
+    assert (second["address"], second["version"], second["build_key"]) == (blog["address"], 2, False)
+    await it.dds(it.home, "site rollback blog --yes")
+    await it.dds(it.home, "site renew blog --term 1y --yes")
+    new = await publish(it, "new", "--term", "2y", name="new")
+    info = working_key_of(it.home.home)
+    write_key_info(it.home.home, replace(info, spares=info.spares[:1]))
+    assert "has used all" in await say(it, "publish", page(it, "more"), "--name", "more", "--yes", status=2)
+    await it.dds(it.home, "rm", new["address"], "--erase", "--force", "--yes")
+    await it.dds(it.home, "restore new --erased --yes")
+    await it.dds(it.home, "endow new 0.0002 --yes")
+    await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+    more = await publish(it, "more", "--term", "1y", name="more")
+    await wait_days(world, 15)
+    assert [await shown(it, each) for each in (blog, gone, new, more)] == ["one", "gone", "new", "more"]
+    assert await years(it) == {"blog": 6, "gone": 1, "new": 2, "more": 1}
+    assert blog["address"] in str(await it.dds(it.home, "site list"))
+    await it.dds(it.home, "catalog check")
+
+
+def test_a_working_home_manages_old_removed_and_new_sites(tmp_path):
+    play(daily_work, tmp_path)
+
+
+async def theft(world):
+    it, _ = await begin(world)
+    blog = await publish(it, "one", "--term", "5y")
+    backup = await protect(it)
+    await publish(it, "two")
+    await publish(it, "three")
+    await it.dds(it.home, "site rollback blog --yes")
+    new = await publish(it, "new", "--term", "2y", name="new")
+    since = await now(world)
+    await misuse(it, it.home)
+    await it.dds(it.home, "rm blog new --erase --force --yes")
+    await wait_days(world, 13)
+    it.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await wait_days(world, 2)
+    assert [await shown(it, each) for each in (blog, new)] == ["two", "new"]
+    assert await years(it) == {"blog": 5, "new": 2}
+    await it.dds(it.home, "site rollback blog --to 3 --yes")
+    await publish(it, "newer", name="new")
+    assert [await shown(it, each) for each in (blog, new)] == ["three", "newer"]
+
+
+def test_a_stolen_keys_sites_return_to_their_last_publication(tmp_path):
+    play(theft, tmp_path)
+
+
+async def build_keys(world):
+    it, _ = await begin(world)
+    first, second = map(world.new_host, ("first", "second"))
+    blog = await publish(it, "one", "--term", "5y")
+    await it.dds(it.home, "site key blog --budget 1 --out", first.home.root)
+    backup = await protect(it)
+    await publish(it, "two", home=first)
+    assert (await publish(it, "three"))["build_key"] and await shown(it, blog) == "three"
+    await publish(it, "four", home=first)
+    assert [each["name"] for each in (await it.dds(it.home, "key status"))["keys"]] == ["laptop", "blog"]
+    since = await now(world)
+    await misuse(it, first, "blog")
+    assert "--backup" in await say(it, "site revoke blog --yes", status=2)
+    limit = (await it.dds(it.home, "list"))["renew_limit"]
+    assert (await it.dds(it.home, "key revoke blog --since", since, *backup, "--yes"))["returned"]
+    assert (await it.dds(it.home, "list"))["renew_limit"] == limit
+    assert await shown(it, blog) == "four"
+
+    await it.dds(it.home, "site key blog --budget 1 --out", second.home.root, *backup)
+    await publish(it, "five", home=second)
+    since = await now(world)
+    stolen = it.home
+    it.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    assert not (await world.dds(second, "publish", page(it, "six"), "--name", "blog")).ok
+    await misuse(it, stolen, "blog")
+    assert await shown(it, blog) == "five"
+    assert await years(it) == {"blog": 5}
+
+
+def test_a_build_key_outlasts_protect_but_not_a_key_that_could_sign_for_it(tmp_path):
+    play(build_keys, tmp_path)
+
+
+async def two_new_sites_at_once(world):
+    it, _ = await begin(world)
+    await protect(it)
+    await asyncio.gather(*(world.dds(it.home, "publish", page(it, each), "--name", each, "--yes") for each in "ab"))
+    sites = [await publish(it, each, name=each) for each in "ab"]
+    assert [await shown(it, each) for each in sites] == ["a", "b"]
+
+
+def test_two_new_sites_never_share_a_spare_address(tmp_path):
+    play(two_new_sites_at_once, tmp_path)
