@@ -1,5 +1,7 @@
 """Buckets and uploads pass from key to key, also after a theft: on the real programs in virtual time."""
 
+import asyncio
+
 import pytest
 
 from dds.apps.cli.admin.doctor_keys import examine_identity
@@ -128,19 +130,36 @@ async def stores_come_back_after_a_theft(world):
     await world.embed(stolen := it.home, "thief").call(attack(stolen.home))
     await wait_days(world, 13)
     it.home = me.home = world.new_host("new-server")
-    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     assert await grades(world, stolen) == ["fail"]
     await wait_days(world, 3)
     store, call = await start(it)
-    assert await call(everything(store)) == FILES | {"planted": thief.FORGED, "dead": thief.FORGED}
+    found = await call(everything(store))
+    assert found == FILES | {"planted": thief.FORGED, "dead": thief.FORGED}, ([*found], done["notes"])
     assert not store.bucket("media").settings and not store.head("media", "planted").meta
     assert not store.list("shown").items and len(store.buckets()) == 4
     assert thief.FORGED not in store.settings().values()
     await call(store.maintain())
     assert not store.status().warnings
-    await it.buckets.stop()
     await check_uploads(it, me)
+
+    last_day = {"new": b"new", "video": noise("video", 600_000)}  # only the log has these
+    await call(write(store, last_day | {"logged": b"edited"}))
+    await asyncio.sleep(2)
+    since = iso_text(world.now_ms())
+    await call(store.delete("media", ["new"]))
+    before = store.buckets().keys()
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await it.buckets.stop()
+    store, call = await start(it)
+    assert await call(everything(store)) == found | last_day
+    (aside,) = store.buckets().keys() - before
+    assert [(key, each.size) for key, each in store.list(aside).items] == [("logged", len(b"edited"))]
 
 
 def test_objects_history_and_uploads_outlast_two_keys(tmp_path):
     play(stores_outlast_two_keys, tmp_path)
+
+
+def test_the_last_restore_point_comes_back_after_a_theft(tmp_path):
+    play(stores_come_back_after_a_theft, tmp_path)

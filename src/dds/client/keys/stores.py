@@ -145,6 +145,8 @@ class _Store:
             is_exact = store is not None
             if not is_exact:
                 point, later = await succession.points(scope_of(self._old))
+                if point is None:
+                    succession.notes.append(f"{self._title}: no restore point is old enough, so the settings are lost")
                 note = PointNote(0, []) if point is None else wire.decode(PointNote, point.note)
                 self._give_up(await index.read_layers(note.layers))
                 index.apply_all(packed_versions(index.view))
@@ -157,8 +159,10 @@ class _Store:
             lost = await index.inherit_packs()
             if succession.since_ms is not None and self._name != STORE_NAME:
                 await self._add_later(index, later)
-            if names := [f"{each.bucket}/{each.key}" for each in lost if not index.view.current(each.bucket, each.key)]:
-                succession.notes.append(f"the data of {counted(len(names), 'object')} is gone: {_some(names)}")
+            if names := [f"{each.bucket}/{each.key}" for each in lost]:
+                succession.notes.append(
+                    f"gone, or only there in an unverified version: {counted(len(names), 'object')}: {_some(names)}"
+                )
             index.apply_all(with_secret(index.rows, self._old.signer.seed))
             index.change(lambda change: self._amend(change, is_exact=is_exact))
             await self._publish(index, options, until_ms)
@@ -262,11 +266,15 @@ class _Store:
         async with open_store(new, self._name, read_only=True, room_bytes=self._new.room_bytes) as store:
             packs = {CID(content): pack for content, pack in store.packs().items()}
             listed = await asyncio.to_thread(SyncState(new.catalog.database).entries, packs)
+            packs = {
+                cid: pack for cid, pack in packs.items() if cid not in listed and pack.entry.name.endswith(f"-{INHERITED_TURN}")
+            }
+            found = await succession.inherit(packs)
             await succession.keep(
                 {
                     content: with_references(self._trusted.get(content, pack.entry), references_of(pack.entry))
                     for content, pack in packs.items()
-                    if content not in listed and pack.entry.name.endswith(f"-{INHERITED_TURN}")
+                    if pack.live or content in found
                 }
             )
             await store.list_in_catalog()

@@ -56,7 +56,7 @@ async def ruin_buckets(client: ClientSession) -> None:
                 trap = replace(planted, extents=(wire.Extent(content, 0, len(FORGED)),))
                 change.changes[wire.object_key(bucket, f"trap-{number}")] = wire.encode(trap)
 
-    async with open_store(client) as store:
+    async with open_store(client, upkeep=False) as store:  # so that one checkpoint has all of it
         for bucket in store.buckets():
             keys = [key for key, _ in store.list(bucket).items]
             await store.delete(bucket, keys[::2])
