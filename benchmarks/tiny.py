@@ -84,7 +84,7 @@ TINY: Final[dict[str, Call | str]] = {
     "scale": Call("run", [20, 40], EPOCHS=2),
     "second_put": Call("run", SIZE_BYTES=MIB),
     "sizes": "--count 2 --max-bytes 1MB --no-edges",
-    "small_objects": Call("run", 64, 500, PAGES=8, STARTS=1, AFTER_PUTS_S=1, HUNG_SIZES=[10_000], HUNG_PUTS=1),
+    "small_objects": Call("run", 848, 500, PAGES=8, STARTS=1, AFTER_PUTS_S=1, HUNG_SIZES=[10_000], HUNG_PUTS=1),
     "social": Call("run", [10], 40, COLD_GETS=20, IDLE_S=1, SETTLING_S=1, SETTLING_ROUNDS_MAX=1),
     "startup": Call("run", READS=1),
     "stored": Call("run", [100, 200], ENTRIES=[10**6]),

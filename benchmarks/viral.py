@@ -103,8 +103,9 @@ async def _measure(home: Home) -> list[Row]:
                     target,
                 )
             )
-        rows.append(Row(f"{state}: measured reads a day", status[content].reads_per_day, ""))
-        rows.append(Row(f"{state}: boosts ordered", status[content].automatic is not None, ""))
+        if row := status.get(content):  # a post that did not become popular is still in the log, and has no row
+            rows.append(Row(f"{state}: measured reads a day", row.reads_per_day, ""))
+        rows.append(Row(f"{state}: boosts ordered", row is not None and row.automatic is not None, ""))
     return rows
 
 
