@@ -317,7 +317,7 @@ def run() -> Iterator[Row]:
     for geometry, names in ((STANDARD, list(WORLDS)), (HOT, [ALONE]), (ARCHIVE, [ALONE])):
         told = outlook(geometry, 1, 1, WAITS)
         for name in names:
-            found = simulate(geometry, WORLDS[name])
+            found = simulate(geometry, WORLDS[name], lives=LIVES, batches=BATCHES)
             loss, known = found.loss_per_year, told.loss_per_year
             yield Row(f"{geometry} {name}: +-{found.error:.0%}", nines_of(loss), "nines", nines_of(known), loss / known)
         yield Row(f"{geometry}: moved for each byte lost", found.moved_per_lost, "x", told.reads_per_lost + 1)
@@ -331,7 +331,7 @@ def default_rows() -> Iterator[Row]:
     world = World(patience_hours=waits.wait_days * 24, regions=5)
     for geometry, size in ((WIDE_LADDER[-1], 10**12), (WIDE_SHORT, MIB // 2)):
         segments, told = -(-size // geometry.segment_bytes), outlook(geometry, 1, 1, waits)
-        found = simulate(geometry, world)
+        found = simulate(geometry, world, lives=LIVES, batches=BATCHES)
         loss, known = loss_of_any(segments, found.loss_per_year), loss_of_any(segments, told.loss_per_year)
         title = f"{geometry}, {size:,} bytes"
         yield Row(f"{title}: +-{found.error:.0%}", nines_of(loss), "nines", nines_of(known), loss / known, 9)
