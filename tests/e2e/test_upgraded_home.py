@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 import sys
 import time
 from collections.abc import AsyncIterator, Iterator
@@ -183,6 +184,8 @@ async def test_a_home_of_rules_9_moves_to_a_working_key_although_killed_after_ea
         assert not files_with(root.seed, home)
         # The heir has its own heads, logs and indexes.
         stored.rows["."] = [row for row in stored.rows["."] if not (row["name"].endswith(".log") or "-index/" in row["name"])]
+        for row in stored.rows["."]:
+            row["name"] = re.sub(r"^(bucket/.*-)\d+$", r"\g<1>0", row["name"])  # an inherited pack has turn 0
         await stored.check_dates(home)
         page = write(tmp_path / "version-4", {"index.html": b"4"})
         assert (await dds(home / BUILDER, "publish", page, "--name", "blog", "--yes"))["version"] == 4

@@ -32,6 +32,8 @@ LEFT_OUT = {
         "s3 repair": "--give-up-unreachable",
         "compact": "--only-home",
         "key restore": "--replace",
+        "key protect": "--give-up-unreachable",
+        "key revoke": "--give-up-unreachable",
         "ledger appoint": "--without-majority",
         "publish": "--allow-empty --give-up-unreachable",
         "rm": "--force",
@@ -56,8 +58,16 @@ LEFT_OUT = {
         "s3 run": "--read-limit",
         "sponsor": "--edge --edge-share",
     },
+    "it chooses a key or its money; test_working_keys.py runs it": {
+        "key protect": "--budget",
+        "key revoke": "--budget --unused",
+        "key add": "--out",
+        "key restore": "--name --root",
+    },
     "it needs ledger rules 1": {"endow": "--spend"},
-    "it only opens the backup": {"site key": "--backup --passphrase-file", "site revoke": "--backup --passphrase-file"},
+    "it only opens the backup": dict.fromkeys(
+        ("site key", "site revoke", "key protect", "key revoke", "key add", "key fund"), "--backup --passphrase-file"
+    ),
     "it only fills in an operator's transaction": {
         "ledger vote": "--withdraw --against",
         "node join": "--bond --pool --ask --term --payout",

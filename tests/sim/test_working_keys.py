@@ -7,9 +7,12 @@ from unittest.mock import patch
 
 import pytest
 
+from dds.client.stores.catalog.sync import CatalogSync
 from dds.harness.sim.tester.theft import catalog
 from dds.harness.sim.tester.theft.story import with_client
 from dds.ledger_client.client import LedgerClient
+from dds.primitives.errors import UnavailableError
+from dds.primitives.money import TOKEN
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import balance, days
 from tests.sim.test_restore import data, now, wait_days
@@ -122,12 +125,17 @@ async def two_homes_have_the_root(world):
     assert (await it.dds(desktop, "key protect", *backup, "--yes"))["name"] == "laptop"
     assert await me.names() == await me.names(desktop) == ["only here", "shared"]
     assert await me.get("only here") == data(3)
-    await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+    former = it.users.write({"": (await it.dds(it.home, "key add laptop", *backup))["key"].encode()}, "key")
+    await me.rm("shared", home=desktop)
+    with patch.object(CatalogSync, "sync", side_effect=UnavailableError("offline")):
+        await me.put("unsent", data(5), "--private", home=desktop)
+    assert (await it.dds(it.home, "key revoke laptop --unused --budget 7", *backup, "--yes"))["balance"] == 7 * TOKEN
     refused = await world.dds(desktop, "put", it.users.write({"": data(4)}, "late"), "--yes")
     assert not refused.ok and "revoked" in refused.stderr
     line = (await it.dds(it.home, "key add Laptop", *backup))["key"]
     await it.dds(desktop, "key use", it.users.write({"": f"{line}\r\n".encode("utf-16")}, "key"))
-    assert await me.get("only here", desktop) == data(3)
+    assert {name: await me.get(name, desktop) for name in await me.names(desktop)} == {"only here": data(3), "unsent": data(5)}
+    assert "later generation" in (await world.dds(desktop, "key use", former)).error
 
 
 def test_a_further_home_follows_with_what_only_it_has_listed(tmp_path):
@@ -194,11 +202,16 @@ async def commands_are_given_wrongly(world):
     }.items():
         assert why in await say(it, "key", "protect", *words, "--yes", status=2)
     assert it.home.home.identity().seed == root.seed and not (await it.dds(it.home, "key status"))["keys"]
-    await it.dds(it.home, "key protect", *backup, "--yes")
+    assert (await it.dds(it.home, "key protect --budget 3", *backup, "--yes"))["balance"] == 3 * TOKEN
     assert "last safe" in await say(it, "key", "revoke", "main", *backup, "--yes", status=2)
     assert "--backup FILE" in await say(it, "key", "add", "server", status=2)
     assert "covers it" in await say(it, "key", "backup", file.with_name("again"), *passphrase, status=2)
     line = (await it.dds(it.home, "key add server", *backup))["key"]
+    server, again, rooted = map(world.new_host, ("server", "again", "rooted"))
+    await it.dds(it.home, "key add server --out", server.home.root, *backup)
+    await it.dds(again, "key restore --name server", file, *passphrase)
+    await it.dds(rooted, "key restore --root", file, *passphrase)
+    assert server.home.identity().seed == again.home.identity().seed != rooted.home.identity().seed == root.seed
     for home in (it.home, other):
         assert "another key" in (await world.dds(home, "key use", it.users.write({"": line.encode()}, "key"))).error
 
@@ -233,3 +246,20 @@ async def the_ledger_forgets_a_migration(world):
 
 def test_protecting_is_repeated_after_a_ledger_rollback(tmp_path):
     play(the_ledger_forgets_a_migration, tmp_path)
+
+
+async def a_theft_is_dated_too_early(world):
+    it, me = await begin(world, 3)
+    await me.put("diary", data(1), "--private", "--term", "1y")
+    backup = await protect(it)
+    for number in (2, 3):
+        await me.put(f"photo-{number}", data(number), "--term", "1y")
+        await it.dds(it.home, "catalog sync")
+        await wait_days(world, 15 * (3 - number))
+    it.home = me.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key revoke laptop --since", "1 year ago", *backup, "--yes")
+    assert await me.get("diary") == data(1)
+
+
+def test_the_oldest_restore_point_counts_for_a_time_whose_point_is_deleted(tmp_path):
+    play(a_theft_is_dated_too_early, tmp_path)

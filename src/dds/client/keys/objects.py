@@ -40,10 +40,14 @@ UNVERIFIED_S_MAX: Final = 600.0  # for reading one state that a thief may have w
 NAMES_SHOWN_MAX: Final = 10
 
 
-async def read_catalog(succession: Succession) -> Changes:
+async def read_catalog(succession: Succession, cached: Changes) -> Changes:
     """Return the old catalog that can be trusted. After a theft, note what later states add as unverified."""
     if succession.since_ms is None:
-        return await _read_head(succession)
+        try:
+            return await _read_head(succession, cached)
+        except DDSError as error:
+            succession.problems.append(f"the catalog on the network: {error.message}")
+            return cached
     point, later = await succession.points(SCOPE)
     trusted = Changes()
     try:
@@ -55,7 +59,7 @@ async def read_catalog(succession: Succession) -> Changes:
         async with distrusting(succession, "a later restore point"):
             note_unverified(succession, await _read_point(succession, each.note))
     async with distrusting(succession, "the key's last catalog"):
-        note_unverified(succession, await _read_head(succession))
+        note_unverified(succession, await _read_head(succession, {}))
     return trusted
 
 
@@ -72,10 +76,10 @@ async def distrusting(succession: Succession, what: str) -> AsyncIterator[None]:
         succession.notes.append(f"{what} cannot be read, so what was stored after the restore point may be missing")
 
 
-async def _read_head(succession: Succession) -> Changes:
+async def _read_head(succession: Succession, if_absent: Changes) -> Changes:
     key = succession.old.heads.key(LABEL)
     if (record := await succession.new.heads.resolve(key.name, thorough=True)) is None:
-        return {}
+        return if_absent
     root = wire.open_root(key.signer.seed, record.note)
     return overlay([*await _read_packs(succession, [CID(each.content) for each in root.packs]), root.tail], is_complete=True)
 

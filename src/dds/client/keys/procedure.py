@@ -63,9 +63,11 @@ class Outcome:
 async def add(home: Home, root: SigningKey, name: str, budget: int) -> BuildSecret:
     """Add a working key, or find it again. The home's account fills it up to `budget`."""
     name = key_name(name)
-    async with as_root(home, root) as (_, ledger):
+    async with as_root(home, root) as (network, ledger):
         ring = await read_ring(ledger, root.public)
         live = ring.live(name)
+        if live is not None and await is_unfinished(network, ring, live):  # it still has the root's money
+            raise _unfinished(ring, live)
         salt = ring.next_salt(name) if live is None else ring.keys[live].salt
         key = derive_working_key(root, name, salt)
         payer = home.identity() if home.identity_file.exists() else root
@@ -157,9 +159,17 @@ async def revoke(
 async def _to_revoke(network: Network, ring: Ring, name: str) -> bytes:
     generations = ring.named(name)
     live = ring.require_live(name)
-    if (at := generations.index(live)) and await is_unfinished(network, ring, live):
-        return generations[at - 1]
-    return live
+    if not await is_unfinished(network, ring, live):
+        return live
+    if live == ring.heir:
+        raise _unfinished(ring, live)
+    return generations[generations.index(live) - 1]
+
+
+def _unfinished(ring: Ring, heir: bytes) -> InputError:
+    name = ring.keys[heir].name
+    hint = "'dds key protect', in a new home after 'dds key restore'" if heir == ring.heir else f"'dds key revoke {name}'"
+    return InputError(f"the move to the key {name} is unfinished", hint=f"first repeat {hint}")
 
 
 @upkeep
@@ -188,12 +198,14 @@ async def _succeed(
         if former is None and (jobs := await asyncio.to_thread(old.catalog.jobs.resumable, network.now_ms())):
             hint = "finish it, or run: dds job abandon PATH"
             raise InputError(f"the put of {jobs[0].path} is unfinished, and another key could not resume it", hint=hint)
-        if (had := await journal.balance()) is None:
+        if (had := await journal.balance()) is None and former is None:
             await journal.begin(had := await balance_of(ledger, account))
         if not is_finished:
             options.on_step("passing the account to the new key")
             await executor.add_key(new_key, heir.info.name, heir.info.salt)
             await executor.revoke_key(account, new_key.public, since_ms)
+            if had is None:  # only now, because a fee must not delay the freeze
+                await journal.begin(had := await balance_of(ledger, new_key.public))
             if lent := await balance_of(ledger, root.public):  # a thief leaves nothing for the new heads and logs
                 await executor.transfer(new_key.public, lent)
         money = await balance_of(ledger, new_key.public)
@@ -210,7 +222,7 @@ async def _succeed(
         cost = max(0, money - left)
         if not is_finished:
             total = left + await balance_of(ledger, root.public)
-            kept = kept_by_heir(total, had, cost) if options.budget is None else options.budget
+            kept = kept_by_heir(total, had or 0, cost) if options.budget is None else options.budget
             if left > kept:
                 await Executor(ledger, new_key).transfer(root.public, left - kept)
             await journal.finish()
@@ -232,12 +244,12 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     options.on_step("taking over the objects")
     if not is_finished:
         await stores.stop_uploads(succession)
-    local = await asyncio.to_thread(_local_catalog, home, succession.old.network.key, only_pending=is_finished)
-    trusted = Changes() if is_finished else await objects.read_catalog(succession)
+    cached, pending = await asyncio.to_thread(_local_catalog, home, succession.old.network.key)
+    trusted = Changes() if is_finished else await objects.read_catalog(succession, cached)
     if succession.since_ms is None:
-        trusted |= local
+        trusted |= pending
     else:
-        objects.note_unverified(succession, local)
+        objects.note_unverified(succession, cached | pending)
     await objects.inherit_catalog(succession, trusted)
     if not succession.is_revocation or ROOT_HEIR in succession.secrets:
         await asyncio.to_thread(new.catalog.secrets.put, {ROOT_HEIR: b"1"})
@@ -264,12 +276,13 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
         await new.catalog_sync.sync(with_point=True)
 
 
-def _local_catalog(home: Home, key: SigningKey, *, only_pending: bool) -> Changes:
+def _local_catalog(home: Home, key: SigningKey) -> tuple[Changes, Changes]:
+    """The key's catalog as this home last read it, and the home's changes since."""
     if not home.identity_file.exists() or home.identity().public != key.public:
-        return {}
+        return {}, {}
     with Catalog(home.catalog_file) as catalog:
         state = SyncState(catalog.database)
-        return ({} if only_pending else state.synchronized()) | state.pending(with_pins=True)
+        return state.synchronized(), state.pending(with_pins=True)
 
 
 async def _install(home: Home, outcome: Outcome) -> Outcome:

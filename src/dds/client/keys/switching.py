@@ -18,7 +18,7 @@ from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import IDENTITY, Backup
 from dds.storage.homes.server_lock import KEYS_DIRECTORY, PAGE_KEY_FILE
-from dds.storage.homes.working_key import KeyInfo, working_key_of, write_key_info
+from dds.storage.homes.working_key import KeyInfo, read_key_info, write_key_info
 
 
 async def use_key(home: Home, secret: BuildSecret) -> None:
@@ -28,15 +28,15 @@ async def use_key(home: Home, secret: BuildSecret) -> None:
         return
     if home.identity().seed == secret.seed and secret.info is None:
         return
-    if not _succeeds(secret.info, working_key_of(home)) and home.identity().seed != secret.seed:
-        raise InputError(f"{home.root} has another key", hint="use a new home: --home DIR")
-    await switch_home(home, secret)
+    if not _succeeds(secret.info, read_key_info(home)) and home.identity().seed != secret.seed:
+        raise InputError(f"{home.root} has another key, or a later generation of this one", hint="use a new home: --home DIR")
+    await switch_home(home, secret, keeps_unsent=True)
 
 
 async def with_working_key(home: Home, backup: Backup, name: str) -> Backup:
     """Replace a backup's root by the named working key, or by the one that it has moved to, and prepare the home for that."""
     root = backup.identity
-    present = working_key_of(home)
+    present = read_key_info(home)
     if root is None or (home.identity_file.exists() and present is None and not name):
         return backup
     await asyncio.to_thread(backup.connect, home)
@@ -63,17 +63,17 @@ async def with_working_key(home: Home, backup: Backup, name: str) -> Backup:
 
 
 def _succeeds(new: KeyInfo | None, old: KeyInfo | None) -> bool:
-    return new is not None and old is not None and (new.root, new.name) == (old.root, old.name)
+    return new is not None and old is not None and (new.root, new.name) == (old.root, old.name) and new.salt >= old.salt
 
 
-async def switch_home(home: Home, secret: BuildSecret) -> None:
-    """The heir's catalog on the network must have all that this home lists."""
+async def switch_home(home: Home, secret: BuildSecret, *, keeps_unsent: bool = False) -> None:
+    """`keeps_unsent`: the succession ran elsewhere, so it has missed the objects that only this home lists."""
     with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
         async with only_sync(catalog, LOCK_WAIT_S), changing_segments(catalog, LOCK_WAIT_S):
-            await asyncio.to_thread(_switch, home, catalog, secret)
+            await asyncio.to_thread(_switch, home, catalog, secret, keeps_unsent)
 
 
-def _switch(home: Home, catalog: Catalog, secret: BuildSecret) -> None:
+def _switch(home: Home, catalog: Catalog, secret: BuildSecret, keeps_unsent: bool) -> None:
     assert secret.info is not None
     if home.identity_file.exists() and home.identity().seed == secret.seed:
         write_key_info(home, secret.info)
@@ -83,7 +83,7 @@ def _switch(home: Home, catalog: Catalog, secret: BuildSecret) -> None:
             for credential in *home.root.glob(f"{KEYS_DIRECTORY}/*"), home.root / PAGE_KEY_FILE:
                 credential.unlink(missing_ok=True)
     set_catalog_mode(home, CatalogMode.RESTORING)
-    SyncState(catalog.database).forget_identity()
+    SyncState(catalog.database).forget_identity(keeps_unsent=keeps_unsent)
     write_key_info(home, secret.info)
     with disk_errors(f"cleaning {home.root}"):
         for leftover in home.root.glob(f".{home.identity_file.name}.*"):

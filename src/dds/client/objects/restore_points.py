@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from msgspec.structs import replace
+
 from dds.client.discovery.network import Network
 from dds.client.payment.books import find_all, read_books
 from dds.ledger.notice import NOTICE_MS
@@ -90,6 +92,8 @@ class RestorePoints:
         series, params = await ledger.find_many([(POINT_SERIES, self._series), (PARAMS, b"")])
         numbers: Sequence[int] = () if series is None else range(series.first, series.end)[which]
         records = await find_all(ledger, RESTORE_POINTS, [point_id(self._series, each) for each in numbers])
+        if records and records[0] is not None and series.first and which.start is None:
+            records[0] = replace(records[0], time_ms=1)  # older than a notice period, it stands for those that were deleted
         return [point for each in records if each is not None and (point := self._open(each, params))]
 
     def _open(self, record: RestorePoint, params: Params) -> Point | None:

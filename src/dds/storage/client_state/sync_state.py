@@ -78,7 +78,7 @@ _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "part
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "sources", "guarded", "kept_salts", "retired_salts", "unattended"}
-    | {"removed", "erasures", "erased", "folded"}
+    | {"removed", "erasures", "erased", "folded", "preserved"}
 )
 
 
@@ -207,13 +207,22 @@ class SyncState:
         """The catalog as the network last had it."""
         return self._db.run("reading the network's catalog", lambda: dict(self._db.execute("SELECT key, value FROM synced")))
 
-    def forget_identity(self) -> None:
+    def forget_identity(self, *, keeps_unsent: bool) -> None:
         """Empty the catalog, except for what spares an upload or finishes an erasure."""
 
         def write() -> None:
+            changes = self._differences()[0] if keeps_unsent else {}
+            unsent = [
+                (key, raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY) and not self._synced(key)[0]
+            ]
             names = {name for (name,) in self._db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
             for table in 2 * sorted(names - _OF_ANY_IDENTITY):  # twice, because triggers record deletions
                 self._db.execute(f"DELETE FROM {table}")  # noqa: S608 - our own names
+            for key, raw in unsent:
+                entry = decode_entry(raw)
+                if any(each.role == Role.PUT for each in references_of(entry)):
+                    self._write(CID(key[1:]), None, entry)
+                    self._keeping.doubt(CID(key[1:]))
 
         self._db.batch("emptying the catalog", write)
 

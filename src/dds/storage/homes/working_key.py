@@ -30,15 +30,20 @@ def derive_working_key(root: SigningKey, name: str, salt: bytes) -> SigningKey:
 
 def working_key_of(home: Home) -> KeyInfo | None:
     """None if the home's identity is a root. Raises ConfigError or StorageError."""
+    info = read_key_info(home)
+    return info if info is not None and info.account == home.identity().public else None
+
+
+def read_key_info(home: Home) -> KeyInfo | None:
+    """It is written before the key, so after a kill it describes the key that the home was about to get."""
     path = home.root / INFO_FILE
     with disk_errors(f"reading {path}"):
         if not (path.exists() and home.identity_file.exists()):
             return None
         try:
-            info = msgspec.json.decode(path.read_bytes(), type=KeyInfo)
+            return msgspec.json.decode(path.read_bytes(), type=KeyInfo)
         except msgspec.DecodeError:
             raise ConfigError(f"{path} is damaged", hint="delete it, and run: dds key restore FILE") from None
-    return info if info.account == home.identity().public else None  # it is written before the key
 
 
 def write_key_info(home: Home, info: KeyInfo) -> None:

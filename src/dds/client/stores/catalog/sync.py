@@ -250,7 +250,8 @@ class CatalogSync:
         needs_point = False
         is_working = working_key_of(self._home) is not None
         with _postponing_point(is_required=with_point):
-            at_once = with_point or (is_working and (known is None or _erases(changes)))  # no revocation undoes an erasure
+            # No revocation may undo an erasure. After a failed update, the last point may name a pack that is about to go.
+            at_once = with_point or (is_working and (known is None or is_due or _erases(changes)))
             needs_point = await self.points.is_due(known, has_changes=bool(changes), at_once=at_once)
         if not changes and (record is None or not (is_due or needs_point)):
             return 0

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Any, Final
 
+from dds.client.objects.home_terms import all_contents
 from dds.client.session import ClientSession, open_client
 from dds.harness.sim.tester.oracle import SLACK_MS, Site
 from dds.harness.sim.tester.preludes.stage import YEAR, Stage, expect
 from dds.harness.sim.tester.sites import Sites
-from dds.harness.sim.tester.theft import catalog
+from dds.harness.sim.tester.theft import catalog, encodings, ledger, manifests, sites, stores
 from dds.harness.sim.tester.undoing import LATE_DAYS, moment_of
 from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, require
 from dds.harness.sim.tester.world import DAY_S, Answer, Host
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import id_text
+from dds.storage.client_state.catalog import Catalog
 
 THEFT: Final = "theft"  # as a story
 THEFT_CHANCE: Final = 0.15  # that an unguided run on a small network ends with it
@@ -23,7 +27,6 @@ NAME: Final = "laptop"
 KILLS_MAX: Final = 2  # of one succession
 KILL_TRIPS_MAX: Final = 400  # one-way trips between regions; a succession takes about as many
 Attack = Callable[[ClientSession], Awaitable[object]]
-ATTACKS: Final[tuple[Attack, ...]] = (catalog.attack,)
 
 
 class Theft(Stage):
@@ -45,7 +48,7 @@ class Theft(Stage):
         shutil.copytree(user.homes[0].home.root, thief.home.root, symlinks=True)
         for home in user.homes:
             world.power_off(home)
-        await self._attack(thief, may_fail=False)
+        await self._attack(thief)
         await world.leap(LATE_DAYS * DAY_S)
         await world.pass_epochs(2)
         await self._revoke(user, moment)
@@ -119,10 +122,22 @@ class Theft(Stage):
             self._users.all[0].lose_records()  # of what the killed run had stored
         require(await run(None))
 
-    async def _attack(self, thief: Host, *, may_fail: bool) -> None:
-        for attack in ATTACKS:
-            self._note(f"the thief: {attack.__module__.rpartition('.')[2]}")
-            await self._script(thief, with_client(thief, attack))
+    async def _attack(self, thief: Host, *, is_revoked: bool = False) -> None:
+        """The order leaves each attack something to ruin: readable data, unreleased segments and money."""
+        with Catalog(thief.home.catalog_file) as listed:
+            contents = [each.cid for each in all_contents(listed)]
+        attacks: dict[str, Attack] = {
+            "sites": sites.attack,
+            "stores": stores.attack,
+            "catalog": catalog.attack,
+            "encodings": encodings.attack,
+            "manifests": lambda client: manifests.attack(client, contents, self._random),
+            "ledger": ledger.attack,
+        }
+        for name, attack in attacks.items():
+            self._note(f"the thief attacks the {name}")
+            with suppress(*[DDSError] * is_revoked):
+                await self._script(thief, with_client(thief, attack))
 
     async def _shut_out(self, user: User, thief: Host) -> None:
         """The revoked key tries everything again, and neither it nor a sibling opens what is stored from now on."""
@@ -135,7 +150,7 @@ class Theft(Stage):
         for other in (thief, server):
             expect(not (await world.dds(other, "key link", secret.content)).ok, f"{other.name} opens another key's content")
         before = await self.dds(home, "key status")
-        await self._attack(thief, may_fail=True)
+        await self._attack(thief, is_revoked=True)
         expect(await self.dds(home, "key status") == before, "a revoked key has changed the ledger")
 
     async def _dates(self, home: Host) -> dict[tuple[str, str], int]:
