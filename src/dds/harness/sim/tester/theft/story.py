@@ -165,4 +165,3 @@ class Theft(Stage):
 async def with_client(host: Host, attack: Attack) -> None:
     async with open_client(host.home) as client:
         await attack(client)
-        await client.batching.cancel()
