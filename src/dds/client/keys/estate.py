@@ -6,6 +6,7 @@ a later one may list blocks that it lacks. Source: docs/spec/keys.md, "Manifests
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from dataclasses import dataclass, field
 
@@ -19,9 +20,10 @@ from dds.client.read.fetcher import Fetcher
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger import records
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, RAW, codec_of, digest_of
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.wire.labels import CHECK_BYTES, VALUE_BYTES_MAX
 from dds.wire.ledger import EPOCH_MAX
 
 
@@ -36,6 +38,9 @@ class Estate:
     restore: Callable[[Collection[SegmentID]], Awaitable[None]]  # the encodings that a thief has replaced
     early: set[SegmentID] = field(default_factory=set)  # paid for before the theft
     late: dict[SegmentID, int] = field(default_factory=dict)  # the others, with the number of their first event
+    first_epochs: dict[SegmentID, int] = field(default_factory=dict)
+    since: defaultdict[str, set[SegmentID]] = field(default_factory=lambda: defaultdict(set))  # by the events of the theft
+    since_epoch: int = EPOCH_MAX
     entries: dict[SegmentID, records.Segment] = field(default_factory=dict)  # also of ended ones
     holders: dict[SegmentID, tuple[NodeID, ...]] = field(default_factory=dict)  # by index; another stands in for a lost one
     indexes: dict[SegmentID, Segment] = field(default_factory=dict)
@@ -44,6 +49,7 @@ class Estate:
     _asked: set[SegmentID] = field(default_factory=set)
     _given_up: set[SegmentID] = field(default_factory=set)  # by the owner
     _places: dict[CID, list[SegmentID]] = field(default_factory=dict)
+    _by_check: dict[bytes, list[CID]] = field(default_factory=dict)  # the blocks that may be labelled values
     _has_history: bool = False
 
     async def read_history(self) -> None:
@@ -51,12 +57,14 @@ class Estate:
             return
         ledger = self.ledger
         (params,) = await ledger.find_many([(records.PARAMS, b"")])
-        since_epoch = EPOCH_MAX if self.since_ms is None else params.epoch_of(self.since_ms)
+        self.since_epoch = EPOCH_MAX if self.since_ms is None else params.epoch_of(self.since_ms)
         for contract in await self._contracts():
             async for row in ledger.all_events(contract=contract):
                 if not (at := SegmentID(row.event.segment)):
                     continue
-                if row.event.epoch >= since_epoch:
+                self.first_epochs[at] = min(row.event.epoch, self.first_epochs.get(at, EPOCH_MAX))
+                if row.event.epoch >= self.since_epoch:
+                    self.since[row.event.name].add(at)
                     self.late[at] = min(row.seq, self.late.get(at, row.seq))
                     continue
                 self.early.add(at)
@@ -109,6 +117,13 @@ class Estate:
         self.indexes[at] = segment
         for block in segment.by_cid:
             self._places.setdefault(block, []).append(at)
+        for each in segment.entries or ():
+            if each.raw_bytes <= VALUE_BYTES_MAX and codec_of(each.cid) == RAW:
+                self._by_check.setdefault(digest_of(each.cid)[:CHECK_BYTES], []).append(each.cid)
+
+    def roots_of(self, content: CID) -> list[CID]:
+        """The blocks that may be an object's root. The ID of a labelled value has only a part of its block's hash."""
+        return [*(self._by_check.get(content[-CHECK_BYTES:], ()) if codec_of(content) == RAW else ()), content]
 
     def place(
         self, block: CID, allowed: Collection[SegmentID], listed: Collection[SegmentID], used: Collection[SegmentID]

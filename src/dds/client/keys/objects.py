@@ -6,7 +6,6 @@ Source: docs/spec/keys.md, "Succession".
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
 from collections.abc import AsyncIterator, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Final
@@ -21,7 +20,6 @@ from dds.client.stores.catalog.points import SCOPE
 from dds.client.stores.catalog.sync import LABEL
 from dds.client.stores.packs import InternalPacks
 from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
-from dds.ledger.records import PARAMS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ids import SegmentID
@@ -175,18 +173,10 @@ async def inherit_posts(succession: Succession) -> None:
 
 async def inherit_unlisted(succession: Succession) -> None:
     """Pass on the other segments that the ledger's history names: removed objects, and what no catalog has yet."""
-    ledger = succession.new.ledger()
-    since_ms = succession.since_ms
-    account = succession.old.network.key.public
-    (params,) = await ledger.find_many([(PARAMS, b"")])
-    own = set[SegmentID]()
-    since = defaultdict[str, set[SegmentID]](set)  # by event
-    for contract in sorted({row.event.contract async for row in ledger.all_events(account=account) if row.event.contract}):
-        async for row in ledger.all_events(contract=contract):
-            if row.event.segment and (since_ms is None or row.event.epoch <= params.epoch_of(since_ms)):
-                own.add(SegmentID(row.event.segment))
-            if since_ms is not None and row.event.epoch >= params.epoch_of(since_ms):
-                since[row.event.name].add(SegmentID(row.event.segment))
+    estate = succession.estate
+    await estate.read_history()
+    own = {at for at, epoch in estate.first_epochs.items() if epoch <= estate.since_epoch}
+    since = estate.since
     for each in await asyncio.to_thread(succession.new.catalog.deleted.since):  # the owner's, in the epoch of the theft
         since["unsponsored"] -= {*unpack_needs(each.entry.needs or b""), *each.erased_from}
     await succession.move(own & since["unsponsored"])

@@ -63,9 +63,11 @@ class Rebuilding:
         Raises:
             NotFoundError: these segments lack a block. DDSError: one cannot be read.
         """
-        await self._read_inner()
+        roots = self.estate.roots_of(self.content)
+        top = next((each for each in roots if self.estate.place(each, self.allowed, self.listed, ())), self.content)
+        await self._read_inner(top)
         dag = ForeignDag(self, leaves=self._leaves)
-        sums = await asyncio.to_thread(dag.run, self.content, self._add_run)
+        sums = await asyncio.to_thread(dag.run, top, self._add_run)
         if not self._runs or (dag.missing_count and not is_partial):
             raise NotFoundError("it is in no segment that the key has paid for, or only in part")
         root = self._inner.get(self.content)
@@ -73,7 +75,7 @@ class Rebuilding:
             content=self.content,
             publisher=PublisherID(self.estate.network.key.public),
             kind="file" if root is None else kind_of(self.content, root),
-            class_name=self.estate.indexes[self._places[self.content]].record.class_name or "custom",
+            class_name=self.estate.indexes[self._places[top]].record.class_name or "custom",
             chunker="unknown",
             content_bytes=sums.content_bytes,
             dag_bytes=sums.tsize,
@@ -101,9 +103,9 @@ class Rebuilding:
         assert isinstance(at, bytes)
         return SegmentRow(at, self.estate.holders[at])
 
-    async def _read_inner(self) -> None:
+    async def _read_inner(self, top: CID) -> None:
         """Level by level, so that neighbours share a request."""
-        level = self._locate([self.content])
+        level = self._locate([top])
         while level:
             groups = dict[SegmentID, list[IndexEntry]]()
             for cid in level:

@@ -6,6 +6,7 @@ from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from random import Random
+from typing import Final
 
 from dds.client.discovery.annotations import annotate, manifests_at
 from dds.client.results import PutOptions
@@ -24,6 +25,8 @@ from dds.wire.annotations import Annotation, Purpose
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
 from dds.wire.pack_manifest import pack_manifest
 
+FORGED_BYTES: Final = 1 << 40
+
 
 @dataclass(frozen=True, slots=True)
 class _Noise:
@@ -33,7 +36,7 @@ class _Noise:
 
     def replay(self, sink: Sink) -> BuiltTree:
         sink(self.block, 0)
-        return BuiltTree(Built(self.block.cid, 1 << 40, 1), 1, 0, 0, 1)
+        return BuiltTree(Built(self.block.cid, FORGED_BYTES, 1), 1, 0, 0, 1)
 
 
 async def attack(client: ClientSession, contents: Collection[CID], random: Random) -> None:
@@ -45,7 +48,7 @@ async def attack(client: ClientSession, contents: Collection[CID], random: Rando
             noise = _Noise(Block(content, random.randbytes(100)))
             await client.storing.put_blocks("noise", noise, 100, PutOptions(dedup="off", term="10y"))
         for _, manifest in sorted(served.items()):
-            if named_segments(manifest):
+            if named_segments(manifest) and manifest.dag_bytes < FORGED_BYTES:
                 await _forge(client, replace(manifest, publisher=PublisherID(network.key.public)), random)
 
 
@@ -54,7 +57,7 @@ async def _forge(client: ClientSession, true: Manifest, random: Random) -> None:
     segments = named_segments(true)
     rows = tuple(SegmentRow(each, ()) for each in segments)
     runs = (Run(0, 0, 1, 0),)
-    larger = replace(true, dag_bytes=1 << 41, content_bytes=0, body=Body(rows, runs), sections=(), meta=Body())
+    larger = replace(true, dag_bytes=2 * FORGED_BYTES, content_bytes=0, body=Body(rows, runs), sections=(), meta=Body())
     member = replace(larger, created_ms=1, body=Body(rows[:1], runs))
     pack = pack_manifest([(member, member.sign(network.key, network.name))])
     for node in sorted(network.storing_nodes()):

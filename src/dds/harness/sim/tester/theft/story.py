@@ -26,6 +26,7 @@ THEFT_CHANCE: Final = 0.15  # that an unguided run on a small network ends with 
 NAME: Final = "laptop"
 KILLS_MAX: Final = 2  # of one succession
 KILL_TRIPS_MAX: Final = 400  # one-way trips between regions; a succession takes about as many
+FORGED_MAX: Final = 6  # objects whose manifests are flooded; each takes 60 requests
 Attack = Callable[[ClientSession], Awaitable[object]]
 
 
@@ -126,6 +127,7 @@ class Theft(Stage):
         """The order leaves each attack something to ruin: readable data, unreleased segments and money."""
         with Catalog(thief.home.catalog_file) as listed:
             contents = [each.cid for each in all_contents(listed)]
+        contents = self._random.sample(contents, min(len(contents), FORGED_MAX))
         attacks: dict[str, Attack] = {
             "sites": sites.attack,
             "stores": stores.attack,
