@@ -47,7 +47,7 @@ class Estate:
     unread: dict[SegmentID, DDSError] = field(default_factory=dict)
     unverified_bytes: int = 0  # read for objects that a thief may have named
     _asked: set[SegmentID] = field(default_factory=set)
-    _given_up: set[SegmentID] = field(default_factory=set)  # by the owner
+    given_up: set[SegmentID] = field(default_factory=set)  # by the owner
     _places: dict[CID, list[SegmentID]] = field(default_factory=dict)
     _by_check: dict[bytes, list[CID]] = field(default_factory=dict)  # the blocks that may be labelled values
     _has_history: bool = False
@@ -69,9 +69,9 @@ class Estate:
                     continue
                 self.early.add(at)
                 if row.event.name == "unsponsored":
-                    self._given_up.add(at)
+                    self.given_up.add(at)
                 elif row.event.name in ("sponsored", "extended"):
-                    self._given_up.discard(at)
+                    self.given_up.discard(at)
         self.late = {at: number for at, number in self.late.items() if at not in self.early}
         self._has_history = True
 
@@ -136,6 +136,6 @@ class Estate:
             is_released = any(entry.released >> each & 1 for each in stripes)
             end = max((each.prepaid_end for each in entry.sponsors), default=0)
             arrival = 0 if at in listed else self.late.get(at, 0)
-            return arrival, is_released, at not in listed, at in self._given_up, at not in used, -end, at
+            return arrival, is_released, at not in listed, at in self.given_up, at not in used, -end, at
 
         return min((at for at in self._places.get(block, ()) if at in allowed or at in listed), key=rank, default=None)

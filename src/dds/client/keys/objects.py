@@ -179,6 +179,11 @@ async def inherit_unlisted(succession: Succession) -> None:
     since = estate.since
     for each in await asyncio.to_thread(succession.new.catalog.deleted.since):  # the owner's, in the epoch of the theft
         since["unsponsored"] -= {*unpack_needs(each.entry.needs or b""), *each.erased_from}
+    since["unsponsored"] -= estate.given_up
+    if succession.since_ms is not None:  # a thief may have paid for these again; what the heir lists stays
+        await estate.look_up(own)
+        succession.obsolete_rooms |= estate.given_up | {at for at in own & estate.entries.keys() if estate.entries[at].room}
+        succession.notes.append("to find paid data that no catalog has named, run: dds catalog check")
     await succession.move(own & since["unsponsored"])
     await succession.move(own - since["unsponsored"], take_back=False)
     await _revive(succession, since["refund"] | since["returned"])
