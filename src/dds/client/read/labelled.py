@@ -14,7 +14,8 @@ from typing import Final, TypeVar
 from dds.client.discovery.manifest_search import ASK_TIMEOUT_S
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
-from dds.client.read.fetcher import Fetcher
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.fetcher import Fetcher, unpack
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID
@@ -122,12 +123,14 @@ async def _values(network: Network, labelled: CID, holders: Iterable[NodeID]) ->
 
 
 async def _value(network: Network, resolver: Resolver, found: Found) -> bytes:
-    body, fetcher = found.manifest.body, Fetcher(network)
+    body = found.manifest.body
+    blocks = ContentBlocks(found, resolver, Fetcher(network))  # it tries other encodings if one is false
     if len(body.runs) != 1:
         raise FormatError("it does not name one block")
-    segment = await resolver.segment(body.segments[body.runs[0].segment], found)
-    await fetcher.index(segment)
+    segment = await blocks.load_index(body.segments[body.runs[0].segment])
     entries = list(segment.entries or ())[body.runs[0].first :][:1]
     if not entries or entries[0].raw_bytes > VALUE_BYTES_MAX:
         raise FormatError("its block is missing or too large")
-    return (await fetcher.blocks(segment, entries))[0]
+    value = unpack(entries[0], (await blocks.stored(segment, entries))[0])
+    assert value is not None, "`stored` has verified it"
+    return value
