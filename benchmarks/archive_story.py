@@ -123,7 +123,7 @@ def main(epoch_s: float) -> None:
     with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder:
         story, evidence, elsewhere = Story(Path(folder), epoch_s), Path(folder) / "evidence", Path(folder) / "elsewhere"
         with guard(story.home.root):
-            with patch("dds.devnet.ledger.devnet_params", lambda *given: replace(devnet_params(*given), seal_epochs=2)):
+            with patch("dds.devnet.parameters.devnet_params", lambda *given: replace(devnet_params(*given), seal_epochs=2)):
                 story.devnet.up(Shape(nodes=6, asn=14, regions=3, operators=6, epoch_ms=int(epoch_s * 1000)))
             try:
                 cheat = story.drop_a_tenth()

@@ -158,7 +158,7 @@ def main(epoch_s: float) -> None:
     with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder, guard(Path(folder) / "home"):
         devnet = Devnet(Home.open(Path(folder) / "home"))
         try:
-            with patch("dds.devnet.ledger.devnet_params", lambda *given: replace(devnet_params(*given), **sooner)):
+            with patch("dds.devnet.parameters.devnet_params", lambda *given: replace(devnet_params(*given), **sooner)):
                 storing = [row.name for row in devnet.up(shape)[WITNESSES:]]
             devnet.stop(storing)
             devnet.start(storing, module=crash_points.MODULE)

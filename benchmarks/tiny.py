@@ -54,7 +54,7 @@ TINY: Final[dict[str, Call | str]] = {
     "gateway": Call("run", FILE_BYTES=2 * MIB, FILES_EACH=2, PAGES_EACH=50, PAIRS=1, SLOW_READERS=10, FIRSTS=1),
     "healing_story": "",
     "hints": Call("run", 16, 16, PACK_POSTS=8, SETTLE_S=1, IDLE_S=1),
-    "home_line": "60 1",
+    "home_line": "250 1",  # with fewer segments, its three kills alone repeat over 5 %
     "idle_peer": "50",
     "large_home": Call("run", 600, POSTS_FEW=300),
     "large_node": Call("run", [700], SETTLE_S=1, IDLE_S=1, SCRUBBED=8, SAMPLED=4, QUEUED=1000),
