@@ -62,7 +62,7 @@ def main() -> int:
     _watch(NewShare, "begin", before="drawn")
     _watch(NewShare, "add", before="read", after="staged")
     _watch(NewShare, "commit", after="committed")
-    _watch(_SegmentRepair, "_tell", after="told")
+    _watch(_SegmentRepair, "_submit_receipts", after="told")
     _watch(ShareHandover, "_tell", after="told")
     return daemon.main()
 
