@@ -169,7 +169,7 @@ def use(
     session: Session,
     file: Annotated[Path, typer.Argument(metavar="FILE", help="The line from 'dds key add', or - for standard input.")],
 ) -> None:
-    """Set up this home with a working key, or give it the successor of its revoked one."""
+    """Give this home a working key, or the successor of its revoked one."""
     from dds.client.keys.switching import use_key
     from dds.primitives.edited import decode_text
     from dds.storage.homes.build_home import SECRET_BYTES_MAX, parse_secret
@@ -231,7 +231,7 @@ def status(session: Session, backup: BackupOption = None, passphrase_file: Passp
             facts = {"balance": money[account], "active_epoch": each.active_epoch, "is_here": account == here}
             keys.append({"name": each.name, "account": account, "is_revoked": is_revoked, **facts})
         data = {"root": root, "root_balance": money[root], "is_protected": info is not None, "keys": keys}
-        session.result(data, table(("key", "state", "balance", "last transaction", "account"), rows))
+        session.result(data, table(("key", "state", "balance", "active in the epoch from", "account"), rows))
 
     run_async(show(), verbose=session.verbose)
     if here == root:
