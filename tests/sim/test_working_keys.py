@@ -177,7 +177,7 @@ async def a_laptop_is_stolen(world, is_wiped):
     done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     await wait_days(world, 10)
     assert await me.names() == (["first", "second"] if is_wiped else ["first", "late", "second"]), done
-    assert is_wiped or any(each.endswith("not yours: late") for each in done["notes"])
+    assert is_wiped or any(each.endswith(f"not yours: late ({late['content']})") for each in done["notes"])
     assert (await me.get("first"), await me.get(late["link"])) == (data(1, 900), data(4))
     assert (await it.dds(it.home, "key link", late["content"]))["link"] == late["link"]
     assert (await it.dds(it.home, "stat", late["content"]))["paid_until_ms"] >= late["payment"]["until_ms"]

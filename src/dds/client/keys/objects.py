@@ -152,7 +152,7 @@ async def inherit_unverified(succession: Succession) -> None:
         private = said.private and (*said.private[:2], min(max(0, said.private[2]), found.size_bytes))
         entries[content] = with_references(replace(found, put_ms=said.put_ms, private=private), named[content])
     await asyncio.to_thread(state.adopt, entries)
-    _note_later(succession, [each.name for each in entries.values()])
+    _note_later(succession, [f"{each.name[:80]} ({cid_text(content)})" for content, each in entries.items()])
 
 
 async def inherit_posts(succession: Succession) -> None:
@@ -168,7 +168,7 @@ async def inherit_posts(succession: Succession) -> None:
         await _pass_keys(succession, [each.entry.private for each in posts])
         await succession.new.posts.inherit(posts, await succession.old.posts.term.ends_ms())
         if succession.since_ms is not None:
-            _note_later(succession, [each.entry.name for each in posts])
+            _note_later(succession, [f"{each.entry.name[:80]} ({cid_text(each.content)})" for each in posts])
 
 
 async def inherit_unlisted(succession: Succession) -> None:
@@ -230,7 +230,7 @@ async def _pass_keys(succession: Succession, privates: Iterable[tuple[bytes, str
 
 def _note_later(succession: Succession, names: Sequence[str]) -> None:
     if names:
-        shown = ", ".join(each[:80] for each in sorted(names)[:NAMES_SHOWN_MAX]) + ", ..." * (len(names) > NAMES_SHOWN_MAX)
+        shown = ", ".join(sorted(names)[:NAMES_SHOWN_MAX]) + ", ..." * (len(names) > NAMES_SHOWN_MAX)
         succession.notes.append(
             f"kept {counted(len(names), 'object')} from after the restore point; remove what is not yours: {shown}"
         )

@@ -29,7 +29,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import format_tokens
+from dds.primitives.money import TOKEN, format_tokens
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.build_home import BuildSecret
@@ -38,6 +38,7 @@ from dds.storage.homes.working_key import KeyInfo, derive_working_key
 from dds.wire.catalog import Changes
 
 RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
+HEIR_BALANCE_MIN: Final = TOKEN  # base units; a thief leaves nothing
 PROBLEMS_SHOWN_MAX: Final = 5
 ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
 
@@ -209,6 +210,7 @@ async def _succeed(
             if lent := await balance_of(ledger, root.public):  # a thief leaves nothing for the new heads and logs
                 await executor.transfer(new_key.public, lent)
         money = await balance_of(ledger, new_key.public)
+        spent_before = await _spent(ledger, new_key.public)
         unlimited = replace(heir.config, unattended_limit=max(money, heir.config.unattended_limit))
         new = await stack.enter_async_context(scratch_client(home, "new", BuildSecret("", heir.seed, unlimited, heir.info)))
         succession = Succession(root, old, new, since_ms, options.give_up_unreachable)
@@ -219,7 +221,7 @@ async def _succeed(
             error.hint = f"{remedy + '; ' if remedy else ''}the old key no longer works, so repeat this command soon"
             raise
         left = await balance_of(ledger, new_key.public)
-        cost = max(0, money - left)
+        cost = await _spent(ledger, new_key.public) - spent_before
         if not is_finished:
             total = left + await balance_of(ledger, root.public)
             kept = kept_by_heir(total, had or 0, cost) if options.budget is None else options.budget
@@ -231,10 +233,15 @@ async def _succeed(
     return Outcome(heir, count, cost, balances[0], balances[1], [*dict.fromkeys(succession.problems + succession.notes)])
 
 
+async def _spent(ledger: LedgerClient, account: bytes) -> int:
+    """All that an account has paid for storage. A difference of balances would subtract unrelated refunds."""
+    return -sum([row.event.delta async for row in ledger.all_events(account=account) if row.event.name == "paid"])
+
+
 def kept_by_heir(total: int, had: int, cost: int) -> int:
     """What the old key had, or something to go on with; but the root keeps enough for two more successions."""
     reserve = min(total // 2, max(total // RESERVE_PART, 2 * cost))
-    return min(max(had, total // RESERVE_PART), total - reserve)
+    return min(max(had, HEIR_BALANCE_MIN), total - reserve)
 
 
 async def _run_steps(home: Home, succession: Succession, options: Options, *, is_finished: bool) -> None:
