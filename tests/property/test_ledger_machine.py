@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from random import Random
 from typing import Any, get_args
 
@@ -33,7 +34,8 @@ from dds.ledger.rules import (
     witnesses,
 )
 from dds.ledger.rules.funding import Paid
-from dds.wire.ledger import Purchase
+from dds.primitives.errors import FormatError
+from dds.wire.ledger import MarkRestorePoint, Purchase, open_tx
 from tests.support.effort import repeats
 from tests.support.ledger.ledger_moves import (
     MOVES,
@@ -136,13 +138,27 @@ def with_ticks(blocks: Blocks) -> Iterator[tuple[int, list[bytes]]]:
         before = time_ms
 
 
-def joined(blocks: Blocks) -> Iterator[tuple[int, list[bytes]]]:
-    """One block an epoch, at the time of its first transaction; epochs in which nothing was sent leave none."""
-    epochs: dict[int, tuple[int, list[bytes]]] = {}
-    for time_ms, raws in blocks:
-        if raws:
-            epochs.setdefault(time_ms // EPOCH_MS, (time_ms, []))[1].extend(raws)
-    yield from epochs.values()
+def is_restore_point(raw: bytes, network: str) -> bool:
+    with suppress(FormatError):
+        return isinstance(open_tx(raw, network).body, MarkRestorePoint)
+    return False
+
+
+def joined(blocks: Blocks, network: str) -> Iterator[tuple[int, list[bytes]]]:
+    """One block an epoch, at the time of its first transaction; epochs in which nothing was sent leave none.
+    A restore point records its time, so it begins another.
+    """
+    merged: list[tuple[int, list[bytes]]] = []
+    for time_ms, raws in (each for each in blocks if each[1]):
+        if (
+            not merged
+            or merged[-1][0] // EPOCH_MS != time_ms // EPOCH_MS
+            or any(is_restore_point(raw, network) for raw in raws)
+        ):
+            merged.append((time_ms, []))
+        merged[-1][1].extend(raws)
+    assert len(merged) < len(blocks) / 2
+    yield from merged
     yield blocks[-1][0], []
 
 
@@ -151,7 +167,8 @@ def test_the_same_transactions_give_the_same_root_however_blocks_are_cut(
     worlds: dict[int, World], seed: int, split: Callable[[Blocks], Any]
 ) -> None:
     world = worlds[seed]
-    assert root_of(world.genesis, list(split(world.blocks))) == world.root, f"play({seed}, {STEPS})"
+    cut = joined(world.blocks, world.chain.network) if split is joined else split(world.blocks)
+    assert root_of(world.genesis, list(cut)) == world.root, f"play({seed}, {STEPS})"
 
 
 # -- the models can tell ----------------------------------------------------------------------------------------------------
