@@ -39,7 +39,6 @@ BEGIN;
 CREATE TABLE IF NOT EXISTS manifest_ranks(cid BLOB, publisher BLOB, rank INT, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS manifest_room(publisher BLOB PRIMARY KEY, size INT, count INT) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS heirs(former BLOB, heir BLOB, PRIMARY KEY(former, heir)) WITHOUT ROWID;
-CREATE INDEX IF NOT EXISTS heirs_heir ON heirs(heir);
 DELETE FROM manifest_room;
 INSERT INTO manifest_room SELECT publisher, sum(length), count(*) FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher)
   WHERE ifnull(rank, 0) < 2 GROUP BY publisher;
