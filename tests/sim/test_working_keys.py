@@ -7,12 +7,15 @@ from unittest.mock import patch
 
 import pytest
 
+from dds.client.keys import objects
 from dds.client.stores.catalog.sync import CatalogSync
+from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester.theft import catalog
 from dds.harness.sim.tester.theft.story import with_client
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import NotEnoughNodes, UnavailableError
 from dds.primitives.money import TOKEN
+from dds.storage.client_state.catalog import Catalog
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import balance, days
 from tests.sim.test_restore import data, now, wait_days
@@ -263,3 +266,28 @@ async def a_theft_is_dated_too_early(world):
 
 def test_the_oldest_restore_point_counts_for_a_time_whose_point_is_deleted(tmp_path):
     play(a_theft_is_dated_too_early, tmp_path)
+
+
+async def a_revocation_meets_outages(world):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    await me.put("packed", data(1, 900), "--append-log")
+    await me.put("logged", data(2, 900), "--append-log")
+    await me.put("photo", data(3))
+    await world.pass_epochs(1)
+    words = "key revoke laptop --since", await now(world), *backup, "--yes"
+    await it.dds(it.home, "list")
+    with Catalog(it.home.home.catalog_file) as listed:  # this home's entries count as a thief's
+        listed.rename(listed.newest_named("packed").cid, "forged")
+    for owner, name in ((objects, "_read_point"), (Posts, "inherit")):
+        with (
+            patch.object(owner, name, side_effect=NotEnoughNodes("offline")),
+            patch.object(objects, "_read_head", return_value={}),
+        ):
+            assert "offline" in (await world.dds(it.home, *words)).error
+    await it.dds(it.home, *words)
+    assert await me.names() == ["logged", "packed", "photo"]
+
+
+def test_an_outage_leaves_a_revocation_unfinished_and_lets_no_forged_name_win(tmp_path):
+    play(a_revocation_meets_outages, tmp_path)

@@ -432,7 +432,7 @@ def discard_typed() -> None:
 def wait_for_typing(timeout_s: float) -> bool:
     deadline_s = time.monotonic() + timeout_s
     while not msvcrt.kbhit() and time.monotonic() < deadline_s:
-        time.sleep(0.1)
+        time.sleep(0.1)  # msvcrt cannot wait for a key with a timeout
     return bool(msvcrt.kbhit())
 
 

@@ -21,7 +21,7 @@ from dds.client.stores.catalog.sync import LABEL
 from dds.client.stores.packs import InternalPacks
 from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.errors import DDSError, FormatError, InsufficientBalance, NotEnoughNodes, RemoteError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted
 from dds.protocol._keeping import running
@@ -160,15 +160,26 @@ async def inherit_posts(succession: Succession) -> None:
     log = succession.old.posts.log
     succession.obsolete_rooms.add(log.key.anchor.segment)
     async with distrusting(succession, "the key's log of small objects"):
-        if succession.since_ms is None and await log.logs.read(log.key) is not None:
-            await log.close()
-            await log.open()  # this fences the other homes
-        replay = await log.logs.read(log.key)
-        posts = log.posts_in(replay.records if replay else await log.logs.glimpse_lapsed(log.key))
-        await _pass_keys(succession, [each.entry.private for each in posts])
-        await succession.new.posts.inherit(posts, await succession.old.posts.term.ends_ms())
-        if succession.since_ms is not None:
-            _note_later(succession, [f"{each.entry.name[:80]} ({cid_text(each.content)})" for each in posts])
+        try:
+            await _pack_posts(succession)
+        except (NotEnoughNodes, RemoteError, InsufficientBalance) as error:  # the log has their only copies, so it must stay
+            if succession.since_ms is None:
+                raise
+            succession.problems.append(f"the key's log of small objects: {error.message}")
+
+
+async def _pack_posts(succession: Succession) -> None:
+    log = succession.old.posts.log
+    if succession.since_ms is None and await log.logs.read(log.key) is not None:
+        await log.close()
+        await log.open()  # this fences the other homes
+    replay = await log.logs.read(log.key)
+    posts = log.posts_in(replay.records if replay else await log.logs.glimpse_lapsed(log.key))
+    await _pass_keys(succession, [each.entry.private for each in posts])
+    refused = await succession.new.posts.inherit(posts, await succession.old.posts.term.ends_ms())
+    succession.problems += [f"{each.entry.name[:80]}: nodes withhold or refuse it" for each in refused]
+    if succession.since_ms is not None:
+        _note_later(succession, [f"{each.entry.name[:80]} ({cid_text(each.content)})" for each in posts])
 
 
 async def inherit_unlisted(succession: Succession) -> None:

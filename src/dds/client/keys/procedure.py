@@ -99,7 +99,7 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = Op
         if ring.heir:
             name = ring.keys[ring.heir].name
         elif not await balance_of(ledger, root.public):
-            raise InputError("this account has no tokens, and the move needs a few", hint="see: dds wallet address")
+            raise InputError("this account has no tokens, and the move needs a few", hint="see: dds wallet show")
         elif ring.live(name) is not None and await Journal(network, root.public).balance() is None:
             raise InputError(f"there is a working key called {name} already", hint="choose another with --name")
         heir = secret_of(root, name, ring.next_salt(name), home.client_config())
@@ -265,7 +265,8 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     options.on_step("taking over sites, buckets and uploads")
     await inherit_sites(succession, is_finished=is_finished)
     await stores.inherit_stores(succession, is_finished=is_finished)
-    await objects.inherit_unverified(succession)
+    if not succession.problems or options.give_up_unreachable:  # a repetition would not replace a forged entry by the true one
+        await objects.inherit_unverified(succession)
     await objects.inherit_unlisted(succession)
     await inherit_keys(new.ledger(), succession.root, succession.old.network.key.public, new.network.key, succession.since_ms)
     await inherit_remains(succession)

@@ -361,8 +361,9 @@ class Posts:
                 await asyncio.to_thread(self._record_emptied, start, found.gaps, posts, is_synced, known, without)
         return spent
 
-    async def inherit(self, posts: Sequence[LoggedPost], anchor_ms: int) -> None:
-        """Store the posts of an earlier key's log until their dates, none beyond that of its anchor. Raises as `pack`."""
+    async def inherit(self, posts: Sequence[LoggedPost], anchor_ms: int) -> list[LoggedPost]:
+        """Store an earlier key's posts, for no longer than their anchor. Returns those that nodes refuse. Raises as `pack`."""
+        refused = []
         now_ms = self._network.now_ms()
         by_day = defaultdict[int, list[LoggedPost]](list)
         for post in posts:
@@ -373,8 +374,8 @@ class Posts:
                 )
         for some in by_day.values():
             await asyncio.to_thread(self._note_privates, some)
-            if refused := (await self._store(some, lambda amount, term_ms: False))[1]:
-                told.warning("nodes refuse these small objects: %s", ", ".join(each.entry.name for each in refused))
+            refused += (await self._store(some, lambda amount, term_ms: False))[1]
+        return refused
 
     def _unstored(self, posts: Sequence[LoggedPost]) -> list[int]:
         """The positions of those that packing has missed. Truncating has no notice period, so this does not trust it."""

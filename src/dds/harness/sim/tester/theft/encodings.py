@@ -39,7 +39,7 @@ async def _replace(client: ClientSession, segment: SegmentID, spool: Path) -> No
     network = client.network
     ledger = client.ledger()
     old = (await open_stored(network, ledger, segment)).record
-    random = Random(old.root())  # noqa: S311
+    random = Random(old.root())  # noqa: S311 - the noise must repeat with the seed
     geometry = Geometry(old.stripes[0].k, old.stripes[0].m)  # so that readers cannot tell the records apart
 
     async def noise(stripe: int) -> bytes:
