@@ -29,6 +29,7 @@ PROGRESS_INTERVAL_S: Final = 0.5
 RETRIES_MAX: Final = 2  # per transfer, for connections that failed while the link worked
 ADVANCE_BYTES_MIN: Final = 64 * KIB  # an attempt that brought a download this much further is not counted
 OUTAGES_MAX: Final = 16  # outages that one transfer waits out
+DELIVERY_BYTES: Final = 128 * KIB  # counts like a completed request, because each range of a download may need its own payment
 PAYING_S: Final = 1.0  # that one transfer may wait for payments without lagging,
 PAYING_ROUND_TRIPS: Final = 24  # and this much longer
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
@@ -191,7 +192,8 @@ class Link:
             return
         if transfer.first_byte_s is None:
             transfer.first_byte_s = _now() - request.started_s
-        if transfer.paying_s and transfer.reported_bytes < request.size_bytes <= moved:
+        delivery_end = min(request.size_bytes, (transfer.reported_bytes // DELIVERY_BYTES + 1) * DELIVERY_BYTES)
+        if transfer.paying_s and transfer.reported_bytes < delivery_end <= moved:
             self._restart_payment_waits(request.node)
         self._presence.heard(request.node)
         self._scheduler(transfer).moved(request, moved, _now())
