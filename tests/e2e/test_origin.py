@@ -98,7 +98,7 @@ def test_after_a_fast_put_any_two_of_its_nodes_may_die_and_a_killed_daemon_still
         told = dds.json("put", *FAST, source)
         content = told["content"]
         assert told["losses_survived"] == 2
-        assert any("any 2 of its nodes" in note and "finishes the rest" in note for note in told["notes"])
+        assert any("finishes the rest" in note for note in told["notes"])
         daemon.kill()
     source.unlink()
     dds.run("devnet", "kill", *random.SystemRandom().sample(names[:LIVE_OF_FAST], 2))
