@@ -13,6 +13,7 @@ from benchmarks.home_line import KILLS, PHOTO_BYTES, Laptop, story
 from dds.apps.cli.admin.daemon import with_daemon
 from dds.apps.cli.common import exits
 from dds.apps.cli.content import put as put_command
+from dds.client.payment.put_payment import PutPayment
 from dds.client.write.job_keys import JobKeys
 from dds.client.write.put_segments import SEGMENTS_IN_FLIGHT_MAX
 from dds.content.private import Encrypting
@@ -91,6 +92,25 @@ async def weeks_other_commands_and_a_wider_default_cost_no_upload(world):
     await owner.read_back(result)
     assert (await owner.put("--private"))["link"] == result["link"]
     assert (await owner.dds("job list"))["jobs"] == []
+
+
+async def a_file_changes_after_its_segment_was_committed(world):
+    async def dying(*_):
+        world.kernel.call_soon(world.scheduler.current.end)
+        await asyncio.Event().wait()
+
+    owner = await Owner.create(world, 1)
+    register = PutPayment.register
+    patch(PutPayment, register=dying)
+    assert not (await world.dds(owner.host, "put", owner.folder, "--yes")).ok
+    patch(PutPayment, register=register)
+    (photo,) = (each for each in owner.folder.rglob("*") if each.is_file())
+    photo.write_bytes(photo.read_bytes()[:100:-1])
+    await owner.read_back(await owner.put())
+
+
+def test_a_resumed_put_replaces_a_reservation_that_other_bytes_have_used(tmp_path):
+    play(a_file_changes_after_its_segment_was_committed, tmp_path)
 
 
 async def a_put_outlasts_its_own_term(world):

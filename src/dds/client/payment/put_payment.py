@@ -130,6 +130,7 @@ class PutPayment:
     _absent: SegmentID | None = None  # not on the ledger at the time of the quote
     _reservations: int = 0  # the contract's last known reservation count, which determines the next ID
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
+    _resumed: set[bytes] = field(default_factory=set, init=False)
     _left: UnusedReservations = field(default_factory=UnusedReservations)  # left by earlier puts
 
     def __post_init__(self) -> None:
@@ -339,11 +340,13 @@ class PutPayment:
         identifier, made = self._left.begun.get(begun, (b"", None))
         if (
             made is None
+            or identifier in self._resumed  # on a small network, two segments may have the same nodes
             or made.loss_tolerance != m
             or made.fragment_bytes_max < fragment_bytes_max
             or made.price > self.terms.price
         ):
             return None
+        self._resumed.add(identifier)
         self._open.add(identifier)
         return identifier
 

@@ -46,6 +46,7 @@ from dds.wire.segment import EncodingRecord
 
 REPLACED: Final = "was replaced for fragment"
 SEGMENTS_IN_FLIGHT_MAX: Final = 2
+USED_RESERVATION: Final = "the reservation was already used"  # how nodes of every release refuse a second share
 KEPT_BYTES_MIN: Final = 16 * MIB  # a failed upload with less than this is cheaper to repeat than to keep reserved
 KEPT_S_MIN: Final = 3.0  # the same limit as upload time, if that is lower
 SEGMENTS_UNFINISHED_MAX: Final = 4  # with --ack fast, including those that lack only their last receipts
@@ -225,6 +226,9 @@ class NewSegments:
             await self._allow_widening(closed.record, sender)
         except NotEnoughNodes as error:
             if not sender.enough.is_set():
+                if USED_RESERVATION in error.message:  # failing cancels it, so the next attempt gets a new one
+                    problem = "the source has changed since the interrupted put"
+                    raise SourceChangedError(problem, hint="run the same put again") from None
                 raise
             self.short = error
             await self._register(segment, closed.record, payload, sender.receipts)
