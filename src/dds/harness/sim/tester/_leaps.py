@@ -56,11 +56,14 @@ def _in_fewer_slices() -> None:
 
 
 def _without_misses(world: World) -> None:
-    """Witnesses report on the epoch before a leap's end, in which no node could prove anything. That would suspend them all."""
+    """Witnesses report on the epoch before a leap's end, in which no node could prove anything. That would suspend them all.
+
+    The epoch in which a leap ends is excused too: the next leap may skip the retry of a node that woke before its witnesses.
+    """
     disputed = witnesses._disputed
 
     def excused(state: State, record: EpochRecord, numbers: list[int], needed: int) -> set[int]:
-        is_skipped = any(state.epoch - 1 in each for each in world.skipped_epochs)
+        is_skipped = any(each.start <= state.epoch - 1 <= each.stop for each in world.skipped_epochs)
         return set(numbers) if is_skipped else disputed(state, record, numbers, needed)
 
     patch(witnesses, _disputed=excused)
