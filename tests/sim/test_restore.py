@@ -9,7 +9,7 @@ import pytest
 
 from dds import Client
 from dds.client.objects.removal import Removal
-from dds.client.stores.posts.posts import Posts
+from dds.client.stores.posts.post_packs import PostPacks
 from dds.harness.sim.tester._erasure import KEYS, Erasures, _Erased
 from dds.harness.sim.tester.world import DAY_S
 from dds.node.keep.service import NodeService
@@ -353,11 +353,11 @@ async def packing_misses_a_post(world):
     it, me = await begin(world)
     for seed in range(3):
         await me.put(f"post-{seed}", data(seed, 900), "--append-log")
-    store = Posts._store
-    Posts._store = lambda self, waiting, top_up: store(self, waiting[1:], top_up)
+    store = PostPacks.store
+    PostPacks.store = lambda self, waiting, top_up: store(self, waiting[1:], top_up)
     assert "post-0 was not packed" in await say(it, "compact", "--yes")
     assert await me.get("post-0") == data(0, 900)
-    Posts._store = store
+    PostPacks.store = store
     await it.dds(it.home, "compact", "--yes")
     assert [row["class_name"] == "log" for row in await me.rows("post-*")] == [False] * 3
 
@@ -426,3 +426,18 @@ async def a_restore_is_killed(world):
 
 def test_a_killed_restore_is_finished_by_repeating_it(tmp_path):
     play(a_restore_is_killed, tmp_path)
+
+
+async def a_post_is_removed_from_an_expired_log(world, options):
+    it, me = await begin(world, 3)
+    await me.put("kept", data(1, 900), "--append-log")
+    await me.put("regretted", data(2, 900), "--append-log")
+    await wait_days(world, 40)
+    await me.rm("regretted", *options)
+    await me.put("later", data(3, 900), "--append-log")
+    assert await me.names() == await me.names(await it.users.restore(it.owner)) == ["kept", "later"]
+
+
+@pytest.mark.parametrize("options", [(), ("--erase",)])
+def test_reviving_the_log_brings_back_no_removed_post(tmp_path, options):
+    play(a_post_is_removed_from_an_expired_log, tmp_path, options)

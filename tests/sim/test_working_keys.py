@@ -8,12 +8,13 @@ from unittest.mock import patch
 import pytest
 
 from dds.client.keys import objects
+from dds.client.replicated.log.logs import Logs
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester.theft import catalog
 from dds.harness.sim.tester.theft.story import with_client
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import NotEnoughNodes, UnavailableError
+from dds.primitives.errors import LogIncomplete, NotEnoughNodes, UnavailableError
 from dds.primitives.money import TOKEN
 from dds.storage.client_state.catalog import Catalog
 from tests.sim.test_carrying_over import begin, say
@@ -291,3 +292,45 @@ async def a_revocation_meets_outages(world):
 
 def test_an_outage_leaves_a_revocation_unfinished_and_lets_no_forged_name_win(tmp_path):
     play(a_revocation_meets_outages, tmp_path)
+
+
+async def logged_posts_pass_to_the_heir(world):
+    it, me = await begin(world, 3)
+    regretted = await me.put("regretted", data(1, 900), "--append-log")
+    desktop = await it.users.restore(it.owner)
+    await me.put("brief", data(2, 900), "--term", "2d")
+    post = await me.put("post", data(2, 900), "--append-log", home=desktop)
+    assert post["class_name"] == "log"
+    await protect(it)
+    assert await me.get("post") == await me.get("brief") and await days(it, post) > 29
+    await me.rm("regretted", "--erase")
+    assert not (await world.dds(world.founder, "get", regretted["content"], "-o", world.root / "read")).ok
+
+
+def test_a_post_keeps_its_name_and_date_and_leaves_the_old_log(tmp_path):
+    play(logged_posts_pass_to_the_heir, tmp_path)
+
+
+async def the_log_of_posts_has_a_gap(world):
+    salvage = Logs.salvage
+
+    async def without_the_first(logs, key):
+        found = await salvage(logs, key)
+        return found and found._replace(records=found.records[1:], gaps=[range(found.start, found.start + 1)], silent=1)
+
+    async def incomplete(logs, key, fetched=None):
+        if await logs.exists(key):
+            raise LogIncomplete("a batch is missing")
+
+    it, me = await begin(world, 3)
+    await me.put("lost", data(1, 900), "--append-log")
+    await me.put("kept", data(2, 900), "--append-log")
+    words = "key protect", *await back_up(it), "--yes"
+    with patch.multiple(Logs, read=incomplete, salvage=without_the_first):
+        assert "lacks 1 record" in (await world.dds(it.home, *words)).error
+        await it.dds(it.home, *words, "--give-up-unreachable")
+    assert await me.names() == ["kept"] and await me.get("kept") == data(2, 900)
+
+
+def test_a_gap_in_the_log_is_waited_for_and_costs_no_other_post(tmp_path):
+    play(the_log_of_posts_has_a_gap, tmp_path)

@@ -24,7 +24,7 @@ from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import publish
 from dds.client.stores.posts.choice import BUSY_MS, wants_anchor
 from dds.client.stores.posts.post_log import PostLog
-from dds.client.stores.posts.posts import Posts
+from dds.client.stores.posts.post_packs import PostPacks
 from dds.client.write.put import KeptPack, Packed, Put
 from dds.node.home.packing import AGE_MS_MAX, PackingJob
 from dds.node.home.session import HomeSession
@@ -324,9 +324,9 @@ async def test_a_denylisted_post_holds_up_no_other_and_is_given_up_only_on_the_w
             deniers.pop().service._refused.remove([cid_text(posts["c"])])
         return await put_alone(*arguments)
 
-    run_pack, put_alone, deniers = Put.run_pack, Posts._put_alone, []
+    run_pack, put_alone, deniers = Put.run_pack, PostPacks._put_alone, []
     monkeypatch.setattr(Put, "run_pack", pack_to_a_denier)
-    monkeypatch.setattr(Posts, "_put_alone", put_with_one_denier)
+    monkeypatch.setattr(PostPacks, "_put_alone", put_with_one_denier)
     async with world(tmp_path, 6) as here:
         client, nodes, log = here.client, here.paid.nodes, PostLog(here.client.logs)
         anchor, posts = log.key.anchor.segment, {name: (await here.put(name, size=100)).content for name in "abc"}

@@ -186,7 +186,7 @@ class _Page:
                 work = Rebuilding(estate, content, allowed, listed, is_unverified)
                 manifest, bodies = await work.run(is_partial=hint is not None and hint.is_partial and has_all)
             except DDSError as error:
-                self.failed[content] = UnavailableError(outages[unread[0]].message) if unread else error
+                self.failed[content] = NotEnoughNodes(outages[unread[0]].message) if unread else error
                 return
             bits = _bits([*bodies, manifest.meta])
             self._found(manifest, {at: need_of(estate.indexes[at], rows) for at, rows in bits.items()})

@@ -12,16 +12,26 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.client.buckets.finding import read_what_is_left
 from dds.client.keys.succession import Succession
 from dds.client.objects.revival import Reviver
 from dds.client.payment._executor import Executor
 from dds.client.payment.books import read_books
+from dds.client.replicated.log.replay import Logged
 from dds.client.stores.catalog.points import SCOPE
 from dds.client.stores.catalog.sync import LABEL
 from dds.client.stores.packs import InternalPacks
 from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, InsufficientBalance, NotEnoughNodes, RemoteError
+from dds.primitives.errors import (
+    DDSError,
+    FormatError,
+    InsufficientBalance,
+    LinkDown,
+    NotEnoughNodes,
+    RemoteError,
+    StorageError,
+)
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted
 from dds.protocol._keeping import running
@@ -36,6 +46,8 @@ LATER_POINTS_MAX: Final = 16  # read after a theft; the owner's come first
 UNVERIFIED_MAX: Final = 100_000  # entries
 UNVERIFIED_S_MAX: Final = 600.0  # for reading one state that a thief may have written
 NAMES_SHOWN_MAX: Final = 10
+POSTS_LOG: Final = "the key's log of small objects"
+OUTAGES: Final = (NotEnoughNodes, RemoteError, LinkDown, StorageError, InsufficientBalance)  # they say nothing about the data
 
 
 async def read_catalog(succession: Succession, cached: Changes) -> Changes:
@@ -63,13 +75,15 @@ async def read_catalog(succession: Succession, cached: Changes) -> Changes:
 
 @asynccontextmanager
 async def distrusting(succession: Succession, what: str) -> AsyncIterator[None]:
-    """After a theft, nothing that the block reads can stop the succession."""
+    """After a theft, nothing that the block reads can stop the succession. An outage leaves it unfinished."""
     if succession.since_ms is None:
         yield
         return
     try:
         async with asyncio.timeout(UNVERIFIED_S_MAX):
             yield
+    except OUTAGES as error:
+        succession.problems.append(f"{what}: {error.message}")
     except (DDSError, TimeoutError, ValueError, OverflowError):
         succession.notes.append(f"{what} cannot be read, so what was stored after the restore point may be missing")
 
@@ -157,26 +171,51 @@ async def inherit_unverified(succession: Succession) -> None:
 
 async def inherit_posts(succession: Succession) -> None:
     """Pack the old key's log of posts, as the heir."""
-    log = succession.old.posts.log
-    succession.obsolete_rooms.add(log.key.anchor.segment)
-    async with distrusting(succession, "the key's log of small objects"):
-        try:
-            await _pack_posts(succession)
-        except (NotEnoughNodes, RemoteError, InsufficientBalance) as error:  # the log has their only copies, so it must stay
-            if succession.since_ms is None:
-                raise
-            succession.problems.append(f"the key's log of small objects: {error.message}")
+    succession.obsolete_rooms.add(succession.old.posts.log.key.anchor.segment)
+    async with distrusting(succession, POSTS_LOG):
+        await _pack_posts(succession, await _read_posts(succession))
 
 
-async def _pack_posts(succession: Succession) -> None:
+async def empty_posts(succession: Succession) -> None:
+    """Pack what other homes have posted until the old log was released. Then empty it, or it would serve erased posts."""
+    records = await _read_posts(succession)
+    await _pack_posts(succession, records)
+    await succession.new.catalog_sync.sync(with_point=True)
     log = succession.old.posts.log
-    if succession.since_ms is None and await log.logs.read(log.key) is not None:
-        await log.close()
-        await log.open()  # this fences the other homes
-    replay = await log.logs.read(log.key)
-    posts = log.posts_in(replay.records if replay else await log.logs.glimpse_lapsed(log.key))
+    contents = [each.content for each in log.posts_in(records)]
+    listed = await asyncio.to_thread(succession.new.catalog.contents_of, contents)
+    if records and len(listed) == len(contents) and not succession.problems:  # truncating has no notice period
+        with suppress(DDSError):  # it ends with its notice anyway
+            await log.drop(records)
+
+
+async def _read_posts(succession: Succession) -> list[Logged]:
+    log = succession.old.posts.log
+    try:
+        if succession.since_ms is None and await log.logs.extent(log.key) is not None:
+            await log.close()
+            await log.open()  # this fences the other homes
+        found = await read_what_is_left(succession.old, log.key)
+    except NotEnoughNodes as error:
+        succession.problems.append(f"{POSTS_LOG}: {error.message}")
+        return await log.logs.glimpse(log.key) if succession.gives_up else []
+    if found is None:
+        return await log.logs.glimpse_lapsed(log.key)
+    if found.gaps:
+        report = succession.problems if found.silent else succession.notes
+        report.append(f"{POSTS_LOG} lacks {counted(sum(map(len, found.gaps)), 'record')}")
+    return found.records
+
+
+async def _pack_posts(succession: Succession, records: Sequence[Logged]) -> None:
+    posts = succession.old.posts.log.posts_in(records)
     await _pass_keys(succession, [each.entry.private for each in posts])
-    refused = await succession.new.posts.inherit(posts, await succession.old.posts.term.ends_ms())
+    anchor_ms = await succession.old.posts.term.ends_ms()
+    if succession.since_ms is None:  # the anchor may have been released already
+        anchor_ms = max([anchor_ms, *(each.entry.ends_ms for each in posts)])
+    else:  # a forged record must not rename or extend a true object
+        posts = await asyncio.to_thread(lambda: [each for each in posts if not succession.new.catalog.content(each.content)])
+    refused = await succession.new.posts.inherit(posts, anchor_ms)
     succession.problems += [f"{each.entry.name[:80]}: nodes withhold or refuse it" for each in refused]
     if succession.since_ms is not None:
         _note_later(succession, [f"{each.entry.name[:80]} ({cid_text(each.content)})" for each in posts])

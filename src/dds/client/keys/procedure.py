@@ -279,9 +279,8 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
             hint="wait until more nodes are online, or pass --give-up-unreachable",
         )
     await objects.release_obsolete(succession)
-    if succession.since_ms is None and not is_finished:  # until its log was released, another home could still post
-        await objects.inherit_posts(succession)
-        await new.catalog_sync.sync(with_point=True)
+    if succession.since_ms is None and not is_finished:
+        await objects.empty_posts(succession)
 
 
 def _local_catalog(home: Home, key: SigningKey) -> tuple[Changes, Changes]:

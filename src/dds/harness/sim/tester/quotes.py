@@ -106,6 +106,7 @@ class Quotes:
             (CatalogSync, "_sync", "catalog"),
             (Posts, "pack", "posts"),
             (Posts, "_store_for_undo", "posts"),
+            (Posts, "_revive_for_removal", "unattended"),  # the home's limit bounds it
         ):
             setattr(owner, name, _paid_by(payer, getattr(owner, name)))
         for name, _ in getmembers(Sending, iscoroutinefunction):
