@@ -303,7 +303,8 @@ async def logged_posts_pass_to_the_heir(world):
     assert post["class_name"] == "log"
     await protect(it)
     assert await me.get("post") == await me.get("brief") and await days(it, post) > 29
-    await me.rm("regretted", "--erase")
+    await it.dds(it.home, "wallet notice 60d --yes")
+    assert (await me.rm("regretted", "--erase"))["gone_by_ms"] > world.now_ms() + 60 * 86_400_000
     assert not (await world.dds(world.founder, "get", regretted["content"], "-o", world.root / "read")).ok
 
 

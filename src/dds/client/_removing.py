@@ -23,7 +23,10 @@ from dds.client.undo.intent import on_purpose
 from dds.client.undo.removed import examine
 from dds.client.uploads.removal import harm_to_owners, record_uploads
 from dds.client.write.local_puts import held_here, notes_of
-from dds.ledger.records import PARAMS
+from dds.ledger.notice import notice_epochs
+from dds.ledger.params import Params
+from dds.ledger.records import NOTICES, PARAMS, WORKING_KEYS
+from dds.ledger.versions import Rules
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError
@@ -167,8 +170,18 @@ async def _erase(
     if ledger is None:
         staying.append("this network has no ledger, so nodes delete nothing")
     elif not (problems or purged.unpurged) and set(withdrawn) - whys.keys() and (params := await ledger.find(PARAMS)):
-        date_ms = gone_by_ms(client.network.now_ms(), params.grace_ms)
+        now_ms = client.network.now_ms()
+        date_ms = gone_by_ms(now_ms, params.grace_ms, await _binding_notice_ms(client, params))
     return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+
+
+async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
+    """A working key's erasure does not shorten its notice period, or a thief's would."""
+    if client.ledger().upgrade.version < Rules.V10:
+        return 0
+    account = client.network.key.public
+    key, chosen = await client.ledger().find_many([(WORKING_KEYS, account), (NOTICES, account)])
+    return 0 if key is None else notice_epochs(params, chosen, params.epoch_of(client.network.now_ms())) * params.epoch_ms
 
 
 async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[str]:

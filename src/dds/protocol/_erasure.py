@@ -16,7 +16,7 @@ REWRITE_MS: Final = 14 * DAY_MS  # a node rewrites its journal, which holds the 
 MARGIN_MS: Final = 4 * DAY_MS  # for the repack, the end of the rent, and the nodes' scans
 
 
-def gone_by_ms(now_ms: int, grace_ms: int) -> int:
-    """When the bytes of an object that is erased now have left the disks."""
+def gone_by_ms(now_ms: int, grace_ms: int, notice_ms: int = 0) -> int:
+    """When the bytes of an object that is erased now have left the disks. `notice_ms`: a working key's notice period."""
     kept_ms = grace_ms + max(grace_ms, TRASH_MS)  # the default notice period; before rules 10, grace and trash
-    return now_ms + max(BATCH_MS + kept_ms + REWRITE_MS + MARGIN_MS, CACHE_IDLE_MS + 2 * DAY_MS)
+    return now_ms + max(BATCH_MS + max(kept_ms, notice_ms) + REWRITE_MS + MARGIN_MS, CACHE_IDLE_MS + 2 * DAY_MS)

@@ -112,7 +112,7 @@ def _table(head: tuple[str, str], rows: Iterable[tuple[str, str]]) -> str:
 def _markdown(text: str) -> str:
     """Format help text as one line, with quoted commands and options as code."""
     quoted = re.sub(r"'(dds [^']+)'", r"`\1`", " ".join(text.split()))
-    return re.sub(r"`[^`]*`|(?<![\w-])(--[a-z][a-z-]*)", lambda found: f"`{found[1]}`" if found[1] else found[0], quoted)
+    return re.sub(r"`[^`]*`|(?<![\w-])(--[a-z][a-z0-9-]*)", lambda found: f"`{found[1]}`" if found[1] else found[0], quoted)
 
 
 if __name__ == "__main__":

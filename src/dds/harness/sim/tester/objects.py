@@ -311,12 +311,14 @@ class Objects:
         if by_name and self._users.watch is None and self._users.aside(1 / 2):  # a watch exempts all names of a ContentID
             target = chosen.content, "--name", chosen.name
         answer = await self._users.dds(home, "rm", *target, *["--erase"] * erases, "--yes", is_valid=is_valid)
+        is_unseen = erases and answer.ok and not any(map(answer.results[0].get, ("removed", "gone_by_ms")))
         for each, write in zip(same, writes, strict=True):
             if answer.status == exits.BAD_INPUT:
                 write.withdraw()
             elif answer.ok and UNSYNCHRONIZED not in answer.stderr:
                 write.acknowledge()
-                if each in unknown:
+                # Nodes may still have a log that the ledger has forgotten, and a new anchor then finds its posts.
+                if each in unknown or (is_unseen and each.may_be_in_log and not each.is_promised(self._world.now_ms())):
                     each.is_stored.doubt(True)
 
     def _home_of(self, user: User, stored: Object) -> Host:
