@@ -32,7 +32,7 @@ from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.commit import Committed, ManifestNote
 from dds.storage.fragments.fragment_store import FragmentStore
-from dds.storage.fragments.heirs import heirs_of, with_former
+from dds.storage.fragments.heirs import heirs_of, is_heir
 from dds.storage.fragments.image import ImageBuffer
 from dds.storage.fragments.manifest_anchors import file_now
 from dds.storage.fragments.manifest_index import Rank
@@ -202,8 +202,8 @@ class NodeService:
         if manifest.kind == _withdrawals.KIND:  # a manifest is served while its shares are in the trash
             held = self._store.known(named)
         if self.is_withdrawn(manifest):
-            is_heir = len(with_former(self._store, manifest.publisher)) > 1
-            is_new = is_heir and self._store.manifest_of(manifest.content, manifest.publisher) is None
+            has_former = is_heir(self._store, manifest.publisher)
+            is_new = has_former and self._store.manifest_of(manifest.content, manifest.publisher) is None
             if is_new and has_encoded(self._store, manifest.publisher, held):  # it must still hide those of its former keys
                 self._store.put_manifest(_note(manifest, raw), Rank.OWNED)
             return manifest, False
@@ -462,7 +462,7 @@ def own_manifest(raw: bytes) -> Manifest:
 def has_encoded(store: FragmentStore, publisher: PublisherID, segments: Sequence[SegmentID]) -> bool:
     """Whether this publisher, or a former key of it, encoded one of these segments held here. Checks only the first few."""
     found = (raw for segment in segments[:OWN_SEGMENTS_LOOKED_AT_MAX] for raw, _ in store.segment(segment))
-    return any(signer == publisher or signer in with_former(store, publisher) for signer in map(_signer, found))
+    return any(signer == publisher or publisher in heirs_of(store, signer) for signer in map(_signer, found))
 
 
 def _signer(encoding: bytes) -> bytes:

@@ -6,6 +6,7 @@ Like ranks, this lives only in the index, and is learned again after a rebuild. 
 from __future__ import annotations
 
 from collections.abc import Collection
+from typing import Final
 
 from dds.primitives.ids import PublisherID
 from dds.storage.disk.fileops import disk_errors
@@ -13,12 +14,14 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Index
 from dds.storage.fragments.writer import Draft
 
+_ANY: Final = b""  # stands for any former key, so that the primary key finds an heir; a second index would use up quota
+
 
 def note_heir(store: FragmentStore, heir: bytes, former: Collection[bytes]) -> None:
     """Raises StorageError."""
 
     def prepare(index: Index) -> Draft[None]:
-        index.db.executemany("INSERT OR IGNORE INTO heirs VALUES (?, ?)", [(each, heir) for each in former])
+        index.db.executemany("INSERT OR IGNORE INTO heirs VALUES (?, ?)", [(each, heir) for each in (_ANY, *former)])
         index.db.execute("DELETE FROM heirs WHERE former = ?", (heir,))  # in a circle, each would hide the other
         return Draft(None, noted=True)
 
@@ -30,6 +33,5 @@ def heirs_of(store: FragmentStore, publisher: bytes) -> list[PublisherID]:
     return [heir for (heir,) in store.query("SELECT heir FROM heirs WHERE former = ?", (publisher,))]
 
 
-def with_former(store: FragmentStore, publisher: bytes) -> list[PublisherID]:
-    """The publisher, and all from whom it has inherited."""
-    return [PublisherID(publisher), *(each for (each,) in store.query("SELECT former FROM heirs WHERE heir = ?", (publisher,)))]
+def is_heir(store: FragmentStore, publisher: bytes) -> bool:
+    return bool(store.query("SELECT 1 FROM heirs WHERE former = ? AND heir = ?", (_ANY, publisher)))
