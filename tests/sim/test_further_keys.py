@@ -1,9 +1,12 @@
 """One backup also brings back the wallets and nodes that were added after it."""
 
+import shlex
+from pathlib import Path
+
 from dds.storage.homes.further_keys import FurtherKey, place_keys
 from dds.storage.homes.home import Home
 from dds.storage.homes.keyfile import load_key
-from tests.sim.test_carrying_over import begin
+from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_restore import now
 from tests.sim.test_working_keys import back_up
 from tests.support.virtual_time import play
@@ -30,6 +33,15 @@ async def keys_are_added_after_the_backup(world):
     aside = {"node": keys_in(it.home, "node")["node"], "unverified": keys_in(it.home, "wallets")["planted"]}
     for host in hosts:
         assert [keys_in(host, each) for each in ("wallets", "node", "recovered")] == [wallets, {}, aside]
+
+    it.home = world.new_host("fifth")
+    told = await say(it, "key restore", *backup[1:])
+    assert "a thief may have made" in told and "node/node.key" in told
+    source, target = shlex.split(told.split("run: mv -n ")[1].splitlines()[0])
+    Path(source).rename(target)
+    await it.dds(it.home, "wallet show --wallet planted")
+    await it.dds(last := world.new_host("sixth"), "key restore", *backup[1:])
+    assert keys_in(last, "wallets") == wallets | {"planted": aside["unverified"]}
 
 
 def test_they_outlast_two_revocations_and_only_trusted_wallets_take_their_places(tmp_path):

@@ -15,7 +15,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import LimitError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SEED_BYTES, SigningKey, decrypt_with, encrypt_to
-from dds.storage.homes.further_keys import UNVERIFIED, FurtherKey, note_saved, unsaved_keys
+from dds.storage.homes.further_keys import FurtherKey, note_saved, unsaved_keys
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import KEYS_MAX
 from dds.wire.ledger import MarkRestorePoint
@@ -45,7 +45,7 @@ async def read_keys(ledger: LedgerClient, root: SigningKey, account: bytes, sinc
             if since_ms is None or point.time_ms < since_ms:
                 trusted.append(key)
             else:
-                later.append(key._replace(name=UNVERIFIED))
+                later.append(key.as_unverified())
     return trusted + later[:UNVERIFIED_MAX]
 
 

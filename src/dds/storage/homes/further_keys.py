@@ -23,8 +23,21 @@ UNVERIFIED: Final = "unverified"
 
 
 class FurtherKey(NamedTuple):
-    name: str  # its path in the home
+    name: str  # its path in the home, below UNVERIFIED if a thief may have chosen it
     seed: bytes
+
+    @property
+    def claimed_name(self) -> str:
+        """Empty if no further key can have that path."""
+        name = self.name.removeprefix(f"{UNVERIFIED}/")
+        return name if KEY_NAME.fullmatch(name) and Path(name).name != IDENTITY else ""
+
+    @property
+    def is_verified(self) -> bool:
+        return bool(self.name) and self.name == self.claimed_name
+
+    def as_unverified(self) -> FurtherKey:
+        return self._replace(name=f"{UNVERIFIED}/{self.claimed_name}")
 
 
 def unsaved_keys(home: Home) -> list[FurtherKey]:
@@ -38,21 +51,24 @@ def note_saved(home: Home, keys: Iterable[FurtherKey]) -> None:
     write_atomic(home.root / SAVED_FILE, b"\n".join(sorted(_saved(home) | {_mark(home, each) for each in keys})))
 
 
-def place_keys(home: Home, keys: Iterable[FurtherKey]) -> list[Path]:
-    """Write the keys that the home lacks, and return their files. None is replaced.
+def place_keys(home: Home, keys: Iterable[FurtherKey]) -> dict[Path, FurtherKey]:
+    """Write the keys that the home lacks, and return them by file. None is replaced.
 
     Only wallets get their former places: a node or ledger host may still be running elsewhere.
     """
     present = {load_key(path).seed for path in (*key_files(home.root), *home.root.glob(f"{RECOVERED_DIR}/*.key"))}
-    written = []
-    for name, seed in keys:
-        path = home.root / (name if KEY_NAME.fullmatch(name) else UNVERIFIED)
-        if path.parent != home.wallets_dir or path.exists():
-            path = home.root / RECOVERED_DIR / f"{path.stem}-{short_id(SigningKey(seed).public)}.key"
-        if seed not in present and not path.exists():
+    written = {}
+    for key in sorted(keys, key=lambda each: not each.is_verified):  # a key that its owner has moved into place is saved again
+        path = home.root / (key.claimed_name or "key")
+        if is_wallet := path.parent == home.wallets_dir:
             private_directory(path.parent)
-            present.add(create_key(path, seed).seed)
-            written.append(path)
+        if not (is_wallet and key.is_verified) or path.exists():
+            stem = path.stem if key.is_verified else f"{UNVERIFIED}-{path.stem}"
+            path = home.root / RECOVERED_DIR / f"{stem}-{short_id(SigningKey(key.seed).public)}.key"
+        if key.seed not in present and not path.exists():
+            private_directory(path.parent)
+            present.add(create_key(path, key.seed).seed)
+            written[path] = key
     return written
 
 

@@ -2,14 +2,18 @@
 
 from __future__ import annotations
 
+import shlex
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dds.apps.cli.common.session import Session, run_async
+from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.primitives.errors import DDSError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from dds.primitives.keys import SigningKey
+    from dds.storage.homes.further_keys import FurtherKey
 
 
 def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
@@ -28,9 +32,9 @@ def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
         async with open_ledger(config.ledger_access, network=config.network) as ledger:
             if root is not None:
                 found = await read_keys(ledger, root, info.account)
-                for path in place_keys(home, found):
-                    advice = "; move it into place only if it is yours, and no other machine runs with it"
-                    session.say(f"restored {path}{'' if path.parent == home.wallets_dir else advice}")
+                for path, key in place_keys(home, found).items():
+                    for line in f"restored {path}", *_advice(session, path, key):
+                        session.say(line)
                 note_saved(home, found)
             await save_keys(home, ledger, info.root)
 
@@ -43,3 +47,22 @@ def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
         replace(session, json=False).say(text)
         return False
     return True
+
+
+def _advice(session: Session, path: Path, key: FurtherKey) -> list[str]:
+    """How to use a key that was set aside."""
+    home = session.open_home()
+    place = home.root / key.claimed_name
+    if path == place:
+        return []
+    doubt = [] if key.is_verified else ["  it was saved after the time of --since, so a thief may have made or copied it"]
+    if not key.claimed_name:
+        return doubt
+    if place.parent != home.wallets_dir:
+        return [*doubt, f"  if it is yours and no other machine runs with it, move it to {place}"]
+    if place.exists():
+        place = place.with_stem(f"recovered-{path.stem.rpartition('-')[2]}")
+    lines = [*doubt, f"  to use it as the wallet {place.stem}, run: {shlex.join(['mv', '-n', str(path), str(place)])}"]
+    if doubt:
+        lines.append(f"  then take its tokens: {command_hint(f'wallet send identity AMOUNT --wallet {place.stem}', session)}")
+    return lines
