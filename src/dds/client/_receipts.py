@@ -57,7 +57,8 @@ def refund_text(plan: RemovalPlan) -> str:
     """Where a removal's refund goes, and when. Empty if there is none."""
     if plan.refund_ms is None or not plan.refund:
         return ""
-    parts = (plan.refund_to_account, "returns to your account"), (plan.refund - plan.refund_to_account, f"is {SET_ASIDE}")
+    account = "your root (see 'dds key fund')" if plan.refunds_root else "your account"
+    parts = (plan.refund_to_account, f"returns to {account}"), (plan.refund - plan.refund_to_account, f"is {SET_ASIDE}")
     where = " and ".join(f"{short_tokens(amount)} {goes}" for amount, goes in parts if amount)
     return f"{where} on or after {date_text(plan.refund_ms)}"
 

@@ -33,6 +33,7 @@ from dds.protocol._references import SHARED_PREFIX, Reference, Role, puts, unite
 from dds.protocol.compaction import CompactionResult
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.working_key import working_key_of
 from dds.storage.node_state.erased_copies import drop_copies
 
 
@@ -93,8 +94,11 @@ async def remove(
     if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
         warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
 
+    refunds_root = working_key_of(client.home) is not None
+
     def explained(plan: RemovalPlan) -> RemovalPlan:
-        return replace(plan, names={cid: [one.name for one in each] for cid, each in going.items()}, warnings=warnings)
+        taken = {cid: [one.name for one in each] for cid, each in going.items()}
+        return replace(plan, names=taken, warnings=warnings, refunds_root=refunds_root)
 
     listed, plan = (
         [cid for cid in contents if not erase or references[cid]],

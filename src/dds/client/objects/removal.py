@@ -89,6 +89,7 @@ class RemovalPlan:
     keeps_rent: bool = False  # some of `staying` is prepaid
     restorable: Sequence[Tombstone] = ()  # set afterwards
     restorable_until_ms: int | None = None  # the earliest of theirs, if it is known
+    refunds_root: bool = False  # `refund_to_account` goes to the root of this working key
 
     @property
     def notes(self) -> list[str]:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from dds.client.session import ClientSession
     from dds.primitives.cid import CID
 
-SHARED: Final = "others also pay for some of it: you prepay the full rent, and their part is refunded to you"
+SHARED: Final = "others also pay for some of it: you prepay the full rent, and their part is refunded"
 
 
 def register(app: typer.Typer) -> None:
