@@ -53,6 +53,7 @@ REPEATED: Final = "The interrupted transaction completed. Running the command ag
 WalletOption = Annotated[
     str | None, typer.Option("--wallet", metavar="NAME", help="Wallet to use. [default: the home's identity]")
 ]
+UnaskedOption = Annotated[bool, typer.Option("--yes", "-y", help="Has no effect: this command does not ask.")]
 YesOption = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
 
 

@@ -11,6 +11,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import (
     LedgerSession,
+    UnaskedOption,
     WalletOption,
     YesOption,
     confirm,
@@ -175,6 +176,7 @@ def set_contract(
         bool | None, typer.Option("--renew/--no-renew", help="Renew content automatically while the escrow can pay for it.")
     ] = None,
     wallet: WalletOption = None,
+    yes: UnaskedOption = False,
 ) -> None:
     """Change a contract's term, price limit or renewal.
 
@@ -262,7 +264,13 @@ async def _tell_of_others(session: Session, desk: LedgerSession, funded: bytes) 
         )
 
 
-def withdraw(session: Session, contract: ContractArgument, amount: AmountArgument, wallet: WalletOption = None) -> None:
+def withdraw(
+    session: Session,
+    contract: ContractArgument,
+    amount: AmountArgument,
+    wallet: WalletOption = None,
+    yes: UnaskedOption = False,
+) -> None:
     """Withdraw unused tokens from a contract's escrow.
 
     AMOUNT may be 'all'.

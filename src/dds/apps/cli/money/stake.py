@@ -13,6 +13,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import (
     LedgerSession,
+    UnaskedOption,
     WalletOption,
     YesOption,
     confirm,
@@ -106,7 +107,7 @@ def bond(
     with_ledger(session, work, wallet=wallet)
 
 
-def unbond(session: Session, amount: AmountArgument, wallet: WalletOption = None) -> None:
+def unbond(session: Session, amount: AmountArgument, wallet: WalletOption = None, yes: UnaskedOption = False) -> None:
     """Start withdrawing tokens from your bond.
 
     AMOUNT may be 'all'. It can still be slashed until the unbonding period ends; then run 'dds stake release'.
@@ -135,7 +136,7 @@ def unbond(session: Session, amount: AmountArgument, wallet: WalletOption = None
     with_ledger(session, work, wallet=wallet)
 
 
-def release(session: Session, wallet: WalletOption = None) -> None:
+def release(session: Session, wallet: WalletOption = None, yes: UnaskedOption = False) -> None:
     """Collect the tokens whose unbonding period has ended."""
     from dds.wire.ledger import ReleaseBond
 
@@ -243,6 +244,7 @@ def ask(
     term: TermOption = None,
     capacity: CapacityOption = None,
     wallet: WalletOption = None,
+    yes: UnaskedOption = False,
 ) -> None:
     """Change a node's price, longest term or capacity.
 
@@ -294,7 +296,9 @@ def fund(
     with_ledger(session, work, wallet=wallet)
 
 
-def drain(session: Session, node: NodeArgument, amount: AmountArgument, wallet: WalletOption = None) -> None:
+def drain(
+    session: Session, node: NodeArgument, amount: AmountArgument, wallet: WalletOption = None, yes: UnaskedOption = False
+) -> None:
     """Withdraw free tokens from a node's collateral pool.
 
     AMOUNT may be 'all'.
