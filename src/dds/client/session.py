@@ -262,8 +262,11 @@ class ClientSession(ContentWriter):
         return replace(found, notes=[*notes, *await self.listing_notes(seen), *found.notes])
 
     async def listing_notes(self, seen: Seen) -> list[str]:
+        from dds.client._revoked import revocation_note
         from dds.client.read.locations import concentration_notes
 
+        if seen.terms.books is not None and (note := await revocation_note(self._home, self._paying_ledger())):
+            return [note]
         notes = []
         if catalog_mode(self._home).is_on and (pending := await self.catalog_sync.pending()):
             notes.append(f"the catalog on the network lacks {counted(pending, 'change')} of this home; run: dds catalog sync")
@@ -386,11 +389,10 @@ class ClientSession(ContentWriter):
 
 async def _explain_revocation(client: ClientSession, error: DDSError) -> None:
     """A revoked key has no money, so it fails before the ledger can say why."""
-    from dds.ledger.records import WORKING_KEYS
+    from dds.client._revoked import revocation_note
 
-    with suppress(DDSError):
-        if (key := await client.ledger().find(WORKING_KEYS, client.network.key.public)) and key.revoked_epoch >= 0:
-            error.hint = f"the key {key.name} was revoked; 'dds key restore FILE' gives this home its successor"
+    if note := await revocation_note(client.home, client.network.configured_ledger()):
+        error.hint = note
 
 
 @asynccontextmanager

@@ -141,7 +141,7 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
     keeper = None if settings.uploads is None else Keeper(client, settings.uploads, reads_on_demand=settings.reads_on_demand)
     background = [asyncio.create_task(subscriptions.keep_current()), asyncio.create_task(_keep_tidy(client))]
     async with AsyncExitStack() as stack:
-        stack.push_async_callback(_stop, keeper, background)
+        stack.push_async_callback(_stop, keeper, background, is_final=True)
         board_fd, shared, workers = -1, settings.port, None
         if settings.request_log is not None:
             stack.enter_context(logging_to_file(settings.request_log, REQUESTS_LOG))
@@ -242,11 +242,13 @@ async def _keep_tidy(client: ClientSession) -> NoReturn:
             client.disk_cache.tidy()
 
 
-async def _stop(keeper: Keeper | None, background: Sequence[asyncio.Task[NoReturn]]) -> None:
+async def _stop(keeper: Keeper | None, background: Sequence[asyncio.Task[NoReturn]], *, is_final: bool = False) -> None:
     try:
         with suppress(DDSError, TimeoutError):
             if keeper is not None and keeper.current is not None:
                 await within(keeper.writer(), DECISIONS_S)
+        if is_final and keeper is not None and keeper.current is not None:
+            await keeper.current.store.mark_last_point()
     finally:
         await cancel_all(background)
 

@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from aiohttp import web
 
+from dds.client._revoked import revocation_note
 from dds.client.buckets.store import ROOM_BYTES, Store, open_store
 from dds.client.buckets.usage import describe, uploads_of
 from dds.client.results import PutOptions
@@ -23,7 +24,7 @@ from dds.ledger.records import PARAMS
 from dds.primitives._forwarding import or_released_fields
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.units import human_bytes
-from dds.protocol.buckets.errors import Damaged, Outdated
+from dds.protocol.buckets.errors import Damaged, Fenced, Outdated
 from dds.protocol.buckets.frames import under
 from dds.runtime.handover import Gate, Predecessor, Reopen, Restarting
 from dds.runtime.http_server import SharedPort, listening
@@ -91,6 +92,9 @@ class Stores:
     def now_ms(self) -> int:
         return self._client.network.now_ms()
 
+    async def revocation_note(self) -> str:
+        return await revocation_note(self._client.home, self._client.network.configured_ledger())
+
     async def writer(self) -> Store:
         return await self._enter(self._opening())
 
@@ -108,6 +112,11 @@ class Stores:
         stack = AsyncExitStack()
         self._open[store := await stack.enter_async_context(opening)] = stack
         return store
+
+    async def mark_last_point(self) -> None:
+        """Does nothing after a reload, which has closed the store."""
+        for store in [*self._open]:
+            await store.mark_last_point()
 
     async def close(self, *, but: Store | None = None) -> None:
         for store in [each for each in self._open if each is not but]:
@@ -138,7 +147,7 @@ class Hosted:
         appears. A replica follows the writer instead.
 
         Raises:
-            Fenced: another server has taken over. DDSError: the store has failed.
+            Fenced: another server has taken over, or the key is revoked. DDSError: the store has failed.
         """
         if self.stores.settings.is_replica:
             await self._follow(warn)
@@ -149,6 +158,8 @@ class Hosted:
                 await self._watch(warn)
             except Outdated as error:
                 self.obstacle = error
+            except Fenced:
+                raise Fenced(await self.stores.revocation_note()) from None
 
     async def _watch(self, warn: Callable[[str], None]) -> NoReturn:
         reported, expire_at = list[str](), time.monotonic()
@@ -282,6 +293,7 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
         if predecessor is not None:
             await predecessor.release()  # first, or taking over would fail its uploads in progress
         store, obstacle = await stores.first()
+        stack.push_async_callback(stores.mark_last_point)
         stack.push_async_callback(listener.aclose)  # requests end before the store closes
         keys.restore(store)
         default_key = None if settings.is_replica else keys.default(wall_clock_ms())

@@ -9,6 +9,7 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
+from dds.client._revoked import revoked_error
 from dds.client.buckets.packs import BucketPacks, paying
 from dds.client.objects.expiry import RECOVER
 from dds.client.replicated.log.holders import Holders
@@ -141,7 +142,7 @@ async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError 
     """Why a key must no longer write: its heir would never see the changes."""
     key, ring = await ledger.find_many([(WORKING_KEYS, account), (KEY_RINGS, account)])
     if key is not None and key.revoked_epoch >= 0:
-        return ConfigError("this home's key is revoked", hint="to get the new one, run: dds key restore FILE")
+        return revoked_error(key.name)
     if ring is not None and ring.heir:
         return ConfigError("this identity has moved to a working key", hint="run here too: dds key protect --backup FILE")
     return None

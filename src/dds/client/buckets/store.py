@@ -23,6 +23,7 @@ from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
+from dds.client._revoked import revocation_note
 from dds.client.buckets.bodies import Bodies, Body
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.finding import Finder, Found, succession_error
@@ -38,7 +39,7 @@ from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Salvage
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
-from dds.primitives.errors import DDSError, InputError, LimitError, LocalError, NotEnoughNodes, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, InputError, LimitError, LocalError, NotEnoughNodes, UnavailableError
 from dds.primitives.units import MIB
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
 from dds.protocol.buckets.errors import BucketError, Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
@@ -229,6 +230,8 @@ class Store(View):
 
     async def take_over(self, *, upkeep: bool = True, preload: Sequence[KeyRange] | None = None) -> None:
         """Become the writer, for `open_store`. A running writer is fenced only if the whole store is readable."""
+        if note := await revocation_note(self._client.home, self._client.network.configured_ledger()):
+            raise ConfigError(note)  # first: its store may be ruined or expired, and no repair would help
         finder, journal = self._finder, self._journal
         preload = None if preload is None else [*preload, *WRITER_KEYS]
         if (found := await finder.look()) is None and await finder.revive():
@@ -329,6 +332,11 @@ class Store(View):
         self._check_writer()
         await self._checkpoints.make()
         await self._upkeep.round()
+
+    async def mark_last_point(self) -> None:
+        """Call when a server stops: a revocation trusts only restore points, and none follows. A failure is logged."""
+        if self.is_writer and self.failure is None:
+            await self._upkeep.mark_last_point()
 
     # -- settings and buckets ---------------------------------------------------------------------------------------------
 

@@ -25,6 +25,7 @@ from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
 from dds.protocol.buckets.frames import ALL_KEYS, under
 from dds.protocol.buckets.view import View
+from dds.runtime.logs import TOLD
 from dds.wire.buckets import COMPACTED, FORMER, PIECE, Piece
 
 log = logging.getLogger(__name__)
@@ -32,10 +33,12 @@ log = logging.getLogger(__name__)
 ROUND_S: Final = 600.0
 COPY_PAUSE_S: Final = 10.0  # before each attempt to copy the index; the requests that waited for the start go first
 CHECKPOINT_RETRY_S: Final = 10.0
+LAST_POINT_S: Final = 15.0  # how long a stopping server tries to write a restore point
 SCAN_PIECES_MAX: Final = 2000  # scanned between yields to the event loop
 LIMIT_SETTING: Final = "renew-limit"  # the renewal budget's limit, if a server chose it
 LIMIT_BYTES: Final = 16
 NARROW: Final = "some data was stored while nodes were down: keep this server running, which repacks it when enough are back"
+NO_LAST_POINT: Final = "the latest changes may lack a restore point: %s; to try again, start and stop this server"
 NO_HISTORY: Final = "once the log is full, deletions are not recorded for 'dds restore' until the account has tokens again"
 
 
@@ -97,6 +100,19 @@ class Upkeep:
             if self._terms.is_paid:
                 await self._run_task("renewing the buckets", self._renew)
                 await self._run_task("prepaying the index", self._prepay_index)
+
+    async def mark_last_point(self) -> None:
+        if self._points is None or not self._points.is_of_working_key:
+            return
+        try:
+            async with asyncio.timeout(LAST_POINT_S), self._one:
+                while self._journal.changed_stamp:  # a running checkpoint may have begun before the last change
+                    await self._checkpoints.make()
+                await self._points.mark()
+                await self._run_task("prepaying the index", self._prepay_index)
+        except (DDSError, TimeoutError) as error:
+            reason = error.message if isinstance(error, DDSError) else "it took too long"
+            logging.getLogger(TOLD).warning(NO_LAST_POINT, reason)
 
     async def _run_task(self, what: str, work: Callable[[], Awaitable[None]]) -> bool:
         try:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NoReturn, TypeVar
 
+from dds.client._revoked import revocation_note
 from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
 from dds.client.uploads.store import RELEASED_MAX, Uploads, open_uploads
@@ -82,6 +83,8 @@ class Keeper:
                 async with open_uploads(self._client, self._policy, self._preload) as self._uploads:
                     await self._watch(self._uploads)
             except Fenced:
+                if note := await revocation_note(self._client.home, self._client.network.configured_ledger()):
+                    raise UnavailableError(note, taken_over=True) from None
                 message = "another gateway with this identity has taken over the uploads"
                 raise UnavailableError(
                     message, hint="run only one with --uploads; any number can serve reads", taken_over=True

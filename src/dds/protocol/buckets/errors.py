@@ -61,10 +61,10 @@ class MetadataTooLarge(BucketError):
 class Fenced(UnavailableError):
     code = "fenced"
 
-    def __init__(self) -> None:
+    def __init__(self, reason: str = "") -> None:
         super().__init__(
-            "another server with this key has taken over the buckets",
-            hint="use that server, or start this one again to take them back",
+            reason or "another server with this key has taken over the buckets",
+            hint=None if reason else "use that server, or start this one again to take them back",
         )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -114,13 +115,18 @@ def restore(
     restores a working key; if that may have been copied, use 'dds key revoke' instead.
     """
     from dds.storage.homes.key_backup import write_keys
+    from dds.storage.homes.working_key import working_key_of
 
     opened = read_backup(session, file, passphrase_file)
     home = session.open_home(create=True)
     identity = opened.identity
+    former = None if root else working_key_of(home)
     if not root:
         opened = _with_working_key(session, home, opened, name)
     keys = write_keys(home.root, opened, replace=replace)
+    if former is not None and (present := working_key_of(home)) is not None and present.account != former.account:
+        keys = [dataclasses.replace(key, state="replaced") if key.public == present.account else key for key in keys]
+        session.say(f"the key {former.name} was revoked; this home now has its successor")
     rows = [(key.name, key.state, id_text(key.public)) for key in keys]
     data = {"home": str(home.root), "keys": [fields(key) for key in keys], "weak_passphrase": is_weak(opened.passphrase)}
     session.result(data, table(("key", "state", "public key"), rows))

@@ -14,6 +14,7 @@ from dds.apps.cli.common.ledger_session import (
     IDENTITY,
     UNSEEN,
     LedgerSession,
+    UnaskedOption,
     WalletOption,
     YesOption,
     confirm,
@@ -138,9 +139,12 @@ def show(
     """Show an account's balance, escrow, deposit and stake."""
 
     async def work(desk: LedgerSession) -> Holdings:
+        from dds.client._revoked import revocation_note
         from dds.client.objects.sponsoring import sponsorships
         from dds.ledger.records import MOVE_BUDGETS
 
+        if note := await revocation_note(desk.home, desk.client):
+            session.say(f"warning: {note}")
         found = await holdings(desk, desk.key.public if account is None else desk.account(account))
         budget, sponsored = await desk.client.find(MOVE_BUDGETS, found.account), await sponsorships(desk.client, found.account)
         return replace(found, tiering_budget=budget.pool if budget else 0, sponsorships=tuple(sponsored))
@@ -222,6 +226,7 @@ def withdraw(
         ),
     ] = None,
     wallet: WalletOption = None,
+    yes: UnaskedOption = False,
 ) -> None:
     """Withdraw tokens from the download deposit.
 

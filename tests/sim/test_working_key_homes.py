@@ -1,0 +1,94 @@
+"""What commands and servers do and say under a working key, and once it is revoked."""
+
+import asyncio
+
+from dds.harness.sim.tester.uploads import KEYS
+from dds.primitives.errors import UnavailableError
+from tests.sim.test_bucket_undo import FILES, served, write
+from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_inherited_stores import BLOBS, attack, check_uploads, start
+from tests.sim.test_restore import data, now, wait_days
+from tests.sim.test_working_keys import protect
+from tests.support.virtual_time import play
+
+
+def has_remedy(text):
+    return all(each in text for each in ("laptop is revoked", "dds key add laptop", "dds key use"))
+
+
+async def a_key_is_revoked_elsewhere(world):
+    it, me = await begin(world)
+    backup = await protect(it)
+    await me.put("photo", data(1), "--term", "1y")
+    server = await it.buckets.start(it.home)
+    gateway = await it.reading._uploads._start(it.home)
+    assert " revoked" not in await say(it, "list") + await say(it, "wallet show")
+    await it.dds(world.new_host("trusted"), "key revoke laptop --unused", *backup, "--yes")
+    for program in server.program, gateway.program:
+        answer = await world.finish(program, None)
+        assert has_remedy(str(answer)), answer
+    for days in 0, 20:
+        await wait_days(world, days)
+        for command in "list", "wallet show":
+            assert has_remedy(text := await say(it, command)), text
+        for words in ["s3 run"], ["put", it.users.write({"new": data(2)}, "new"), "--yes"]:
+            assert has_remedy(str(answer := await world.dds(it.home, *words))), answer
+    told = await say(it, "key restore", *backup[1:])
+    assert "replaced" in told and "was revoked" in told
+    assert " revoked" not in await say(it, "key restore", *backup[1:]) + await say(it, "list")
+
+
+def test_a_revoked_home_says_how_to_get_the_new_key(tmp_path):
+    play(a_key_is_revoked_elsewhere, tmp_path)
+
+
+async def servers_stop_on_their_first_day(world):
+    async def refuse():
+        raise UnavailableError("no nodes")
+
+    it, me = await begin(world)
+    it.uploads = it.reading._uploads
+    backup = await protect(it)
+    store, call = await start(it)
+    await call(store._upkeep.round())
+    await call(store.create_bucket("media"))
+    await call(write(store, FILES))
+    store._checkpoints.make = refuse
+    await it.buckets.stop()
+    assert "may lack a restore point: no nodes" in it.buckets.server.program.process.stderr.getvalue()
+    counts = []
+    for _ in range(3):
+        store, call = await start(it)
+        counts.append(len(await call(store.points.read())))
+        await it.buckets.stop()
+    assert counts == [1, 2, 2]
+    await it.uploads._start(it.home)
+    await asyncio.sleep(60)  # past its first point
+    for blob in BLOBS:
+        await it.uploads.upload_blob(KEYS[0], blob)
+    await it.uploads.stop()
+    since = await now(world)
+    await world.embed(it.home, "thief").call(attack(it.home.home))
+    it.home = me.home = world.new_host("new-server")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    assert FILES.items() <= (await served(it)).items()
+    await check_uploads(it, me)
+
+
+def test_a_stopping_server_writes_a_restore_point(tmp_path):
+    play(servers_stop_on_their_first_day, tmp_path)
+
+
+async def money_comes_back(world):
+    it, me = await begin(world)
+    await protect(it)
+    await me.put("photo", data(1), "--term", "1y")
+    began_ms = world.now_ms()
+    assert "returns to your root" in await say(it, "rm photo --erase -y")
+    assert world.now_ms() - began_ms < 2000
+    for command in "stake unbond 1", "stake release", "stake drain 0 1", "wallet withdraw", "contract withdraw hot all":
+        await say(it, command, "-y", "--help")
+
+
+def test_an_erasure_is_prompt_and_refunds_the_root_and_withdrawals_accept_yes(tmp_path):
+    play(money_comes_back, tmp_path)
