@@ -2,6 +2,7 @@
 
 import asyncio
 
+import pytest
 from msgspec.structs import replace
 
 from dds.client.session import open_client
@@ -151,3 +152,21 @@ async def two_new_sites_at_once(world):
 
 def test_two_new_sites_never_share_a_spare_address(tmp_path):
     play(two_new_sites_at_once, tmp_path)
+
+
+async def an_erased_site_is_published_anew(world, is_protected, days):
+    it, _ = await begin(world)
+    if is_protected:
+        await protect(it)
+    first = await publish(it, "regretted")
+    await it.dds(it.home, "rm blog --erase --force --yes")
+    await wait_days(world, days)
+    await publish(it, "better")
+    await wait_days(world, 20)
+    assert await shown(it, first) == "better"
+    assert not (await world.dds(world.founder, "get", first["content"], "-o", world.root / "read")).ok
+
+
+@pytest.mark.parametrize(("is_protected", "days"), [(False, 0), (True, 2)])
+def test_an_erased_sites_name_can_be_published_again(tmp_path, is_protected, days):
+    play(an_erased_site_is_published_anew, tmp_path, is_protected, days)

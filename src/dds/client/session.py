@@ -262,8 +262,8 @@ class ClientSession(ContentWriter):
         return replace(found, notes=[*notes, *await self.listing_notes(seen), *found.notes])
 
     async def listing_notes(self, seen: Seen) -> list[str]:
-        from dds.client._revoked import revocation_note
         from dds.client.read.locations import concentration_notes
+        from dds.client.revoked import revocation_note
 
         if seen.terms.books is not None and (note := await revocation_note(self._home, self._paying_ledger())):
             return [note]
@@ -389,7 +389,7 @@ class ClientSession(ContentWriter):
 
 async def _explain_revocation(client: ClientSession, error: DDSError) -> None:
     """A revoked key has no money, so it fails before the ledger can say why."""
-    from dds.client._revoked import revocation_note
+    from dds.client.revoked import revocation_note
 
     if note := await revocation_note(client.home, client.network.configured_ledger()):
         error.hint = note

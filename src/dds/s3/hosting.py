@@ -14,10 +14,10 @@ from typing import Final, NoReturn
 
 from aiohttp import web
 
-from dds.client._revoked import revocation_note
 from dds.client.buckets.store import ROOM_BYTES, Store, open_store
 from dds.client.buckets.usage import describe, uploads_of
 from dds.client.results import PutOptions
+from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
 from dds.client.undo.watch import watching
 from dds.ledger.records import PARAMS

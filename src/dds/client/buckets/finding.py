@@ -9,12 +9,12 @@ import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
 
-from dds.client._revoked import revoked_error
 from dds.client.buckets.packs import BucketPacks, paying
 from dds.client.objects.expiry import RECOVER
 from dds.client.replicated.log.holders import Holders
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain
+from dds.client.revoked import revoked_error
 from dds.client.session import ClientSession
 from dds.ledger.records import KEY_RINGS, WORKING_KEYS
 from dds.ledger_client.client import LedgerClient

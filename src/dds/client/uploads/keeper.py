@@ -8,7 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final, NoReturn, TypeVar
 
-from dds.client._revoked import revocation_note
+from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
 from dds.client.uploads.access import Decisions
 from dds.client.uploads.store import RELEASED_MAX, Uploads, open_uploads

@@ -139,8 +139,8 @@ def show(
     """Show an account's balance, escrow, deposit and stake."""
 
     async def work(desk: LedgerSession) -> Holdings:
-        from dds.client._revoked import revocation_note
         from dds.client.objects.sponsoring import sponsorships
+        from dds.client.revoked import revocation_note
         from dds.ledger.records import MOVE_BUDGETS
 
         if note := await revocation_note(desk.home, desk.client):

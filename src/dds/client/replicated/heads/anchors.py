@@ -18,7 +18,7 @@ from dds.client.results import PutOptions, PutResult
 from dds.content.anchors import find_anchor
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import NotEnoughNodes, UnavailableError
+from dds.primitives.errors import NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.protocol._references import anchor_reference
 from dds.protocol.group import Group
@@ -64,7 +64,10 @@ class Anchors:
             if not await self.revive(key.label + ANCHOR_ENDING, Room(key.public), like.term, until_ms):
                 await self._put(key, like)
         else:
-            await self.extend(key.label, anchor.content, like.term, until_ms)
+            try:
+                await self.extend(key.label, anchor.content, like.term, until_ms)
+            except NotFoundError:  # an erasure has withdrawn its manifest; a put signs another for the same segment
+                await self._put(key, replace(like, until_ms_min=max(like.until_ms_min, until_ms or 0)))
 
     async def claimed(self, anchor: SegmentID, like: PutOptions, key: bytes = b"") -> Lookup[Group]:
         """Find an anchor without a ledger, before one with the geometry of `like` is stored in its place."""

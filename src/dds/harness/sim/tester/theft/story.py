@@ -64,7 +64,7 @@ class Theft(Stage):
         world.history.counts["thefts undone"] += 1
 
     async def _store_all_kinds(self, user: User, site: str) -> None:
-        await self._store(user, self._file(), "--term", "10y")
+        await self._store(user, self._file(), "--public", "--term", "10y")  # its name may have been a private one
         await self._store(user, self._users.tree(), "--private", *YEAR)
         await self._store(user, self._file(SMALL_BYTES[2]), "--append-log", "--private")
         promised = user.promises.sites.setdefault(site, Site(name=site))
