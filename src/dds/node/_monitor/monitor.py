@@ -90,6 +90,7 @@ class Monitor(Part):
         self.stats, self.disk_bytes = node.store.stats(), node.config.capacity_bytes
         self._found: dict[str, list[Finding]] = {}  # by source
         self._notices: dict[str, list[Finding]] = {PROCESS: []}
+        self._told_pause: bool | None = None  # stands in for the standing until that is read again
         self._standing: NodeStanding | None = None
         self._due_s: dict[str, float] = {}
         self._saved_bytes, self._logged, self._is_unheard = 0, Verdict().text(), False
@@ -250,6 +251,7 @@ class Monitor(Part):
                 intended = {"price": self.is_paused or is_filling, "capacity": self._is_shrinking}
                 self._found |= {"ledger": [], "standing": [each for each in found.findings() if not intended.get(each.code)]}
             if found.node is not None and self._must_tell_pause():
+                self._told_pause = self.is_paused
                 with suppress(LedgerRefused):  # congested: the next check tries again
                     await self._ledger.submit(self._node.key, PauseIntake(found.node.number, self.is_paused))
                 self._standing = None
@@ -279,7 +281,9 @@ class Monitor(Part):
         return self._node.stores and (is_full or bool(self.traffic.reached()) or self._is_shrinking)
 
     def _must_tell_pause(self) -> bool:
-        if (found := self._standing) is None or found.node is None or found.rules < Rules.V9:
+        if (found := self._standing) is None:
+            return self._told_pause not in (None, self.is_paused)
+        if found.node is None or found.rules < Rules.V9:
             return False
         return self.is_paused != (found.standing is not None and found.standing.is_paused)
 

@@ -22,7 +22,7 @@ from dds.primitives.ids import id_text
 from dds.storage.client_state.catalog import Catalog
 
 THEFT: Final = "theft"  # as a story
-THEFT_CHANCE: Final = 0.15  # that an unguided run on a small network ends with it
+THEFT_CHANCE: Final = 0.5  # that an unguided run on a small network, without a prelude, ends with it
 NAME: Final = "laptop"
 KILLS_MAX: Final = 2  # of one succession
 KILL_TRIPS_MAX: Final = 400  # one-way trips between regions; a succession takes about as many
