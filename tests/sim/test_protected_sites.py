@@ -142,6 +142,20 @@ def test_a_build_key_outlasts_protect_but_not_a_key_that_could_sign_for_it(tmp_p
     play(build_keys, tmp_path)
 
 
+async def the_root_has_published_beside_a_build_key(world):
+    it, _ = await begin(world, 3)
+    blog = await publish(it, "one", "--keep", 1)
+    await it.dds(it.home, "site key blog --budget 1")
+    await publish(it, "two")
+    backup = await protect(it)
+    await it.dds(it.home, "key revoke laptop --since", await now(world), *backup, "--yes")
+    assert await shown(it, blog) == "two"
+
+
+def test_a_revocation_keeps_the_version_that_was_live_when_the_home_was_protected(tmp_path):
+    play(the_root_has_published_beside_a_build_key, tmp_path)
+
+
 async def two_new_sites_at_once(world):
     it, _ = await begin(world)
     await protect(it)

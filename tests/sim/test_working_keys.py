@@ -11,6 +11,7 @@ from dds.client.keys import objects
 from dds.client.replicated.log.logs import Logs
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
+from dds.harness.sim.tester._leaps import delete_expired_in_leaps
 from dds.harness.sim.tester.theft import catalog
 from dds.harness.sim.tester.theft.story import with_client
 from dds.ledger_client.client import LedgerClient
@@ -335,3 +336,20 @@ async def the_log_of_posts_has_a_gap(world):
 
 def test_a_gap_in_the_log_is_waited_for_and_costs_no_other_post(tmp_path):
     play(the_log_of_posts_has_a_gap, tmp_path)
+
+
+async def nodes_are_deleting_an_expired_object(world):
+    it, me = await begin(world, 3)
+    await me.put("kept", data(1), "--term", "1y")
+    await it.dds(it.home, "renew --auto off")
+    await me.put("expired", data(2), "--term", "1d")
+    delete_expired_in_leaps(world)
+    await wait_days(world, 5)
+    await world.leap(15 * 86_400)
+    notes = (await it.dds(it.home, "key protect", *await back_up(it), "--yes"))["notes"]
+    assert "expired: its term has ended, and its holders are deleting it" in notes, notes
+    assert await me.get("kept") == data(1)
+
+
+def test_an_expired_object_does_not_block_protecting(tmp_path):
+    play(nodes_are_deleting_an_expired_object, tmp_path)

@@ -220,10 +220,16 @@ class _Page:
         lacking = {withdrawal_name(each): cid for cid, each in self.manifests.items() if cid not in keepers}
         withdrawn = await self._keepers(lacking)
         for cid in lacking.values():
-            too_few = NotEnoughNodes("too few of its holders have taken its new manifest")
-            self.failed[cid] = NotFoundError("it was erased") if cid in withdrawn else too_few
+            self.failed[cid] = NotFoundError("it was erased") if cid in withdrawn else self._why_refused(cid)
         await self.succession.new.network.announce_all(keepers)
         return {cid: self._entry(self.manifests[cid], nodes) for cid, nodes in keepers.items()}
+
+    def _why_refused(self, content: CID) -> DDSError:
+        """Nodes still serve a share from their trash, but take no manifest for it."""
+        has_ended = not all(self.succession.estate.entries[at].sponsors for at in self.needs[content])
+        if has_ended and not any(self._silences[node] for node in self._holders(self.manifests[content])):
+            return NotFoundError("its term has ended, and its holders are deleting it")
+        return NotEnoughNodes("too few of its holders have taken its new manifest")
 
     def _entry(self, said: Manifest, keepers: Sequence[NodeID]) -> Entry:
         needs = pack_needs(self.needs[said.content])

@@ -19,7 +19,7 @@ from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
 from dds.client.sites.delegation import SPARES, claimant, find_delegation, spare_label
-from dds.client.sites.site_head import SiteHead, commit_head, is_site_name, label_of, read_head, site_key
+from dds.client.sites.site_head import SiteHead, commit_head, is_site_name, label_of, mark_head, read_head, site_key
 from dds.client.stores.packs import anchor_ends_ms
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, NotFoundError
@@ -118,6 +118,8 @@ class _Handover:
         if builder is not None and not succession.is_revocation:
             built = self._built_head(builder)
             await register(new.ledger(), succession.root, self.name, history.build_salt)
+            # A revocation reads none of the root's points, and an older release has written none.
+            await mark_head(new, await read_head(new, built))
             await succession.keep({cid: each for cid, each in succession.entries.items() if cid == built.anchor.content})
         else:
             history = await self._move_history(builder, removal)

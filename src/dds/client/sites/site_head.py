@@ -177,14 +177,19 @@ async def write_head(
     return SiteHead(head.key, record, history, head.delegation)
 
 
+async def mark_head(client: ClientSession, head: SiteHead) -> None:
+    """Write a restore point of a head that a revocable key signs."""
+    points = RestorePoints(client.network, head.key.name)
+    if head.record is not None and head.history.parent and await points.is_supported():
+        await points.mark(encode(SitePoint(head.record.sequence, head.ttl_s, head.history.abridged)))
+
+
 async def commit_head(client: ClientSession, head: SiteHead, history: History, ttl_s: int | None = None) -> SiteHead:
     """As `write_head`. A head that a revocable key signs also gets a restore point, which the ledger refuses to a revoked key.
     So a publication is either included in a revocation or fails.
     """
     after = await write_head(client, head, history, ttl_s)
-    assert after.record is not None
-    if history.parent and await (points := RestorePoints(client.network, head.key.name)).is_supported():
-        await points.mark(encode(SitePoint(after.record.sequence, after.ttl_s, history.abridged)))
+    await mark_head(client, after)
     if head.delegation is not None:  # the address may be new, or have new holders
         address = await client.heads.offer(PublicHead(head.key.label, head.delegation.address), head.delegation.record)
         if address.path != f"/ipns/{head.key.name}":

@@ -73,4 +73,5 @@ def _sponsors(state: State, old: Segment, funds: int, present_end: int) -> tuple
         entry = SponsorEntry(each.contract, each.stripes, each.price, begins, begins + epochs, prepaid, reserve)
         sponsors.append(replace(entry, from_account=prepaid + reserve))
         count_sponsored(state, each.contract, 1, size)
-    return tuple(sponsors)
+    # They all begin now, so MoveSegments takes each for a thief's copy of those before it: the longest must come first.
+    return tuple(sorted(sponsors, key=lambda each: -each.end_epoch))
