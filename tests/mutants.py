@@ -299,7 +299,7 @@ def judge(mutant: Mutant, workspace: Workspace, deadline: float) -> Verdict:
             return Verdict(mutant, *workspace.simulate(mutant, deadline), monotonic() - began)
         outcome, by = workspace.test(mutant.tests, TIMEOUT_S, deadline)
         if outcome in (SURVIVED, BROKEN):  # or the tests named are gone: then they are no hint any more
-            outcome, by = workspace.test(all_tests(), TIMEOUT_S, deadline)
+            outcome, by = workspace.test(all_tests(), 5 * TIMEOUT_S, deadline)  # or a busy machine would hide a survivor
         return Verdict(mutant, outcome, by, monotonic() - began)
     return Verdict(mutant, UNFINISHED, "its time ran out", monotonic() - began)
 

@@ -10,6 +10,8 @@ from dds.harness.sim.tester.world import DAY_S
 from dds.ledger import machine
 from dds.ledger.rules import witnesses
 from dds.primitives.cid import parse_cid
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_state import SyncState
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -54,6 +56,10 @@ async def erased_in_time(world, is_new_home):
     assert pack == 1, "so an earlier segment has the first post too"
     await it.dds(it.home, "catalog sync")
     home = await it.users.restore(it.owner) if is_new_home else it.home  # a new one has not seen the repack
+    await it.dds(home, "list")
+    with Catalog(home.home.catalog_file) as catalog:  # nodes name the earlier segment too, but only while they answer
+        (entry,) = SyncState(catalog.database).entries([parse_cid(posts[0])]).values()
+    assert entry.former
     erased = []
     for seed, content in enumerate([expired, ending, prepaid, posts[0]]):
         date_ms = (await it.dds(home, "rm", content, "--erase", "--yes"))["gone_by_ms"]

@@ -16,7 +16,7 @@ NAMES: Final = ("blog", "blog", "blog", "notes")
 class Sites:
     def __init__(self, users: Users) -> None:
         self._users, self._world, self._random = users, users.world, users.random
-        self._builders: dict[Site, Host] = {}
+        self._builders = users.builders
 
     def _pick(self) -> tuple[Site, Host]:
         (user, home), name = self._users.pick(), self._random.choice(NAMES)

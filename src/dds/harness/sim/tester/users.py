@@ -18,7 +18,7 @@ from dds.harness.sim.tester._library import Library
 from dds.harness.sim.tester._options import OPTION_CHANCE, draw_options
 from dds.harness.sim.tester._outcomes import check_refusal
 from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.oracle import Files, Promises
+from dds.harness.sim.tester.oracle import Files, Promises, Site
 from dds.harness.sim.tester.world import Answer, Host, World
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB
@@ -66,6 +66,7 @@ class Users:
     def __init__(self, world: World) -> None:
         self.world, self.random = world, world.random
         self.all: list[User] = []
+        self.builders: dict[Site, Host] = {}  # the homes of build keys
         self.kill_chance, self.terms = 0.0, TERMS
         self.python_chance = self.pool_chance = 0.0
         self.variety: Random | None = None  # draws further options, and removals by name

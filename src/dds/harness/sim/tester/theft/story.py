@@ -112,6 +112,8 @@ class Theft(Stage):
 
         user.lose_records()
         await self._despite_kills(revoke)
+        for site in user.promises.sites.values():  # their build keys are revoked too
+            self._users.builders.pop(site, None)
         user.account = id_text(user.homes[0].home.identity().public)
         await self.dds(user.homes[0], "key fund", NAME, "1", *user.root_options)
         require(await self._world.pay(user.account))
