@@ -12,9 +12,10 @@ from dds.client.replicated.log.logs import Logs
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
 from dds.harness.sim.tester._leaps import delete_expired_in_leaps
-from dds.harness.sim.tester.theft import catalog
+from dds.harness.sim.tester.theft import catalog, manifests
 from dds.harness.sim.tester.theft.story import with_client
 from dds.ledger_client.client import LedgerClient
+from dds.primitives.cid import parse_cid
 from dds.primitives.errors import LogIncomplete, NotEnoughNodes, UnavailableError
 from dds.primitives.money import TOKEN
 from dds.storage.client_state.catalog import Catalog
@@ -342,14 +343,24 @@ async def nodes_are_deleting_an_expired_object(world):
     it, me = await begin(world, 3)
     await me.put("kept", data(1), "--term", "1y")
     await it.dds(it.home, "renew --auto off")
-    await me.put("expired", data(2), "--term", "1d")
+    expired = await it.dds(
+        it.home, "put", it.users.write({"expired/a": data(2)}, "folder") / "expired", "--term", "1d", "--yes"
+    )
     delete_expired_in_leaps(world)
     await wait_days(world, 5)
     await world.leap(15 * 86_400)
-    notes = (await it.dds(it.home, "key protect", *await back_up(it), "--yes"))["notes"]
+    backup = await back_up(it)
+    notes = (await it.dds(it.home, "key protect", *backup, "--yes"))["notes"]
     assert "expired: its term has ended, and its holders are deleting it" in notes, notes
+    await wait_days(world, 20)
+    since = await now(world)
+    forged = [parse_cid(expired["content"])]
+    await world.embed(it.home, "thief").call(
+        with_client(it.home, lambda client: manifests.attack(client, forged, world.random))
+    )
+    await it.dds(it.home, "key revoke main --since", since, *backup, "--yes")
     assert await me.get("kept") == data(1)
 
 
-def test_an_expired_object_does_not_block_protecting(tmp_path):
+def test_an_expired_object_blocks_no_succession(tmp_path):
     play(nodes_are_deleting_an_expired_object, tmp_path)

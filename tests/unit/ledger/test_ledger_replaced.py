@@ -2,13 +2,13 @@
 
 import pytest
 
-from dds.ledger.records import REPLACED, SEGMENTS, recovery_id, reservation_id
+from dds.ledger.records import REPLACED, SEGMENTS, Course, contract_id, recovery_id, reservation_id
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_storage import RECORD, ROOT, SLOT
 from tests.unit.ledger.test_ledger_keys import HEIR, KEY, PARTS, has, prepay, protected, succeed
 from tests.unit.ledger.test_ledger_notice import NOTICE, YEAR, wait
-from tests.unit.ledger.test_ledger_payments import ONE, payment
+from tests.unit.ledger.test_ledger_payments import ONE, PRICE_MAX, payment
 
 NOISE = sha256(b"noise")
 
@@ -71,6 +71,20 @@ def test_after_the_notice_the_key_is_repaid_no_more_than_it_has_paid(term):
     wait(ledger, 1)
     assert money - paid // 5 < has(ledger, KEY) < money
     assert (has(ledger, ledger.anna) > paid, ledger.state.find(REPLACED, ONE)) == (term < YEAR, None)
+
+
+def test_the_longest_of_the_restored_sponsorships_is_not_taken_for_a_thiefs():
+    ledger = protected()
+    ledger.ok(KEY, wire.OpenContract("hot", 1, 1, YEAR, PRICE_MAX, 0))
+    ledger.ok(KEY, payment(wire.Prepay(contract_id(KEY.public, "hot"), PARTS), term_epochs=2 * YEAR))
+    old = ledger.segment()
+    assert old.sponsors[0].end_epoch < old.sponsors[1].end_epoch
+    wait(ledger, 1)
+    reencode(ledger)
+    restore(ledger, old)
+    assert [each.end_epoch for each in ledger.segment().sponsors if each.course != Course.LEAVING] == [
+        old.sponsors[1].end_epoch
+    ]
 
 
 def test_nobody_else_pays_for_an_encoding_that_may_be_taken_back():

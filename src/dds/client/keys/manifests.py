@@ -26,7 +26,7 @@ from dds.client.read.content_stat import Usage
 from dds.client.session import ClientSession
 from dds.client.transfer.manifest import takes_manifest
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, NotEnoughNodes, NotFoundError, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol._replacement import paying
@@ -186,6 +186,8 @@ class _Page:
                 work = Rebuilding(estate, content, allowed, listed, is_unverified)
                 manifest, bodies = await work.run(is_partial=hint is not None and hint.is_partial and has_all)
             except DDSError as error:
+                if isinstance(error, FormatError) and not unread and not allowed.isdisjoint(estate.late):
+                    return  # no earlier segment has it, and a thief's claim must not block the end
                 self.failed[content] = NotEnoughNodes(outages[unread[0]].message) if unread else error
                 return
             bits = _bits([*bodies, manifest.meta])

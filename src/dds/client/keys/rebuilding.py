@@ -70,6 +70,9 @@ class Rebuilding:
         sums = await asyncio.to_thread(dag.run, top, self._add_run)
         if not self._runs or (dag.missing_count and not is_partial):
             raise NotFoundError("it is in no segment that the key has paid for, or only in part")
+        at = self._places[top]
+        if self.listed and at not in self.listed and at in self.estate.late and top not in self._inner:
+            await self._fetch(at, [self._entry(top)])  # or a thief's noise would pass for an object that has expired
         root = self._inner.get(self.content)
         manifest = Manifest(
             content=self.content,

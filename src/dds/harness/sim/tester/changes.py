@@ -26,6 +26,7 @@ PRICE_FACTORS: Final = (0.25, 4)
 
 class Changes:
     def __init__(self, users: Users, faults: Faults) -> None:
+        self.has_new_prices = False  # which may be above the users' limits
         self._users, self._faults = users, faults
         self._world, self._random, self._note = users.world, users.random, users.world.history.note
 
@@ -81,6 +82,7 @@ class Changes:
 
     async def prices(self) -> None:
         self._faults.has_changed = True
+        self.has_new_prices = True
         price = int(Params().price_start * self._random.choice(PRICE_FACTORS))
         for number in range(min(self._world.founding_nodes, JOINING_MAX)):
             await self._world.dds(

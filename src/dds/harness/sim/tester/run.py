@@ -297,7 +297,7 @@ class Run:
 
     def _draws_theft(self) -> bool:
         is_plain = self._rules >= Rules.V10 and self._prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
-        is_possible = self._is_unguided and is_plain and self._users.all[0].is_backed_up
+        is_possible = self._is_unguided and is_plain and self._users.all[0].is_backed_up and not self._changes.has_new_prices
         return is_possible and self._users.stream(THEFT).random() < THEFT_CHANCE
 
     async def _long_work(self, story: str, invariants: Invariants) -> None:
