@@ -44,6 +44,10 @@ class Theft(Stage):
         await self._write_points(user)
         await world.pass_epochs(1)
         dates = await self._dates(user.homes[0])
+        ended = {content for (_, content), until_ms in dates.items() if until_ms < world.now_ms()}
+        expired = [
+            each for each in user.promises.objects.values() if each.content in ended and not each.is_promised(world.now_ms())
+        ]
         moment = await moment_of(world)
         thief = world.new_host("thief")
         shutil.copytree(user.homes[0].home.root, thief.home.root, symlinks=True)
@@ -60,6 +64,8 @@ class Theft(Stage):
         for named, until_ms in dates.items():
             expect(until_ms < world.now_ms() or now.get(named, 0) + SLACK_MS >= until_ms, f"{named} has lost prepaid time")
         await self._reading.check(user, must_succeed=True)
+        for each in expired:  # as `catalog check` advises, which releases none of the thief's segments until then
+            await self._remove(user, user.homes[0], each)
         await work()
         world.history.counts["thefts undone"] += 1
 
