@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
+from itertools import islice
 from multiprocessing import get_context
 from pathlib import Path
 from statistics import median
@@ -232,7 +233,7 @@ def _boundaries(replica: Replica, genesis: Genesis) -> Iterator[Row]:
 
 
 def _proofs(replica: Replica) -> Iterator[Row]:
-    keys = [key for number in range(64) for key in replica._tree._bucket(number * 1000)][:PROOFS]
+    keys = list(islice((key for number in range(64_000) for key in replica._tree._bucket(number)), PROOFS))
     began = time.perf_counter()
     proven = [(key, replica.get(key), replica.prove(key)) for key in keys]
     built_s = (time.perf_counter() - began) / len(keys)

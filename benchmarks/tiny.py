@@ -51,7 +51,7 @@ TINY: Final[dict[str, Call | str]] = {
     "edge": Call("run", OBJECTS=1),
     "findable": Call("run", 10, 16, SAMPLE=4, SETTLE_S=1, IDLE_S=1),
     "findable_simulated": Call("run", 300, 20, WAVES=1, SAMPLES=4),
-    "gateway": Call("run", FILE_BYTES=2 * MIB, FILES_EACH=2, PAGES_EACH=50, PAIRS=1, SLOW_READERS=10, FIRSTS=1),
+    "gateway": Call("run", FILE_BYTES=2 * MIB, FILES_EACH=200, PAGES_EACH=1000, PAIRS=1, SLOW_READERS=10, FIRSTS=1),
     "healing_story": "",
     "hints": Call("run", 16, 16, PACK_POSTS=8, SETTLE_S=1, IDLE_S=1),
     "home_line": "250 1",  # with fewer segments, its three kills alone repeat over 5 %
@@ -80,7 +80,7 @@ TINY: Final[dict[str, Call | str]] = {
     "placement": Call("run", CANDIDATES=500, RUNS=1),
     "posts": Call("run", 10, ALONE=1, APPENDS=8),
     "proofs": Call("run", FRAGMENTS=2),
-    "repair": Call("run", MIB, FILE_BYTES=10 * MIB, SLICES=1),
+    "repair": Call("run", MIB, FILE_BYTES=10 * MIB, SLICES=1, SLICE_S=0.005),
     "scale": Call("run", [20, 40], EPOCHS=2),
     "second_put": Call("run", SIZE_BYTES=MIB),
     "sizes": "--count 2 --max-bytes 1MB --no-edges",
