@@ -339,6 +339,29 @@ def test_a_gap_in_the_log_is_waited_for_and_costs_no_other_post(tmp_path):
     play(the_log_of_posts_has_a_gap, tmp_path)
 
 
+async def the_last_packing_fails(world):
+    it, me = await begin(world, 3)
+    await me.put("post", data(1, 900), "--append-log")
+    words = "key protect", *await back_up(it), "--yes"
+    inherit = Posts.inherit
+    calls = []
+
+    async def only_once(*arguments):
+        calls.append(arguments)
+        if len(calls) > 1:
+            raise UnavailableError("congested")
+        return await inherit(*arguments)
+
+    with patch.object(Posts, "inherit", only_once):
+        assert "congested" in (await world.dds(it.home, *words)).error
+    await it.dds(it.home, *words)
+    assert await me.get("post") == data(1, 900)
+
+
+def test_protecting_is_unfinished_until_the_last_posts_are_packed(tmp_path):
+    play(the_last_packing_fails, tmp_path)
+
+
 async def nodes_are_deleting_an_expired_object(world):
     it, me = await begin(world, 3)
     await me.put("kept", data(1), "--term", "1y")

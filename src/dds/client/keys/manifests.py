@@ -32,8 +32,7 @@ from dds.primitives.keys import SigningKey
 from dds.protocol._replacement import paying
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.term_records import Need, pack_needs, unpack_needs
-from dds.storage.fragments.manifest_anchors import anchors_of
-from dds.storage.fragments.manifest_order import named_segments
+from dds.storage.fragments.manifest_order import anchors_of, named_segments
 from dds.wire._withdrawals import withdrawal_name, withdrawal_of
 from dds.wire.annotations import Annotation, Purpose
 from dds.wire.catalog import Entry

@@ -29,8 +29,10 @@ from dds.primitives.errors import (
     InsufficientBalance,
     LinkDown,
     NotEnoughNodes,
+    OverLimit,
     RemoteError,
     StorageError,
+    UnavailableError,
 )
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted
@@ -215,7 +217,11 @@ async def _pack_posts(succession: Succession, records: Sequence[Logged]) -> None
         anchor_ms = max([anchor_ms, *(each.entry.ends_ms for each in posts)])
     else:  # a forged record must not rename or extend a true object
         posts = await asyncio.to_thread(lambda: [each for each in posts if not succession.new.catalog.content(each.content)])
-    refused = await succession.new.posts.inherit(posts, anchor_ms)
+    try:
+        refused = await succession.new.posts.inherit(posts, anchor_ms)
+    except (UnavailableError, OverLimit) as error:  # the log has their only copies, so it must stay
+        succession.problems.append(f"{POSTS_LOG}: {error.message}")
+        return
     succession.problems += [f"{each.entry.name[:80]}: nodes withhold or refuse it" for each in refused]
     if succession.since_ms is not None:
         _note_later(succession, [f"{each.entry.name[:80]} ({cid_text(each.content)})" for each in posts])

@@ -273,14 +273,19 @@ async def _run_steps(home: Home, succession: Succession, options: Options, *, is
     options.on_step("storing the catalog")
     await new.dates()  # the catalog is paid for as long as the ledger says that the objects are
     succession.notes += (await new.catalog_sync.sync(with_point=True)).notes
-    if succession.problems and not options.give_up_unreachable:
+    _require_complete(succession)
+    await objects.release_obsolete(succession)
+    if succession.since_ms is None and not is_finished:
+        await objects.empty_posts(succession)
+        _require_complete(succession)
+
+
+def _require_complete(succession: Succession) -> None:
+    if succession.problems and not succession.gives_up:
         raise UnavailableError(
             f"not everything could be taken over: {'; '.join(succession.problems[:PROBLEMS_SHOWN_MAX])}",
             hint="wait until more nodes are online, or pass --give-up-unreachable",
         )
-    await objects.release_obsolete(succession)
-    if succession.since_ms is None and not is_finished:
-        await objects.empty_posts(succession)
 
 
 def _local_catalog(home: Home, key: SigningKey) -> tuple[Changes, Changes]:

@@ -203,6 +203,7 @@ class _Store:
     async def _add_later(self, index: InheritedIndex, points: Sequence[Point]) -> None:
         succession = self._succession
         secret = self._old.signer.seed
+        known = len(succession.problems)
         for point in points[:: len(points) // LATER_POINTS_MAX + 1]:
             async with distrusting(succession, f"a later restore point of {self._title}"):
                 await index.add_later(wire.decode(PointNote, point.note).layers)
@@ -219,6 +220,8 @@ class _Store:
                     layers = [each.content for each in wire.root_of(secret, seen.note).layers]
                 sealed = wire.from_records(each.data for each in seen.records)
                 await index.add_later(layers, (wire.commit_of(secret, each) for each in sealed))
+        if len(succession.problems) > known:  # once the heir's log has its root, no repetition reads these again
+            missing.append("what was stored after the restore point")
         self._give_up(missing)
         if counts := [f"{count:,} in {bucket}" for bucket, count in sorted(index.added.items())]:
             succession.notes.append(

@@ -9,8 +9,7 @@ Source: docs/spec/manifest.md, "Reconciling".
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
-from itertools import islice
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from dds.primitives.cid import CID
@@ -23,6 +22,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.heirs import heirs_of
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.manifest_order import anchors_of as anchors_of
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
@@ -46,17 +46,6 @@ class Anchored(NamedTuple):
     publisher: bytes
     created_ms: int
     blob: Blob
-
-
-def anchors_of(manifest: Manifest, is_held: Callable[[SegmentID], bool]) -> set[SegmentID]:
-    """Return the segments that puts send a manifest to: its first, its last, and that of its root block. On a node that holds
-    none of these, add the first one that it does hold.
-    """
-    named, body = named_segments(manifest), manifest.body
-    anchors = {*named[:1], *named[-1:], *(body.segments[run.segment].segment_id for run in body.runs[-1:])}
-    if not any(map(is_held, anchors)):
-        anchors.update(islice(filter(is_held, named), 1))
-    return anchors
 
 
 def catch_up(store: FragmentStore) -> bool:
