@@ -80,7 +80,7 @@ TINY: Final[dict[str, Call | str]] = {
     "placement": Call("run", CANDIDATES=500, RUNS=1),
     "posts": Call("run", 10, ALONE=1, APPENDS=8),
     "proofs": Call("run", FRAGMENTS=2),
-    "repair": Call("run", MIB, FILE_BYTES=10 * MIB, SLICES=1, SLICE_S=0.005),
+    "repair": Call("run", 24 * MIB, FILE_BYTES=10 * MIB, SLICES=1, SLICE_S=0.02),  # enough for three repairs
     "scale": Call("run", [20, 40], EPOCHS=2),
     "second_put": Call("run", SIZE_BYTES=MIB),
     "sizes": "--count 2 --max-bytes 1MB --no-edges",
