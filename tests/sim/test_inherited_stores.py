@@ -132,6 +132,8 @@ async def stores_come_back_after_a_theft(world):
     it.home = me.home = world.new_host("new-server")
     done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     assert await grades(world, stolen) == ["fail"]
+    for words in "the buckets: restored as at the restore point of", "4 buckets: media, ", "media/planted":
+        assert any(words in note for note in done["notes"]), done["notes"]
     await wait_days(world, 3)
     store, call = await start(it)
     found = await call(everything(store))

@@ -1,14 +1,17 @@
 """What commands and servers do and say under a working key, and once it is revoked."""
 
 import asyncio
+from unittest.mock import patch
 
+from dds.client.keys import objects
 from dds.harness.sim.tester.uploads import KEYS
 from dds.primitives.errors import UnavailableError
+from dds.primitives.ids import id_text
 from tests.sim.test_bucket_undo import FILES, served, write
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_inherited_stores import BLOBS, attack, check_uploads, start
 from tests.sim.test_restore import data, now, wait_days
-from tests.sim.test_working_keys import protect
+from tests.sim.test_working_keys import back_up, files_with, protect
 from tests.support.virtual_time import play
 
 
@@ -40,6 +43,62 @@ async def a_key_is_revoked_elsewhere(world):
 
 def test_a_revoked_home_says_how_to_get_the_new_key(tmp_path):
     play(a_key_is_revoked_elsewhere, tmp_path)
+
+
+async def a_new_home_was_used_before_the_revocation(world):
+    it, me = await begin(world)
+    await me.put("photo", data(1), "--term", "1y")
+    backup = await protect(it)
+    it.home = me.home = world.new_host("new-laptop")
+    await say(it, "key revoke labtop --unused", *backup, "--yes", status=3)
+    assert await me.names() == []
+    unused = it.home.home.identity().seed
+    assert (await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes"))["is_installed"]
+    assert await me.get("photo") == data(1)
+    assert [each.name for each in files_with(unused, it.home.home.root)] == ["identity.key.replaced-1"]
+
+    world.connect(funded := world.new_host("friend"))
+    own = funded.home.identity().public
+    await it.dds(it.home, "wallet send", id_text(own), 1, "--yes")
+    it.home = funded
+    assert "dds key restore FILE --name laptop" in await say(it, "key revoke laptop --unused", *backup, "--yes")
+    assert funded.home.identity().public == own
+
+
+def test_a_revocation_replaces_a_homes_identity_only_if_that_is_unused(tmp_path):
+    play(a_new_home_was_used_before_the_revocation, tmp_path)
+
+
+async def the_first_revocation_names_too_late_a_time(world):
+    it, me = await begin(world)
+    backup = await protect(it)
+    await me.put("photo", data(1), "--term", "1y")
+    safe = await now(world)
+    await me.rm("photo", "--erase")
+    await it.dds(it.home, "catalog sync")
+    it.home = me.home = world.new_host("new-laptop")
+    assert "as at the restore point of" in await say(it, "key revoke laptop --since", await now(world), *backup, "--yes")
+    assert "dds restore --at TIME --erased" in await say(it, "key revoke laptop --since", safe, *backup, "--yes")
+    assert await me.names() == []
+    await it.dds(it.home, "restore --at", safe, "--erased", "--yes")
+    assert await me.get("photo") == data(1)
+
+
+def test_a_second_revocation_says_how_to_go_further_back(tmp_path):
+    play(the_first_revocation_names_too_late_a_time, tmp_path)
+
+
+async def protecting_is_interrupted(world):
+    it, _ = await begin(world)
+    backup = await back_up(it)
+    with patch.object(objects, "inherit_catalog", side_effect=UnavailableError("offline")):
+        await say(it, "key protect", *backup, "--yes", status=4)
+    refused = await world.dds(it.home, "put", it.users.write({"": data(1)}, "late"), "--yes")
+    assert not refused.ok and "dds key protect --backup FILE" in refused.stderr, refused
+
+
+def test_a_put_after_an_unfinished_protect_names_the_remedy(tmp_path):
+    play(protecting_is_interrupted, tmp_path)
 
 
 async def servers_stop_on_their_first_day(world):

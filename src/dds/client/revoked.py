@@ -1,4 +1,4 @@
-"""Tells the user of a revoked working key why it no longer works, and how to get its successor."""
+"""Tells the user of a key that has an heir why it no longer works, and how to get that heir."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from dds.ledger.records import WORKING_KEYS
+from dds.ledger.records import KEY_RINGS, WORKING_KEYS
 from dds.primitives.errors import ConfigError, DDSError
 from dds.storage.homes.working_key import working_key_of
 
@@ -17,19 +17,25 @@ if TYPE_CHECKING:
 LEDGER_TIMEOUT_S: Final = 5.0
 
 
-def revoked_error(name: str) -> ConfigError:
-    """The hint keeps the root's backup away from this machine, which may have been broken into."""
-    hint = f"on a trusted machine, run 'dds key add {name} --backup FILE > new.key'; then here: dds key use new.key"
-    return ConfigError(f"this home's key {name} is revoked", hint=hint)
+async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError | None:
+    """Why a key must no longer write: its heir would never see the changes."""
+    key, ring = await ledger.find_many([(WORKING_KEYS, account), (KEY_RINGS, account)])
+    if key is not None and key.revoked_epoch >= 0:
+        # The hint keeps the root's backup away from this machine, which may have been broken into.
+        hint = f"on a trusted machine, run 'dds key add {key.name} --backup FILE > new.key'; then here: dds key use new.key"
+        return ConfigError(f"this home's key {key.name} is revoked", hint=hint)
+    if ring is not None and ring.heir:
+        hint = "to finish that in this home, run: dds key protect --backup FILE"
+        return ConfigError("this identity has moved to a working key", hint=hint)
+    return None
 
 
-async def revocation_note(home: Home, ledger: LedgerClient | None) -> str:
-    """Empty unless the ledger says that the home's key is revoked. A home with a root asks nothing."""
+async def revocation_note(home: Home, ledger: LedgerClient | None, *, has_failed: bool = False) -> str:
+    """Empty unless the ledger says that the home's key has an heir. A home with a root asks only after a failure."""
     with suppress(DDSError, TimeoutError):
-        if ledger is not None and (info := working_key_of(home)) is not None:
+        if ledger is not None and home.identity_file.exists() and (has_failed or working_key_of(home) is not None):
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
-                key = await ledger.find(WORKING_KEYS, info.account)
-            if key is not None and key.revoked_epoch >= 0:
-                error = revoked_error(key.name)
+                error = await succession_error(ledger, home.identity().public)
+            if error is not None:
                 return f"{error.message}; {error.hint}"
     return ""

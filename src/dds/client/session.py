@@ -388,10 +388,10 @@ class ClientSession(ContentWriter):
 
 
 async def _explain_revocation(client: ClientSession, error: DDSError) -> None:
-    """A revoked key has no money, so it fails before the ledger can say why."""
+    """A key with an heir has no money, so it fails before the ledger can say why."""
     from dds.client.revoked import revocation_note
 
-    if note := await revocation_note(client.home, client.network.configured_ledger()):
+    if note := await revocation_note(client.home, client.network.configured_ledger(), has_failed=True):
         error.hint = note
 
 

@@ -69,7 +69,10 @@ class Verdict:
 
 def space_findings(capacity_bytes: int, unused_bytes: int, disk_bytes: int) -> list[Finding]:
     """`unused_bytes` of the capacity; `disk_bytes` are free on its disks. A node that has filled its capacity is healthy."""
-    todo = "free space on the disk, add one with 'dds node add-disk PATH', or offer less with 'dds node set --capacity SIZE'"
+    todo = (
+        "free space on the disk, raise any limit with 'dds node resize-disk', add one with 'dds node add-disk PATH', "
+        "or offer less with 'dds node set --capacity SIZE'"
+    )
     if disk_bytes < max(1, min(unused_bytes, FULL_BYTES)):
         return [Finding("disk-full", "the disk is full, so the node accepts no new data", todo, STORE)]
     if disk_bytes < min(unused_bytes, capacity_bytes // LOW_PART):

@@ -93,7 +93,7 @@ class Stores:
         return self._client.network.now_ms()
 
     async def revocation_note(self) -> str:
-        return await revocation_note(self._client.home, self._client.network.configured_ledger())
+        return await revocation_note(self._client.home, self._client.network.configured_ledger(), has_failed=True)
 
     async def writer(self) -> Store:
         return await self._enter(self._opening())

@@ -14,13 +14,9 @@ from dds.client.objects.expiry import RECOVER
 from dds.client.replicated.log.holders import Holders
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain
-from dds.client.revoked import revoked_error
 from dds.client.session import ClientSession
-from dds.ledger.records import KEY_RINGS, WORKING_KEYS
-from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
-    ConfigError,
     FormatError,
     InputError,
     LedgerRefused,
@@ -136,16 +132,6 @@ class Finder:
         key = self._key
         holders = Holders(self._client.network, None, key.anchor.segment, key.signer.public, key.room_bytes)
         return holders if await holders.find() else None
-
-
-async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError | None:
-    """Why a key must no longer write: its heir would never see the changes."""
-    key, ring = await ledger.find_many([(WORKING_KEYS, account), (KEY_RINGS, account)])
-    if key is not None and key.revoked_epoch >= 0:
-        return revoked_error(key.name)
-    if ring is not None and ring.heir:
-        return ConfigError("this identity has moved to a working key", hint="run here too: dds key protect --backup FILE")
-    return None
 
 
 async def read_what_is_left(client: ClientSession, key: LogKey, fetched: Fetched | None = None) -> Salvage | None:

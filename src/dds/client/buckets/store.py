@@ -25,7 +25,7 @@ from msgspec.structs import replace
 
 from dds.client.buckets.bodies import Bodies, Body
 from dds.client.buckets.checkpoints import Checkpoints
-from dds.client.buckets.finding import Finder, Found, succession_error
+from dds.client.buckets.finding import Finder, Found
 from dds.client.buckets.health import StoreHealth
 from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import Layers
@@ -37,7 +37,7 @@ from dds.client.buckets.upkeep import LIMIT_SETTING, Upkeep
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Salvage
 from dds.client.results import PutOptions
-from dds.client.revoked import revocation_note
+from dds.client.revoked import revocation_note, succession_error
 from dds.client.session import ClientSession
 from dds.primitives.errors import ConfigError, DDSError, InputError, LimitError, LocalError, NotEnoughNodes, UnavailableError
 from dds.primitives.units import MIB

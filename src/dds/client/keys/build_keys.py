@@ -143,7 +143,8 @@ async def revoke_build_key(
     root, address, delegation = await _address(client, name, root)
     identity = builder_of(root, name, address.history)
     if identity is None or (delegation is None and address.history.is_revoked):
-        raise InputError(f"{name} has no build key that this identity can revoke")
+        hint = f"to undo what a revoked one has published, run: dds site rollback {name}"
+        raise InputError(f"{name} has no build key that this identity can revoke", hint=hint)
     salt = address.history.build_salt
     key = site_key(client, identity, name, label_of(name))
     ledger = client.network.configured_ledger()

@@ -39,6 +39,7 @@ from dds.primitives.text import counted
 from dds.protocol._keeping import running
 from dds.protocol._references import Role
 from dds.protocol.catalog import overlay, references_of, with_references
+from dds.runtime.dates import date_text
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire import catalog as wire
@@ -49,6 +50,9 @@ UNVERIFIED_MAX: Final = 100_000  # entries
 UNVERIFIED_S_MAX: Final = 600.0  # for reading one state that a thief may have written
 NAMES_SHOWN_MAX: Final = 10
 POSTS_LOG: Final = "the key's log of small objects"
+UNLISTED_DATA: Final = (
+    "to find paid data that no catalog has named, run 'dds catalog check'; it takes a thief's for that of another home"
+)
 OUTAGES: Final = (NotEnoughNodes, RemoteError, LinkDown, StorageError, InsufficientBalance)  # they say nothing about the data
 
 
@@ -65,6 +69,7 @@ async def read_catalog(succession: Succession, cached: Changes) -> Changes:
     try:
         if point is not None:
             trusted = await _read_point(succession, point.note)
+            succession.notes.append(f"objects are as at the restore point of {date_text(point.time_ms)}")
     except DDSError as error:
         succession.problems.append(f"the catalog's restore point: {error.message}")
     for each in later[:LATER_POINTS_MAX]:
@@ -239,7 +244,7 @@ async def inherit_unlisted(succession: Succession) -> None:
     if succession.since_ms is not None:  # a thief may have paid for these again; what the heir lists stays
         await estate.look_up(own)
         succession.obsolete_rooms |= estate.given_up | {at for at in own & estate.entries.keys() if estate.entries[at].room}
-        succession.notes.append("to find paid data that no catalog has named, run: dds catalog check")
+        succession.notes.append(UNLISTED_DATA)
     await succession.move(own & since["unsponsored"])
     await succession.move(own - since["unsponsored"], take_back=False)
     await _revive(succession, since["refund"] | since["returned"])

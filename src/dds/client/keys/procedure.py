@@ -25,21 +25,26 @@ from dds.client.objects.home_terms import all_contents
 from dds.client.payment._executor import Executor
 from dds.client.payment._holds import locked
 from dds.client.session import open_client
+from dds.ledger.records import ACCOUNTS
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
+from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
+from dds.storage.disk.read_only import has_rows
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
-from dds.storage.homes.working_key import KeyInfo, derive_working_key
+from dds.storage.homes.key_backup import set_aside
+from dds.storage.homes.working_key import KeyInfo, derive_working_key, working_key_of
 from dds.wire.catalog import Changes
 
 RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
 HEIR_BALANCE_MIN: Final = TOKEN  # base units; a thief leaves nothing
 PROBLEMS_SHOWN_MAX: Final = 5
+EARLIER_CHANGES: Final = "to undo earlier changes within their notice period, run: dds restore --at TIME --erased"
 ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
 
 
@@ -139,22 +144,38 @@ async def revoke(
     options: Options = Options(),
 ) -> Outcome:
     """Replace a working key by its next generation. `since_ms`: from when somebody else may have used it.
-    The home gets the new key if it has none, or an earlier generation.
+    The home gets the new key if it has none, an unused one, or an earlier generation.
     """
     name = key_name(name)
     async with as_root(home, root) as (network, ledger):
         ring = await read_ring(ledger, root.public)
         account = await _to_revoke(network, ring, name)
         key = ring.keys[account]
+        notes = []
         if since_ms is not None:  # nobody had the key before its own succession ended
             former = next((each for each, one in ring.keys.items() if one.heir == account), root.public)
-            if former != root.public or ring.heir == account:
-                since_ms = max(since_ms, await Journal(network, former).finished_ms() or 0)
+            has_former = former != root.public or ring.heir == account
+            began_ms = (has_former and await Journal(network, former).finished_ms()) or 0
+            if since_ms < began_ms:
+                notes.append(f"the revoked key had replaced another on {date_text(began_ms)}; {EARLIER_CHANGES}")
+                since_ms = began_ms
         config = home.client_config()
         heir = secret_of(root, name, ring.next_salt(name, is_heir=key.revoked_epoch < 0), config)
         outcome = await _succeed(home, network, ledger, secret_of(root, name, key.salt, config), heir, since_ms, options)
+        if await _has_unused_key(home, ledger):
+            notes.append(f"this home's unused key is now in {await asyncio.to_thread(set_aside, home.identity_file)}")
+    outcome = replace(outcome, notes=outcome.notes + notes)
     is_its_home = not home.identity_file.exists() or home.identity().public in ring.named(name)
     return await _install(home, outcome) if is_its_home else outcome
+
+
+async def _has_unused_key(home: Home, ledger: LedgerClient) -> bool:
+    """Even `dds list` gives a new home an identity. It is unused until it has an account, an object or a backup."""
+    if not home.identity_file.exists() or home.is_backed_up() or working_key_of(home) is not None:
+        return False
+    if await ledger.find(ACCOUNTS, home.identity().public) is not None:
+        return False
+    return not (home.catalog_file.exists() and await asyncio.to_thread(has_rows, home.catalog_file, "contents"))
 
 
 async def _to_revoke(network: Network, ring: Ring, name: str) -> bytes:

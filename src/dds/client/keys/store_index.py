@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import closing, suppress
 from typing import Final, TypeVar
@@ -51,7 +50,7 @@ class InheritedIndex:
         self._trusted_packs: Collection[bytes] = ()
         self.rows = BucketIndex(private_directory(succession.new.home.spool_dir))
         self.view = History(self.rows)
-        self.added = Counter[str]()  # unverified objects, by bucket
+        self.added: list[str] = []  # unverified objects, as BUCKET/KEY
 
     def close(self) -> None:
         self.rows.close()
@@ -178,7 +177,7 @@ class InheritedIndex:
         now_ms = self._succession.new.network.now_ms()
         if bucket := self.change(lambda change: add_unverified(change, version, ending, now_ms)):
             self.rows.apply({}, bodies)
-            self.added[bucket] += 1
+            self.added.append(f"{bucket}/{version.key}")
             self._added_bytes += _stored_bytes(version)
 
 

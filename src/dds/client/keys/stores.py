@@ -35,6 +35,7 @@ from dds.protocol.buckets.inheriting import packed_versions, with_secret
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES, Changes, Owners
+from dds.runtime.dates import date_text
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire import buckets as wire
 from dds.wire.buckets import Piece, PointNote, Root
@@ -147,6 +148,8 @@ class _Store:
                 point, later = await succession.points(scope_of(self._old))
                 if point is None:
                     succession.notes.append(f"{self._title}: no restore point is old enough, so the settings are lost")
+                else:
+                    succession.notes.append(f"{self._title}: restored as at the restore point of {date_text(point.time_ms)}")
                 note = PointNote(0, []) if point is None else wire.decode(PointNote, point.note)
                 self._give_up(await index.read_layers(note.layers))
                 index.apply_all(packed_versions(index.view))
@@ -223,10 +226,9 @@ class _Store:
         if len(succession.problems) > known:  # once the heir's log has its root, no repetition reads these again
             missing.append("what was stored after the restore point")
         self._give_up(missing)
-        if counts := [f"{count:,} in {bucket}" for bucket, count in sorted(index.added.items())]:
-            succession.notes.append(
-                f"kept objects from after the restore point, all private; delete what is not yours: {_some(counts)}"
-            )
+        if index.added:
+            kept = f"kept {counted(len(index.added), 'object')} from after the restore point, all private"
+            succession.notes.append(f"{kept}; delete what is not yours: {_some(sorted(index.added))}")
 
     def _amend(self, change: Transaction, *, is_exact: bool) -> None:
         succession = self._succession
@@ -281,6 +283,8 @@ class _Store:
                 }
             )
             await store.list_in_catalog()
+            if self._name != STORE_NAME and (buckets := sorted(store.buckets())):
+                succession.notes.append(f"the new key has {counted(len(buckets), 'bucket')}: {_some(buckets)}")
             if self._name == STORE_NAME:
                 await self._list_uploads(Owners(store), store.id)
             await store.points.mark()

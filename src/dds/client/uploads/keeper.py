@@ -83,7 +83,7 @@ class Keeper:
                 async with open_uploads(self._client, self._policy, self._preload) as self._uploads:
                     await self._watch(self._uploads)
             except Fenced:
-                if note := await revocation_note(self._client.home, self._client.network.configured_ledger()):
+                if note := await revocation_note(self._client.home, self._client.network.configured_ledger(), has_failed=True):
                     raise UnavailableError(note, taken_over=True) from None
                 message = "another gateway with this identity has taken over the uploads"
                 raise UnavailableError(

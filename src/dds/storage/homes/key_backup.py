@@ -156,8 +156,7 @@ def write_keys(home: Path, backup: Backup, *, replace: bool) -> list[KeyOf]:
         path = home / name
         state = "new" if name not in present else "replaced" if name in others else "same"
         if state == "replaced":
-            with disk_errors(f"preserving {path}"):
-                path.rename(_free_name(path))
+            set_aside(path)
         if state != "same":
             private_directory(path.parent)
             create_key(path, seed)
@@ -207,12 +206,13 @@ def unpack(packed: bytes) -> dict[str, bytes]:
     return seeds
 
 
-def _free_name(path: Path) -> Path:
-    """Return an unused name beside `path` that cannot be mistaken for a key's."""
+def set_aside(path: Path) -> Path:
+    """Give a key's file an unused name beside it that cannot be mistaken for a key's, and return that."""
     number = 1
     while os.path.lexists(kept := path.with_name(f"{path.name}.replaced-{number}")):
         number += 1
-    return kept
+    with disk_errors(f"preserving {path}"):
+        return path.rename(kept)
 
 
 def _write_new(path: Path, content: bytes) -> None:

@@ -98,10 +98,12 @@ def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
         yield from examine_node(session, NodeHome(home.root), must_run=False)
         return
     yield from check_keys(home)
-    yield from run_async(examine_identity(home))
+    identity = run_async(examine_identity(home))
+    yield from identity
     yield check_disk(home)
-    yield from examine_releases(home)  # first, because it may change the terms
-    yield from check_contents(home)
+    if not any(each.grade == "fail" for each in identity):  # its heir pays now, so everything would seem to expire
+        yield from examine_releases(home)  # first, because it may change the terms
+        yield from check_contents(home)
     yield from check_node(session, home)
     yield from check_network(home)
     if sites or any(server_file(home, each).exists() for each in ("gateway", "s3")):

@@ -7,7 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from dds.apps.cli.common.checks import Check
-from dds.client.buckets.finding import succession_error
+from dds.client.revoked import succession_error
 from dds.ledger.records import UPGRADE, WORKING_KEYS
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import open_ledger

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import GiveUpOption
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_session import YesOption, confirm
@@ -107,21 +108,25 @@ def revoke(
     if run_async(is_build_key(home, root, name), verbose=session.verbose):
         take_back(session, name, root, since_ms, discard=False, yes=yes)
         return
-    _succeed(session, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
+    done = _succeed(session, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
     sync_further_keys(session, root)
+    if not done.is_installed:
+        command = f"dds key restore FILE --name {name} --home DIR"
+        session.say(f"this home keeps its own key; to make one with {name} and its wallets, run: {command}")
     if since_ms is not None:
         session.say("wallets and nodes keep their keys: move the tokens of any wallet that was on that machine")
     session.say("if you used 'dds tier auto', run it again")
     session.say(f"the old key is revoked; for another machine, this prints the new one: dds key add {name} --backup FILE")
 
 
-def _succeed(session: Session, run: Callable[[Options], Awaitable[Outcome]], budget: str | None, gives_up: bool) -> None:
+def _succeed(session: Session, run: Callable[[Options], Awaitable[Outcome]], budget: str | None, gives_up: bool) -> Outcome:
     from dds.client.keys.procedure import Options
 
     async def work() -> Outcome:
         return await run(Options(None if budget is None else parse_tokens(budget), gives_up, session.say))
 
-    done = run_async(work(), verbose=session.verbose)
+    with exits.resumable(True):
+        done = run_async(work(), verbose=session.verbose)
     info = done.secret.info
     assert info is not None
     shown = ("objects", "cost", "balance", "root_balance", "notes", "is_installed")
@@ -134,6 +139,7 @@ def _succeed(session: Session, run: Callable[[Options], Awaitable[Outcome]], bud
     session.result({"name": info.name, "account": info.account, **{each: getattr(done, each) for each in shown}}, lines)
     for note in done.notes:
         session.say(f"note: {note}")
+    return done
 
 
 def add(
@@ -235,4 +241,5 @@ def status(session: Session, backup: BackupOption = None, passphrase_file: Passp
 
     run_async(show(), verbose=session.verbose)
     if here == root:
-        session.say(f"a root cannot be revoked; to remove it from this home, run: {command_hint('key protect', session)}")
+        command = command_hint("key protect --backup FILE", session)
+        session.say(f"a root cannot be revoked; to remove it from this home, run: {command}")

@@ -55,7 +55,7 @@ def _advice(session: Session, path: Path, key: FurtherKey) -> list[str]:
     place = home.root / key.claimed_name
     if path == place:
         return []
-    doubt = [] if key.is_verified else ["  it was saved after the time of --since, so a thief may have made or copied it"]
+    doubt = [] if key.is_verified else ["  it was saved while a revoked key was unsafe, so a thief may have made or copied it"]
     if not key.claimed_name:
         return doubt
     if place.parent != home.wallets_dir:
