@@ -12,6 +12,7 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import Kept, Need, pack_needs
 from dds.storage.disk.read_only import open_read_only
+from dds.wire.catalog import CONTENT_KEY, Entry, Root, encode
 
 SEGMENTS = [bytes([number]) * 32 for number in range(5)]
 NEED = Need(1, 2, 3)
@@ -116,3 +117,13 @@ def test_the_last_forecast_of_another_class_than_the_catalogs_is_found_among_man
     with Catalog(tmp_path / "catalog") as catalog:
         catalog.database.batch("filling", fill)
         assert SyncState(catalog.database).last_end_ms(1000) == 600
+
+
+@pytest.mark.parametrize(("put_ms", "queued"), [(3, SEGMENTS[3:]), (2, [])])
+def test_a_later_put_with_unknown_needs_queues_the_other_homes_copy_for_release(path, put_ms, queued):
+    theirs = Entry("name", 1, "standard", "file", 2, needs=pack_needs(dict.fromkeys(SEGMENTS[3:], NEED)))
+    with Catalog(path) as catalog:
+        put(catalog, b"b", None, put_ms)
+        SyncState(catalog.database).apply(Root(bytes(8)), {CONTENT_KEY + b"b": encode(theirs)}, {}, is_complete=True)
+        assert sorted(catalog.keeping.queued()) == queued
+        assert not catalog.keeping.queued(now_ms=4)  # not before its own promise is checked

@@ -385,7 +385,9 @@ class SyncState:
         if merged is not None:
             if (is_conflict or merged.promised_ms) and len(copies) > 1:
                 self._keeping.doubt(cid)
-            if merged.needs is None:
+            # A large object's segments are unknown until its manifest has been read, which a release does first.
+            is_own_put = ours is not None and theirs is not None and ours.needs is None and ours.put_ms > theirs.put_ms
+            if merged.needs is None and not is_own_put:
                 return
         left = unpack_needs(b"".join(copies)).keys() - unpack_needs((merged and merged.needs) or b"").keys()
         self._keeping.queue(sorted(left), cid, is_own=is_conflict)
