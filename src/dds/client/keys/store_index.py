@@ -33,6 +33,7 @@ T = TypeVar("T")
 # Limits for what a thief may have written:
 LAYERS_MAX: Final = 64
 GROWTH_BYTES_MAX: Final = 256 * MIB  # of one state, beyond twice the trusted one
+UNVERIFIED_MARK: Final = "-unverified-"  # in the name of a bucket for what cannot be added to its own
 ADDED_BYTES_MAX: Final = 64 * MIB  # of the rows and bodies that the heir stores
 ROW_BYTES: Final = 32  # counted for each row, besides its key and value
 
@@ -50,7 +51,7 @@ class InheritedIndex:
         self._trusted_packs: Collection[bytes] = ()
         self.rows = BucketIndex(private_directory(succession.new.home.spool_dir))
         self.view = History(self.rows)
-        self.added: list[str] = []  # unverified objects, as BUCKET/KEY
+        self.added = set[tuple[str, str]]()  # bucket and key of the unverified objects
 
     def close(self) -> None:
         self.rows.close()
@@ -173,11 +174,11 @@ class InheritedIndex:
                     return
             elif self.view.last_known(Piece, PIECE + at) is None and piece.pack in self._trusted_packs:
                 return  # its compaction would fail
-        ending = f"-unverified-{self._key.signer.public.hex()[:6]}"
+        ending = f"{UNVERIFIED_MARK}{self._key.signer.public.hex()[:6]}"
         now_ms = self._succession.new.network.now_ms()
         if bucket := self.change(lambda change: add_unverified(change, version, ending, now_ms)):
             self.rows.apply({}, bodies)
-            self.added.append(f"{bucket}/{version.key}")
+            self.added.add((bucket, version.key))
             self._added_bytes += _stored_bytes(version)
 
 

@@ -18,7 +18,7 @@ from dds.client.buckets.points import scope_of
 from dds.client.buckets.restoring import options_like
 from dds.client.buckets.store import DEFAULT_STORE, RANDOM_ID_BYTES, ROOM_BYTES, open_store, pack_pieces_max
 from dds.client.keys.objects import NAMES_SHOWN_MAX, distrusting
-from dds.client.keys.store_index import InheritedIndex
+from dds.client.keys.store_index import UNVERIFIED_MARK, InheritedIndex
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import Point
 from dds.client.results import PutOptions
@@ -227,8 +227,11 @@ class _Store:
             missing.append("what was stored after the restore point")
         self._give_up(missing)
         if index.added:
-            kept = f"kept {counted(len(index.added), 'object')} from after the restore point, all private"
-            succession.notes.append(f"{kept}; delete what is not yours: {_some(sorted(index.added))}")
+            # Those among the owner's objects come first: the others are easy to find.
+            added = sorted(index.added, key=lambda each: (UNVERIFIED_MARK in each[0], each))
+            names = [f"{bucket}/{key[:80]}" for bucket, key in added]
+            kept = f"kept {counted(len(names), 'object')} from after the restore point, all private"
+            succession.notes.append(f"{kept}; delete what is not yours: {_some(names)}")
 
     def _amend(self, change: Transaction, *, is_exact: bool) -> None:
         succession = self._succession
