@@ -161,7 +161,8 @@ class Theft(Stage):
             expect(not (await world.dds(other, "key link", secret.content)).ok, f"{other.name} opens another key's content")
         before = await self.dds(home, "key status")
         await self._attack(thief, is_revoked=True)
-        expect(await self.dds(home, "key status") == before, "a revoked key has changed the ledger")
+        after = await self.dds(home, "key status")
+        expect(after == before, f"a revoked key has changed the ledger: {before} became {after}")
 
     async def _dates(self, home: Host) -> dict[tuple[str, str], int]:
         """The prepaid ends by name and ContentID, except of what a succession replaces."""
