@@ -30,10 +30,10 @@ from dds.wire.buckets import PACK, PIECE, Commit, Pack, Piece, encode
 from dds.wire.catalog import Changes
 
 T = TypeVar("T")
+UNVERIFIED_MARK: Final = "-unverified-"  # in the name of a bucket for what cannot be added to its own
 # Limits for what a thief may have written:
 LAYERS_MAX: Final = 64
 GROWTH_BYTES_MAX: Final = 256 * MIB  # of one state, beyond twice the trusted one
-UNVERIFIED_MARK: Final = "-unverified-"  # in the name of a bucket for what cannot be added to its own
 ADDED_BYTES_MAX: Final = 64 * MIB  # of the rows and bodies that the heir stores
 ROW_BYTES: Final = 32  # counted for each row, besides its key and value
 
