@@ -278,6 +278,26 @@ def test_a_lost_catalog_does_not_lock_its_reader_out(desk: LedgerDesk, tmp_path:
     run(work())
 
 
+def test_a_reader_that_is_killed_again_and_again_can_still_pay_its_debt(desk: LedgerDesk, tmp_path: Path) -> None:
+    """Each killed session uses up the node's credit, and records none of it."""
+
+    async def work() -> None:
+        async with paid_site(desk, tmp_path / "node") as site:
+            async with reading(desk, tmp_path / "reader", site) as (client, purse):
+                for _ in range(8):
+                    await site.read(client)
+            paid = purse.paid
+            for _ in range(3):
+                async with reading(desk, tmp_path / "reader", site) as (client, purse):
+                    for _ in range(4):
+                        await site.read(client)
+                    purse.close = lambda: asyncio.to_thread(purse._book.close)
+                paid += purse.paid
+            assert paid == 16 * BLOCK_COST
+
+    run(work())
+
+
 def test_a_node_that_lost_its_accounts_is_not_paid_twice_for_the_same(desk: LedgerDesk, tmp_path: Path) -> None:
     async def work() -> None:
         async with reading(desk, tmp_path / "reader") as (client, purse):

@@ -30,6 +30,7 @@ from dds.primitives.errors import (
     OverLimit,
     PaymentRequired,
     RemoteError,
+    StorageError,
     UnavailableError,
 )
 from dds.primitives.ids import NodeID, id_text
@@ -58,7 +59,8 @@ ASK_TIMEOUT_S: Final = 5.0
 SETTLE_TIMEOUT_S: Final = 5.0  # for all nodes together
 HUNG_TIMEOUT_S: Final = 1.0  # extra wait for nodes that left a read unanswered
 UNSETTLED_S: Final = 10.0  # a node that timed out is skipped for this long: both a read and its session settle
-NOTED_BYTES: Final = 8 * MIB  # usage is saved after this much from one node, so a crash forgets no more
+NOTED_BYTES: Final = 8 * MIB  # usage is saved after this much from one node; AHEAD_BYTES cover it after a crash
+FIRST_NOTED_BYTES: Final = MIB  # the same, for a node that has no bytes recorded ahead yet
 TOP_UP_PAUSE_S: Final = 10.0  # pause after the ledger refused a deposit
 LIMITED_DEPOSIT: Final = TOKEN // 100  # one top-up under a read limit without reading_deposit: about 5 GiB of reads
 ROUNDS_MAX: Final = 3  # voucher attempts: a voucher that the deposit did not cover is sent again after a top-up
@@ -129,6 +131,9 @@ class Purse:
     def start(self, client: PeerClient, ledger: Callable[[], LedgerPort] | LedgerPort | None = None) -> None:
         """`ledger` is a client, or a factory for one, that already signs with this key: a key has only one nonce counter."""
         self._client, self._ledger_source = client, ledger
+        # Other nodes wait for FIRST_NOTED_BYTES, so that a small free read costs no further write.
+        with suppress(StorageError):  # a full disk must not stop a free read
+            self._book.record_ahead(node for node, tab in self._book.tabs().items() if tab.promised)
 
     def pay_up_to(self, amount: int, now_ms: Callable[[], int]) -> None:
         """Pay even if `reading_deposit` is not set, but at most `amount` base units in any 30 days. Payments that earlier
@@ -206,7 +211,7 @@ class Purse:
         unsettled = self._unsettled()
         unsettled[node] = unsettled.get(node, 0) + byte_count
         noted = self._read[node] = self._read.get(node, 0) + byte_count
-        if noted >= NOTED_BYTES:
+        if noted >= (NOTED_BYTES if self._book.is_ahead(node) else FIRST_NOTED_BYTES):
             self._save_usage()
 
     async def pay(self, node: NodeID, path: str) -> bool:
@@ -244,7 +249,9 @@ class Purse:
     async def close(self) -> None:
         """Finish the payments in progress and save the usage."""
         await asyncio.gather(*self._paying.values(), return_exceptions=True)
-        self._save_usage()
+        self._save_usage(is_final=True)
+        with suppress(StorageError):  # they then stay, as after a crash
+            self._book.take_back_ahead()
         self._book.close()
 
     def hint(self) -> str | None:
@@ -290,10 +297,12 @@ class Purse:
         except DDSError as error:
             log.info("cannot settle with node %s: %s", id_text(node), error.message)
 
-    def _save_usage(self) -> None:
+    def _save_usage(self, *, is_final: bool = False) -> None:
         read, self._read = self._read, {}
         if read:
             self._book.add_bytes(read)
+        if not is_final:
+            self._book.record_ahead(read)
 
     # ---- one payment
 

@@ -1,6 +1,7 @@
 """A home's payment channels: the amounts read from and promised to each node. Stored in the catalog; safe across processes.
 
     reading_tabs     per (network, payer, node): the cumulative promise, and the bytes read since
+    reading_ahead    per (network, payer, node): bytes that running or killed sessions may have read without recording them
     reading_cover    per (network, payer): the uncommitted part of its deposit, and the ledger's last epoch
     reading_names    per network: the name that vouchers are signed for
     reading_spent    per (network, payer, hour): what was promised under a read limit
@@ -11,11 +12,12 @@ cumulative amounts never decrease. protocol/payment_channel.py computes the amou
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from dds.primitives.units import MIB
 from dds.protocol.payment_channel import NodeBalance, Step
 from dds.storage.client_state.catalog import AFTER_SALVAGE
 from dds.storage.disk.database import Database, Layout
@@ -23,9 +25,12 @@ from dds.storage.disk.sqlite_file import connect_scratch
 
 HOUR_MS: Final = 3_600_000
 LIMIT_HOURS: Final = 30 * 24  # the window of a read limit
+AHEAD_BYTES: Final = 16 * MIB  # of one session and node: reads since the last record, and replies in flight
 
 _TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS reading_tabs(network TEXT, payer BLOB, node BLOB, promised INT, bytes INT, "
+    "PRIMARY KEY(network, payer, node)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS reading_ahead(network TEXT, payer BLOB, node BLOB, bytes INT, "
     "PRIMARY KEY(network, payer, node)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS reading_cover(network TEXT, payer BLOB, cover INT, epoch INT, "
     "PRIMARY KEY(network, payer)) WITHOUT ROWID",
@@ -62,6 +67,7 @@ class ChannelStore:
         """
         self._network, self._payer = network, payer
         self._db = Database(path, _LAYOUT, read_only=lambda _: connect_scratch(in_memory=True))
+        self._ahead: set[bytes] = set()  # nodes for which this session has recorded AHEAD_BYTES
 
     @property
     def refusal(self) -> str:
@@ -88,6 +94,33 @@ class ChannelStore:
         rows = [(self._network, self._payer, node, count) for node, count in sorted(read.items())]
         self._db.write("recording reads", lambda: self._db.executemany(statement, rows))
 
+    def is_ahead(self, node: bytes) -> bool:
+        return node in self._ahead
+
+    def record_ahead(self, nodes: Iterable[bytes]) -> None:
+        """Let other sessions pay these nodes for AHEAD_BYTES more, until `take_back_ahead`. A node stops serving a reader
+        that does not pay its debt, so what a killed session has read must remain payable.
+        """
+        if new := set(nodes) - self._ahead:
+            self._db.write("recording reads", lambda: self._add_ahead(new, AHEAD_BYTES))
+            self._ahead |= new
+
+    def take_back_ahead(self) -> None:
+        """Call once all reads are recorded. What a node has drawn meanwhile is set off against later reads."""
+        if self._ahead:
+            self._db.write("recording reads", lambda: self._add_ahead(self._ahead, -AHEAD_BYTES))
+            self._ahead = set()
+
+    def _add_ahead(self, nodes: Iterable[bytes], count: int) -> None:
+        statement = "INSERT INTO reading_ahead VALUES (?, ?, ?, ?) ON CONFLICT DO UPDATE SET bytes = bytes + excluded.bytes"
+        self._db.executemany(statement, [(self._network, self._payer, node, count) for node in sorted(nodes)])
+
+    def _ahead_of_others(self, node: bytes) -> int:
+        """Negative if the node was paid for more than those sessions have recorded in the end."""
+        query = "SELECT coalesce(sum(bytes), 0) FROM reading_ahead WHERE network = ? AND payer = ? AND node = ?"
+        count: int = self._db.execute(query, (self._network, self._payer, node)).fetchone()[0]
+        return count - AHEAD_BYTES * (node in self._ahead)
+
     def promise(self, node: bytes, decide: Callable[[NodeBalance, int, int], Step], limit: ReadLimit | None = None) -> Step:
         """Record the promise that `decide(tab, available money, other payers' promises to this node)` returns. A `limit` caps
         the available money. If `decide` raises, nothing changes.
@@ -97,7 +130,12 @@ class ChannelStore:
         def act() -> Step:
             self._db.check_intact()
             at_hand = self._cover()[0] if limit is None else min(self._cover()[0], self._left(limit))
-            step = decide(self._tab(node), at_hand, self._others(node))
+            tab = self._tab(node)
+            payable = max(0, tab.bytes + self._ahead_of_others(node))
+            step = decide(NodeBalance(tab.promised, payable), at_hand, self._others(node))
+            unpaid = tab.bytes - (payable - step.tab.bytes)
+            if unpaid < 0:
+                self._add_ahead([node], unpaid)
             if limit is not None and step.amount:
                 hour = limit.now_ms() // HOUR_MS
                 self._db.execute("DELETE FROM reading_spent WHERE hour < ?", (hour - 2 * LIMIT_HOURS,))
@@ -107,7 +145,7 @@ class ChannelStore:
                 )
             self._db.execute(
                 "INSERT OR REPLACE INTO reading_tabs VALUES (?, ?, ?, ?, ?)",
-                (self._network, self._payer, node, step.tab.promised, step.tab.bytes),
+                (self._network, self._payer, node, step.tab.promised, max(0, unpaid)),
             )
             self._db.execute(
                 "UPDATE reading_cover SET cover = cover - ? WHERE network = ? AND payer = ?",
