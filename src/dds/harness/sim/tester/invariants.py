@@ -38,6 +38,7 @@ class Invariants:
         self._failed: dict[tuple[bytes, int], int] = {}  # the node that forfeited it
         self._leaving: set[int] = set()
         self.events: list[Event] = []
+        self.renewals = Counter[bytes]()  # by account, what its renewal budget has paid at the ends of epochs
         self.on_handover: Callable[[list[Host]], None] = lambda hosts: None  # with the giver and the takers
         commit = EmbeddedEngine._commit
 
@@ -85,7 +86,10 @@ class Invariants:
         for stored in replica.events(after=self._seen, limit=EVENTS_AT_ONCE):
             self._seen = stored.seq
             if stored.height > self._height:
-                self._event(decode(stored.event, Event))
+                event = decode(stored.event, Event)
+                if event.name == "budget-renewal" and not stored.tx_id:
+                    self.renewals[event.account] -= event.delta
+                self._event(event)
         self._height = replica.height
         nodes = (replica.find(NODES, number_key(number)) for number in range(len(self._world.nodes)))
         self._leaving = {node.number for node in nodes if node is not None and not node.term_epochs_max}

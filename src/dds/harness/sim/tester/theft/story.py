@@ -159,10 +159,21 @@ class Theft(Stage):
         await self.dds(server, "key use", self._users.write({"": line.encode()}, "key"))
         for other in (thief, server):
             expect(not (await world.dds(other, "key link", secret.content)).ok, f"{other.name} opens another key's content")
-        before = await self.dds(home, "key status")
+        before = await self._key_status(home)
         await self._attack(thief, is_revoked=True)
-        after = await self.dds(home, "key status")
+        after = await self._key_status(home)
         expect(after == before, f"a revoked key has changed the ledger: {before} became {after}")
+
+    async def _key_status(self, home: Host) -> Any:
+        """With automatic renewals added back to the balances, because an epoch may end at any time."""
+        while True:
+            renewals = {id_text(account): amount for account, amount in self._ledger.renewals.items()}
+            status = await self.dds(home, "key status")
+            if sum(renewals.values()) == self._ledger.renewals.total():
+                break
+        for key in status["keys"]:
+            key["balance"] += 0 if key["is_revoked"] else renewals.get(key["account"], 0)
+        return status
 
     async def _dates(self, home: Host) -> dict[tuple[str, str], int]:
         """The prepaid ends by name and ContentID, except of what a succession replaces."""
