@@ -61,3 +61,13 @@ def test_a_disk_is_added_resized_and_removed_and_the_capacity_and_the_unit_follo
     assert [dds.json("node", "remove-disk", disk)["capacity_bytes"] for _ in range(2)] == [2 * GIB] * 2
     wait_until(lambda: not any(disk.iterdir()))
     assert ".mount" not in unit().read_text()
+
+
+def test_a_capacity_beyond_the_limits_of_the_disks_draws_a_warning(dds, node):
+    store = dds.home / "node/store"
+    dds.run("node", "resize-disk", store, "3GiB")
+    assert b"limited" not in dds.run("node", "set", "--capacity", "3GiB").stderr
+    assert b"limited to 3.0 GiB in all" in dds.run("node", "set", "--capacity", "4GiB").stderr
+    assert b"node set --capacity SIZE" in dds.run("node", "resize-disk", store, "none").stderr
+    done = dds.run("node", "set", "--capacity", "5GiB", "--traffic", "500B")
+    assert b"limited to" not in done.stderr and b"traffic: 500 B a month" in done.stdout

@@ -50,6 +50,8 @@ def resize_disk(
     _apply(session, name, limit, wallet, yes=yes)
     text = "has no limit" if limit is None else f"is limited to {human_bytes(limit)}"
     _result(session, {"path": str(place), "limit_bytes": limit}, f"the disk at {place} {text}")
+    if limit is None:
+        session.say(f"the capacity is unchanged; to offer more: {command_hint('node set --capacity SIZE', session)}")
 
 
 def remove_disk(session: Session, directory: DiskArgument) -> None:

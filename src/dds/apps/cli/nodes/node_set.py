@@ -22,13 +22,13 @@ from dds.ledger_client._witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.amounts import duration_text, parse_monthly, parse_rate
 from dds.primitives.errors import ConfigError, InputError, LedgerRefused
-from dds.primitives.units import GIB, human_bytes
+from dds.primitives.units import GIB, MIB, human_bytes
 from dds.protocol._ledger_words import ask_text, roles_text
 
 if TYPE_CHECKING:
     from dds.ledger.records import Node
     from dds.primitives.keys import SigningKey
-    from dds.storage.homes.home import NodeConfig, Role
+    from dds.storage.homes.home import NodeConfig, NodeHome, Role
 
 WITNESS: Final = "witness"
 WITNESS_ENDS_EPOCHS: Final = 3  # a witness completes its report on an epoch by revealing a secret two epochs later
@@ -129,10 +129,12 @@ def set_node(
     text = [f"the node offers {human_bytes(changed.capacity_bytes)}; roles: {roles_text(changed.roles)}"]
     session.result({**data, **line, "excess_bytes": excess_bytes}, text + _line_text(changed) * bool(line))
     if excess_bytes:
-        session.say(f"while it runs, it hands over {human_bytes(excess_bytes)} to other nodes, without a penalty")
+        session.say(f"while it runs, it hands {human_bytes(excess_bytes)} of promised space to other nodes, without a penalty")
         session.say(f"the disk space is free about two weeks later; for the progress: {command_hint('node status', session)}")
     elif not config.ledger and changed.capacity_bytes < config.capacity_bytes:
         session.say("without a ledger, the node keeps any data beyond that, and only accepts no more")
+    if capacity is not None:
+        _warn_beyond_limits(session, files, changed.capacity_bytes)
     if 0 < changed.monthly_traffic_bytes < TRAFFIC_BYTES_USEFUL and traffic is not None:
         session.say(f"warning: an idle node may use up a cap below {human_bytes(TRAFFIC_BYTES_USEFUL)}")
     if any(0 < line.get(name, 0) < Requirements().bandwidth_bytes_per_s_min for name in READ_AT_START):
@@ -169,13 +171,23 @@ def set_capacity(session: Session, capacity_bytes: int) -> None:
     write_node_config(files.config_file, changed)
 
 
+def _warn_beyond_limits(session: Session, files: NodeHome, capacity_bytes: int) -> None:
+    from dds.client._own_node import disks_of
+
+    limits = [disk["limit_bytes"] for disk in disks_of(files)]
+    if None not in limits and sum(limits) < capacity_bytes:
+        resize = command_hint("node resize-disk DIR SIZE", session)
+        session.say(f"warning: its disks are limited to {human_bytes(sum(limits))} in all; to raise a limit: {resize}")
+
+
 def _line_text(config: NodeConfig) -> list[str]:
     cap, day = config.monthly_traffic_bytes, config.traffic_reset_day
     up, down = (
         f"{8 * rate / 1e6:g} Mbit/s ({human_bytes(rate)}/s)" if rate else "unlimited"
         for rate in (config.upload_bytes_per_s, config.download_bytes_per_s)
     )
-    traffic = f"{cap / 1e9:g} GB ({human_bytes(cap)}) a month, from day {day}" if cap else "no monthly cap"
+    size = f"{cap / 1e9:g} GB ({human_bytes(cap)})" if cap >= MIB else human_bytes(cap)
+    traffic = f"{size} a month, from day {day}" if cap else "no monthly cap"
     return [f"traffic: {traffic}; upload {up}; download {down}; rebalancing is {'on' if config.rebalance else 'off'}"]
 
 
