@@ -170,6 +170,7 @@ def check(image):
 
 
 if __name__ == "__main__":
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # under nohup it is ignored, and the entry point could not trap it
     built = Image(Path(sys.argv[1]).absolute())
     built.directory.mkdir(parents=True, exist_ok=True)
     built.build()
