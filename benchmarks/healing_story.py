@@ -2,9 +2,10 @@
 
     python -m benchmarks.healing_story [EPOCH_S]
 
-An operator starts a graceful exit during an outage, and is killed in every phase of it. Then every holder is killed
-permanently, one after another, and the repairer of the first loss is killed in every phase. No home repairs. Only the ledger
-differs from a devnet's: it waits fewer epochs. Exits with status 1 at the first failed check.
+An operator starts a graceful exit during an outage, and is killed in every phase that it reaches before a repairer
+finishes the handover. Then every holder is killed permanently, one after another, and the repairer of the first loss is killed
+in every phase. No home repairs. Only the ledger differs from a devnet's: it waits fewer epochs. Exits with status 1 at the
+first failed check.
 """
 
 from __future__ import annotations
@@ -51,6 +52,7 @@ class Story:
         self.members, self.dooms = devnet.members(), devnet.home.devnet_dir  # in the order of their numbers on the ledger
         self.ledger = client.network.ledger(devnet.home.client_config().ledger)
         self.data, self.off = os.urandom(4 * MIB), set[str]()
+        self.unreached: list[str] = []  # phases of the exit
         self.reads, self.deaths, self.is_over, self.began = 0, 0, False, time.monotonic()
 
     def say(self, text: str) -> None:
@@ -62,7 +64,7 @@ class Story:
         await gather_all([self.read_on(), self.happen()])
         await self.kill((await self.holders())[:2])
         await self.read()
-        assert self.deaths == 2 * len(crash_points.PHASES), f"{self.deaths} nodes ended by themselves"
+        assert self.deaths == 2 * len(crash_points.PHASES) - len(self.unreached), f"{self.deaths} nodes ended by themselves"
         self.say(f"two more are dead, and it reads: {self.reads} reads, none failed, each byte for byte")
 
     async def read(self) -> None:
@@ -99,10 +101,17 @@ class Story:
             keys = [(NODES, number_key(number)) for number, each in enumerate(self.members) if each.name in leaving]
             return not any(node.pool_locked for node in await self.ledger.find_many(keys))
 
-        await self.until(f"{operators[first]} has left while {out[0]} is off, and its collateral is free", has_left)
+        # The repairer of the share that is off also fills every other pending place, so it may finish this handover.
+        what = f"{operators[first]} has left while {out[0]} is off, and its collateral is free"
+        await self.until(what, has_left, needs_every_phase=False)
         await asyncio.to_thread(self.devnet.start, out, module=crash_points.MODULE)
         self.off.clear()
-        await self.until("the outage is over, and all is whole without that operator", lambda: self.is_whole_without(leaving))
+        what = "the outage is over, and all is whole without that operator"
+        await self.until(what, lambda: self.is_whole_without(leaving), needs_every_phase=False)
+        self.unreached = crash_points.phases_left(self.dooms)
+        assert len(self.unreached) < len(crash_points.PHASES), f"{first} has never begun its handover"
+        if self.unreached:
+            self.say(f"  a repairer finished the handover before these phases: {', '.join(self.unreached)}")
         for name in leaving:  # the rest of the story needs their space
             LeavingFiles(self.devnet.node_home(name).root).cancel()
 
@@ -127,11 +136,11 @@ class Story:
         manifests = {names[id_text(node)] for node in (await network.content_providers(self.content)).holders}
         return fragments >= set(enumerate(held)) and manifests >= set(held)
 
-    async def until(self, what: str, is_so: Callable[[], Awaitable[bool]]) -> None:
+    async def until(self, what: str, is_so: Callable[[], Awaitable[bool]], *, needs_every_phase: bool = True) -> None:
         """Wait until the condition holds and a node has been killed in every phase. Killed nodes are restarted."""
         end = time.monotonic() + WAITED_EPOCHS_MAX * self.epoch_s
         while time.monotonic() < end:
-            is_done = not crash_points.phases_left(self.dooms) and await is_so()
+            is_done = not (needs_every_phase and crash_points.phases_left(self.dooms)) and await is_so()
             if dead := [row.name for row in await asyncio.to_thread(self.devnet.out) if row.name not in self.off]:
                 self.deaths += len(dead)
                 self.say(
