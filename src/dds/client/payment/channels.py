@@ -250,7 +250,7 @@ class Purse:
         """Finish the payments in progress and save the usage."""
         await asyncio.gather(*self._paying.values(), return_exceptions=True)
         self._save_usage(is_final=True)
-        with suppress(StorageError):  # they then stay, as after a crash
+        with suppress(StorageError):  # if this fails, the bytes stay payable, as after a crash
             self._book.take_back_ahead()
         self._book.close()
 

@@ -51,7 +51,8 @@ def resize_disk(
     text = "has no limit" if limit is None else f"is limited to {human_bytes(limit)}"
     _result(session, {"path": str(place), "limit_bytes": limit}, f"the disk at {place} {text}")
     if limit is None:
-        session.say(f"the capacity is unchanged; to offer more: {command_hint('node set --capacity SIZE', session)}")
+        more = command_hint("node set --capacity SIZE", session)
+        session.say(f"lifting a limit does not raise the capacity; to offer more: {more}")
 
 
 def remove_disk(session: Session, directory: DiskArgument) -> None:
