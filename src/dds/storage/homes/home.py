@@ -205,6 +205,8 @@ class NodeConfig:
     alert_url: Url = dataclasses.field(default="", repr=False)  # a webhook; such URLs contain secrets
     alert_command: CommandLine = dataclasses.field(default="", repr=False)
     heartbeat_url: Url = dataclasses.field(default="", repr=False)
+    use_relays: bool = True  # be reached through other members while nobody can dial this node
+    offer_relay: bool = True  # carry the connections of members that cannot be dialled
 
     @property
     def ledger_access(self) -> LedgerAccess:
