@@ -11,7 +11,7 @@ import shutil
 import signal
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 from random import Random
@@ -37,6 +37,7 @@ from dds.storage.homes.home import (
     Home,
     NodeConfig,
     Role,
+    load_node_config,
     private_directory,
     write_client_config,
     write_node_config,
@@ -47,6 +48,7 @@ from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, creat
 T = TypeVar("T")
 NETWORK: Final = "simulated"
 PORT: Final = 4001
+ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 - of a simulated machine
 REGIONS: Final = 5
 WITNESSES: Final = 4
 BOOTSTRAP_NODES: Final = 3
@@ -170,7 +172,7 @@ class World:
 
     def new_host(self, name: str, region: int = 0) -> Host:
         """Create a machine with an empty disk."""
-        ip = f"198.18.{len(self.network.machines) + 1}.1"  # reserved for tests (RFC 2544), and never dialled
+        ip = self.network.free_ip()
         machine = self.network.machines[ip] = Machine(name, ip, f"region-{region % REGIONS}", self.root / name)
         return Host(machine)
 
@@ -232,6 +234,19 @@ class World:
             ledger=self._settings.ledger,
         )
         write_node_config(host.home.node.config_file, config)
+
+    def reconfigure(self, host: Host, **settings: Any) -> None:
+        """Change settings in the node's file. Most take effect at its next start."""
+        path = host.home.node.config_file
+        write_node_config(path, replace(load_node_config(path), **settings))
+
+    async def put_behind_nat(self, host: Host, *, is_forwarded: bool, has_hairpin: bool = True, **settings: Any) -> None:
+        """Restart a node behind a router. It listens on all interfaces, and nothing tells it its public address."""
+        if host.daemon is not None and host.daemon.is_alive:
+            await host.daemon.stop()
+        self.network.put_behind_nat(host.machine, is_forwarded=is_forwarded, has_hairpin=has_hairpin)
+        self.reconfigure(host, **{"host": ALL_INTERFACES, "advertised": (), **settings})
+        await self.start(host).started()
 
     def connect(self, host: Host) -> None:
         private_directory(host.home.root)

@@ -2,6 +2,9 @@
 
 Bytes arrive in order, after the delay between two machines. While one of them is disconnected they wait, as TCP would send them
 again. Nothing is encrypted: a handshake takes a round trip, and fails unless the server has the key that was dialled.
+
+A machine's line is described by `Machine.inbound` and `Machine.up_bytes_per_s`, which may be set at any time, and changed by
+`Network.put_behind_nat` and `Network.change_address`.
 """
 
 from __future__ import annotations
@@ -23,6 +26,8 @@ from dds.transport.certificate import host_name
 from dds.transport.tls_socket import Receiver
 
 LOOPBACK: Final = "127.0.0.1"
+PRIVATE_IP: Final = "192.168.1.2"  # of every machine behind NAT, each in a home of its own
+SYN_TIMEOUT_S: Final = 127.0  # as on Linux
 LOCAL_DELAY_S: Final = 0.000_05
 REGION_DELAY_S: Final = 0.001  # one way, within a region
 BYTES_PER_S: Final = 50e6
@@ -39,15 +44,63 @@ class Network:
     def __init__(self, scheduler: Scheduler, kernel: Process, distance_s: float) -> None:
         self.scheduler, self.kernel, self.distance_s = scheduler, kernel, distance_s
         self.reset_chance = 0.0  # per packet: it is lost, and its connection is reset
-        self.machines: dict[str, Machine] = {}
-        self.listeners: dict[tuple[str, int], Listener] = {}  # by the machine's address, whichever one was bound
+        self.machines: dict[str, Machine] = {}  # by every public address that they have or had
+        self.listeners: dict[tuple[Machine, int], Listener] = {}  # whichever address was bound
+        self._former_ips: set[str] = set()
         self._waiting: list[Callable[[], None]] = []
-        self._far_side: set[str] = set()  # addresses
+        self._far_side: set[Machine] = set()
         self._ports = FIRST_FREE_PORT
 
     def free_port(self) -> int:
         self._ports += 1
         return self._ports
+
+    def free_ip(self) -> str:
+        """Return a public address in a subnet of its own. The range is reserved for tests (RFC 2544)."""
+        number = len(self.machines) + 1
+        return f"198.{18 + number // 256}.{number % 256}.1"
+
+    def put_behind_nat(self, machine: Machine, *, is_forwarded: bool, has_hairpin: bool = True) -> None:
+        """A router takes over the machine's public address, and forwards all ports or none. Open connections are reset."""
+        machine.router_ip = machine.public_ip
+        machine.ip = PRIVATE_IP
+        machine.inbound = "open" if is_forwarded else "dropped"
+        machine.has_hairpin = has_hairpin
+        self.break_connections(machine)
+
+    def change_address(self, machine: Machine, *, is_silent: bool = True) -> str:
+        """Give the line a new public address, and return it. The former ones lead nowhere, and open connections break.
+
+        Behind NAT the interface keeps its address, so nothing on the machine shows the change.
+        """
+        self._former_ips.update(ip for ip, each in self.machines.items() if each is machine)
+        ip = self.free_ip()
+        self.machines[ip] = machine
+        if machine.router_ip:
+            machine.router_ip = ip
+        else:
+            machine.ip = ip
+        self.break_connections(machine, is_silent=is_silent)
+        return ip
+
+    def break_connections(self, machine: Machine, *, is_silent: bool = False) -> None:
+        """End its connections to other machines.
+
+        `is_silent`: nobody is told. What others send is lost, and the machine gets a reset when it next sends.
+        """
+        for process in machine.processes:
+            for each in list(process.ended):
+                if isinstance(each, Connection) and each.peer._process.machine is not machine:
+                    each.cut(is_silent=is_silent)
+
+    def machine_at(self, ip: str, caller: Machine) -> Machine | None:
+        """Return the machine that answers when `caller` dials `ip`, if only with a refusal."""
+        if ip in (LOOPBACK, caller.ip):
+            return caller
+        there = None if ip in self._former_ips else self.machines.get(ip)
+        if there is None or (there is caller and not there.router_ip):
+            return there
+        return None if there.inbound == "dropped" or (there is caller and not there.has_hairpin) else there
 
     def delay_s(self, one: Machine, other: Machine) -> float:
         if one is other:
@@ -60,7 +113,7 @@ class Network:
 
     def split(self, machines: Iterable[Machine]) -> None:
         """From now on these machines connect only to each other; none ends the split. All still reach the DHT."""
-        self._far_side = {each.ip for each in machines}
+        self._far_side = set(machines)
         self._retransmit()
 
     def _retransmit(self) -> None:
@@ -70,7 +123,7 @@ class Network:
 
     def send(self, sender: Machine, receiver: Machine, at_s: float, deliver: Callable[[], None]) -> None:
         def arrive() -> None:
-            is_same_side = (sender.ip in self._far_side) == (receiver.ip in self._far_side)
+            is_same_side = (sender in self._far_side) == (receiver in self._far_side)
             if sender is receiver or (is_same_side and sender.is_connected and receiver.is_connected):
                 deliver()
             else:
@@ -87,24 +140,31 @@ class Network:
 
     def listen(self, _family: int, _kind: int, _protocol: int, address: Any) -> Listener:
         process = self.scheduler.current
-        place = process.machine.ip, address[1] or self.free_port()
+        place = process.machine, address[1] or self.free_port()
+        if address[0] in self._former_ips or (address[0] and address[0] == process.machine.router_ip):
+            raise OSError(errno.EADDRNOTAVAIL, "Cannot assign requested address")
         if place in self.listeners:
             raise OSError(errno.EADDRINUSE, "Address already in use")
         return Listener(self, process, place, is_local=address[0] == LOOPBACK)
 
     async def connect(self, _family: int, address: Any) -> Connection:
         process, is_local = self.scheduler.current, address[0] == LOOPBACK
-        there = process.machine if is_local else self.machines[address[0]]
+        here = process.machine
+        there = self.machine_at(address[0], here)
+        if there is None:
+            await asyncio.sleep(SYN_TIMEOUT_S)
+            raise TimeoutError(errno.ETIMEDOUT, "Connection timed out")
         arrived = process.create_future()
-        at_s = self.scheduler.now_s + 2 * self.delay_s(process.machine, there)
-        self.send(process.machine, there, at_s, lambda: resolve(arrived))
+        at_s = self.scheduler.now_s + 2 * self.delay_s(here, there)
+        self.send(here, there, at_s, lambda: resolve(arrived))
         await arrived
-        listener = self.listeners.get((there.ip, address[1]))
-        if listener is None or (listener.is_local and not is_local):
+        listener = self.listeners.get((there, address[1]))
+        is_inside = address[0] in (LOOPBACK, here.ip)
+        if listener is None or (listener.is_local and not is_local) or not (is_inside or there.inbound == "open"):
             raise ConnectionRefusedError(errno.ECONNREFUSED, "Connection refused")
         near, far = Connection(self, process), Connection(self, listener.process)
         near.peer, far.peer, far.is_server = far, near, True
-        listener.backlog.put_nowait((far, (LOOPBACK if is_local else process.machine.ip, 0)))
+        listener.backlog.put_nowait((far, (address[0] if is_inside else here.public_ip, 0)))
         return near
 
     async def start_tls(
@@ -135,7 +195,7 @@ def _garbled(data: Buffer) -> bytes:
 
 
 class Listener:
-    def __init__(self, network: Network, process: Process, place: tuple[str, int], *, is_local: bool) -> None:
+    def __init__(self, network: Network, process: Process, place: tuple[Machine, int], *, is_local: bool) -> None:
         self.process, self.is_local = process, is_local
         self.backlog = asyncio.Queue[tuple[Connection, tuple[str, int]]]()
         self._network, self._place = network, place
@@ -146,7 +206,7 @@ class Listener:
         return await self.backlog.get()
 
     def getsockname(self) -> tuple[str, int]:
-        return self._place
+        return self._place[0].ip, self._place[1]
 
     def close(self) -> None:
         self.process.ended.pop(self, None)
@@ -172,6 +232,7 @@ class Connection:
         self._queued: deque[memoryview] = deque()  # for a limited uplink
         self._unread: deque[memoryview] = deque()
         self._is_reading = self._has_ended = False
+        self._is_cut = False  # its address is gone
         self._last_s = 0.0
         self._acked_bytes = self._received_bytes = 0
         process.ended[self] = self.abort
@@ -234,6 +295,12 @@ class Connection:
 
     close = abort
 
+    def cut(self, *, is_silent: bool) -> None:
+        self._is_cut = True
+        if not is_silent:
+            self._ended()
+            self.peer._ended()
+
     def getsockopt(self, level: int, option: int, _size: int) -> bytes:
         assert (level, option) == (socket.IPPROTO_TCP, socket.TCP_INFO)
         round_trip_us = int(2e6 * self._network.delay_s(self._process.machine, self.peer._process.machine))
@@ -251,7 +318,11 @@ class Connection:
         network.send(here, there, self._last_s, self._deliver)
 
     def _deliver(self) -> None:
-        self._sent.popleft()()
+        deliver = self._sent.popleft()
+        if self._is_cut:
+            self._ended()
+        elif not self.peer._is_cut:
+            deliver()
 
     def _arrived(self, data: memoryview) -> None:
         network = self._network

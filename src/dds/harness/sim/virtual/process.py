@@ -16,7 +16,7 @@ from heapq import heappop, heappush
 from itertools import count
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar, TypeVarTuple
+from typing import Any, Final, Literal, TypeVar, TypeVarTuple
 
 from greenlet import getcurrent, greenlet
 
@@ -100,7 +100,7 @@ class Scheduler:
 @dataclass(eq=False)
 class Machine:
     name: str
-    ip: str
+    ip: str  # of its interface
     region: str
     disk: Path
     clock_error_s: float = 0.0
@@ -112,6 +112,13 @@ class Machine:
     up_bytes_per_s: float = 0.0  # of its uplink, which its connections share; 0: unlimited
     up_busy_until_s: float = 0.0
     sent_bytes: int = 0  # over that uplink, while it was limited
+    inbound: Literal["open", "refused", "dropped"] = "open"  # what happens when another machine dials it
+    router_ip: str = ""  # behind NAT: the address that others see and dial
+    has_hairpin: bool = True  # behind NAT: it can dial its own forwarded ports at `router_ip`
+
+    @property
+    def public_ip(self) -> str:
+        return self.router_ip or self.ip
 
 
 class _Task(asyncio.Task[T]):
