@@ -1,7 +1,7 @@
 """Hosts with their own addresses, processes and homes, joined by a core router that has no route out.
 
-    server N   5.5.N.2, 2a05:5:N::2 ------------------------------------------------ core router
-    home N     192.168.1.2 --- router 5.5.N.2: NAT, rate, loss --- delay ----------/
+    server N   5.5.N.2, 2a05:5:N::2 --------------------------------------------------------------- core router
+    home N     192.168.1.2, 2a05:5:N:1::2 --- router 5.5.N.2: NAT, firewall, rate, loss --- delay --/
 
 The addresses are global ones because DDS treats private ranges differently; they exist only inside the lab.
 """
@@ -32,17 +32,24 @@ R = TypeVar("R")
 COMMAND_TIMEOUT_S: Final = 600.0
 POLL_S: Final = 0.2
 HOME_ADDRESS: Final = "192.168.1.2"
+NEIGHBOUR_ADDRESS: Final = "192.168.1.3"
 HOME_GATEWAY: Final = "192.168.1.1"
 
 
 @dataclass(frozen=True, slots=True)
 class Link:
-    """A home's access link. A rate of 0 is unlimited; loss applies in each direction."""
+    """A home's access link and router. A rate of 0 is unlimited; loss applies in each direction.
+
+    The router translates IPv4 and routes IPv6. In both it silently drops what comes in unasked, except to `forwarded` ports.
+    """
 
     up_mbit: float = 0
     down_mbit: float = 0
     rtt_ms: int = 0
     loss_percent: float = 0
+    random_ports: bool = False  # each connection gets a new public port; otherwise NAT keeps the source port
+    forwarded: tuple[int, ...] = ()  # TCP and UDP
+    hairpin: bool = False  # the forwarded ports of the public IPv4 address also work from inside
 
 
 class Lab:
@@ -67,9 +74,22 @@ class Lab:
         self.cleanup.close()
 
     def host(self, name: str, link: Link | None = None, *, ipv4: bool = True, ipv6: bool = False) -> Host:
-        """A server with public addresses or, with `link`, an IPv4 machine behind a NAT router. `NAME.lab` resolves to it."""
-        self.hosts[name] = Host(self, name, link, ipv4=ipv4, ipv6=ipv6)
-        return self.hosts[name]
+        """A server with public addresses or, with `link`, a machine behind a home router. `NAME.lab` resolves to it."""
+        host = self.hosts[name] = Host(self, name)
+        host.connect(link, ipv4=ipv4, ipv6=ipv6)
+        return host
+
+    def neighbour(self, name: str, beside: Host) -> Host:
+        """A second machine on the LAN of `beside`, with IPv4 only and no forwarded port. A home has room for one."""
+        host = self.hosts[name] = Host(self, name)
+        beside.edge.shell(f"""ip link add name switch up type bridge; ip addr flush dev lan scope global
+            ip link add lan2 up master switch type veth peer eth0 netns {host.network.pid}; ip link set lan master switch
+            ip addr add {HOME_GATEWAY}/24 dev switch
+            [ ! -d /proc/sys/net/bridge ] || echo 0 | tee /proc/sys/net/bridge/bridge-nf-call-*tables""")
+        host.network.shell(f"""ip link set eth0 up; ip addr add {NEIGHBOUR_ADDRESS}/24 dev eth0
+            ip route add default via {HOME_GATEWAY}""")
+        beside.share_lan()
+        return host
 
     def namespace(self, network: Namespace | None = None) -> Namespace:
         made = Namespace(network)
@@ -95,7 +115,7 @@ class Lab:
 class Host:
     """One machine. Commands run in `directory`, which is also their $HOME."""
 
-    def __init__(self, lab: Lab, name: str, link: Link | None, *, ipv4: bool, ipv6: bool) -> None:
+    def __init__(self, lab: Lab, name: str) -> None:
         self.name, self.dns_name = name, f"{name}.lab"
         self.directory = lab.directory / name
         self.directory.mkdir()
@@ -105,21 +125,32 @@ class Host:
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "LANG": "C.UTF-8",
         }
-        self._lab, self._ipv4, self._ipv6 = lab, ipv4, ipv6
+        self._lab = lab
         self._started: list[subprocess.Popen[bytes]] = []
-        subnet = next(lab.subnets)
-        self._port = f"port{subnet}"  # its interface on the core router
         self.network = lab.namespace()
+        lab.cleanup.callback(self.kill)
+        self._boot()
+
+    def connect(self, link: Link | None, *, ipv4: bool, ipv6: bool) -> None:
+        """Give it a line of its own. A neighbour has none: cut, limit or renumber the host beside it."""
+        lab, subnet = self._lab, next(self._lab.subnets)
+        self._link, self._ipv4, self._ipv6 = link, ipv4, ipv6
+        self._port = f"port{subnet}"  # its interface on the core router
+        self._lan = "lan"  # the router's interface that has the gateway's addresses
         self.edge = self.network if link is None else lab.router()  # holds the public address, on `wan`
         if link is not None and link.rtt_ms:
             self._connect_delayed(link.rtt_ms)
         else:
             lab.core.shell(f"ip link add {self._port} up type veth peer wan netns {self.edge.pid}")
-        self._assign(subnet)
         if link is not None:
             self._connect_home(link)
-        lab.cleanup.callback(self.kill)
-        self._boot()
+        self._assign(subnet)
+
+    def share_lan(self) -> None:
+        self._lan = "switch"
+        if self._ipv6:
+            self.edge.shell(f"ip addr add {self.address6[:-1]}1/64 nodad dev switch")
+        self.network.shell("ip neighbour flush all")
 
     # ---- commands
 
@@ -189,7 +220,7 @@ class Host:
         self.reconnect()
 
     def renumber(self) -> None:
-        """Move to new public addresses; `dns_name` follows."""
+        """Move to new public addresses; `dns_name` follows. Behind a router, only an IPv6 host can see the change."""
         self._assign(next(self._lab.subnets))
 
     def traffic(self) -> tuple[int, int]:
@@ -211,7 +242,20 @@ class Host:
                 gateway = address[:-1] + "1"
                 self._lab.core.shell(f"ip addr add {gateway}/{prefix} dev {self._port}")
                 self.edge.shell(f"ip addr add {address}/{prefix} dev wan; ip route replace default via {gateway} congctl cubic")
+        if self._link is not None:
+            if self._ipv6:
+                self._delegate(subnet)
+            self.edge.shell(_home_router(self._link, self.address))
         self._lab.set_name(self.dns_name, self.address, self.address6)
+
+    def _delegate(self, subnet: int) -> None:
+        """Route an IPv6 prefix to the LAN, in place of the one before."""
+        prefix = f"2a05:5:{subnet}:1::"
+        self._lab.core.shell(f"ip route add {prefix}/64 via {self.address6}")
+        self.address6 = f"{prefix}2"
+        self.edge.shell(f"ip -6 addr flush dev {self._lan} scope global; ip addr add {prefix}1/64 nodad dev {self._lan}")
+        self.network.shell(f"""ip -6 addr flush dev eth0 scope global; ip addr add {self.address6}/64 nodad dev eth0
+            ip route replace default via {prefix}1 congctl cubic""")
 
     def _connect_delayed(self, rtt_ms: int) -> None:
         """Delay frames in user space between two tap devices: not every kernel has netem."""
@@ -226,11 +270,11 @@ class Host:
                 until [ -S {hub}/hub/ctl ] && ip link show {tap} | grep -q LOWER_UP; do sleep 0.02; done""")
 
     def _connect_home(self, link: Link) -> None:
-        self.edge.shell(f"""ip link add lan up type veth peer eth0 netns {self.network.pid}
-            ip addr add {HOME_GATEWAY}/24 dev lan
-            nft 'table ip home {{ chain nat {{ type nat hook postrouting priority 100; oifname "wan" masquerade; }}; }}'""")
-        self.network.shell(f"""ip link set eth0 gso_max_segs 1 up; ip addr add {HOME_ADDRESS}/24 dev eth0
-            ip route add default via {HOME_GATEWAY} congctl cubic""")
+        self.edge.shell(f"ip link add lan up type veth peer eth0 netns {self.network.pid}")
+        self.network.shell("ip link set eth0 gso_max_segs 1 up")
+        if self._ipv4:
+            self.edge.shell(f"ip addr add {HOME_GATEWAY}/24 dev lan")
+            self.network.shell(f"ip addr add {HOME_ADDRESS}/24 dev eth0; ip route add default via {HOME_GATEWAY} congctl cubic")
         for device, mbit in (("wan", link.up_mbit), ("lan", link.down_mbit)):
             if mbit:
                 self.limit_rate(mbit, device)
@@ -240,6 +284,24 @@ class Host:
     def _drop(self, name: str, match: str, is_on: bool) -> None:
         rules = "".join(f'{side} "{self._port}" {match} drop;' for side in ("iifname", "oifname"))
         self._lab.core.shell(_forward_filter(f"{name}_{self._port}", rules if is_on else ""))
+
+
+def _home_router(link: Link, public: str) -> str:
+    """The rules of a router whose IPv4 address is `public`, if it has one. A port that a daemon maps passes too."""
+    ports = f"meta l4proto {{ tcp, udp }} th dport {{ {', '.join(map(str, link.forwarded))} }}"
+    side = "" if link.hairpin else 'iifname "wan"'
+    forward = f"{side} ip daddr {public} {ports} dnat ip to {HOME_ADDRESS};" if link.forwarded and public else ""
+    answers = "ct state established,related accept;"
+    return f"""nft 'table inet home; delete table inet home; table inet home {{
+        chain arriving {{ type nat hook prerouting priority -100; {forward} }}
+        chain leaving {{ type nat hook postrouting priority 100;
+            meta nfproto ipv4 oifname "wan" masquerade {"fully-random" if link.random_ports else ""};
+            ip saddr {HOME_GATEWAY}/24 ct status dnat masquerade; }}
+        chain input {{ type filter hook input priority 0; {answers} meta l4proto icmpv6 accept; iifname "wan" drop;
+            {f"ip daddr {public} drop;" if public else ""} }}
+        chain forward {{ type filter hook forward priority 0; {answers} ct status dnat accept;
+            {f"meta nfproto ipv6 {ports} accept;" if link.forwarded else ""} iifname "wan" drop; }}
+    }}'"""
 
 
 def _forward_filter(table: str, rules: str) -> str:
