@@ -119,7 +119,7 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6 and 10: entries get their new fields when those are first used."""
+    """Rules 3 to 6, 10 and 11: entries get their new fields when those are first used."""
 
 
 def _resize_subsidies(state: State, _genesis: bytes) -> None:
@@ -143,6 +143,7 @@ _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
     Rules.V8: lambda state, _genesis: voters.count(state),
     Rules.V9: _earn_votes,
     Rules.V10: _nothing,
+    Rules.V11: _nothing,
 }
 
 
