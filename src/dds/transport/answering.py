@@ -20,7 +20,7 @@ class AddressFinder:
     """Dials anonymously, so that a node cannot tell it from a reader by its key."""
 
     def __init__(self) -> None:
-        self._limits = ClientLimits()
+        self._limits = ClientLimits(through_relays=False)
 
     @cached_property
     def _context(self) -> SSLContext:

@@ -40,7 +40,7 @@ from dds.transport.link import Link, Operation, Transfer
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
 from dds.transport.payload import Payload
 from dds.transport.presence import Presence
-from dds.transport.routes import NETWORK_HEADER, OCTETS
+from dds.transport.routes import NETWORK_HEADER, OCTETS, SEEN_HEADER
 from dds.transport.tls import client_context
 from dds.wire.api import ErrorReply
 from dds.wire.codec import Message, decode, encode
@@ -57,6 +57,7 @@ LARGE_TRANSFER_BYTES: Final = 128 * KIB
 PROBE_PATH: Final = "/v1/node"  # any reply will do
 _NO_ROUTE: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, socket.EAI_AGAIN)
 _NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
+_SEEN_NAME: Final = SEEN_HEADER.lower().encode()
 _HEADER: Final = re.compile(r"[A-Za-z0-9-]+: [ -~]*")
 _PATH: Final = re.compile(r"/[!-~]*")
 
@@ -115,6 +116,7 @@ class PeerClient:
         self._network = network
         self._key = key
         self.bytes_per_s_max = 0  # see `limit_rate`
+        self.on_seen: Callable[[NodeID, str], None] = lambda node, host: None  # the address at which a node says it sees us
         self._on_wire = 0  # requests in flight
         self._presence = Presence(self._book.nodes, self._probe)
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
@@ -407,6 +409,8 @@ class PeerClient:
             raise PeerProtocolError(answer.fault[:200], peer=peer.text)
         if answer.headers.get(_NETWORK_NAME) != self._network.encode():
             raise PeerProtocolError("the peer belongs to another network", peer=peer.text)
+        if (seen := answer.headers.get(_SEEN_NAME)) is not None:
+            self.on_seen(peer.node_id, seen.decode(errors="replace"))
 
     def _peer(self, node_id: NodeID) -> _Peer:
         peer = self._peers.get(node_id)

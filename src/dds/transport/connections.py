@@ -27,6 +27,7 @@ class Phase(Enum):
     RECEIVING = auto()
     HANDLING = auto()
     SENDING = auto()
+    PARKED = auto()  # its handler waits for an event, under a deadline of its own
 
 
 _QUIET = frozenset((Phase.HANDSHAKE, Phase.FRESH, Phase.IDLE))
@@ -44,6 +45,8 @@ class Connection:
     give_up: Callable[[], None] | None = None  # ends the handler in HANDLING; a timer for every request would cost more
     wire_bytes: Callable[[], int] = lambda: 0  # received and acknowledged so far
     _progress: tuple[int, float] = (0, 0.0)  # the latest value of `wire_bytes`, and when it changed
+    is_direct: bool = True  # else it came through a relay or a tunnel
+    relay: NodeID | None = None
 
     def enter(self, phase: Phase, now_s: float, moving_bytes: int = 0) -> None:
         self.phase, self.since_s, self.moving_bytes = phase, now_s, moving_bytes

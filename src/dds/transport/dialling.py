@@ -79,7 +79,7 @@ class Dialler:
         Raises:
             OSError: a TimeoutError without errno if the node does not respond; an SSLError if another key answers.
         """
-        name = host_name(node)
+        name = host_name(node) if self._limits.through_relays else host_name(node).upper()  # relays ignore capitals
         if self._distance is not None:
             await asyncio.sleep(CONNECTING_ROUND_TRIPS * self._distance(node))
         tunnel = await self._book.way_to(node) if self._book.way_to is not None else None

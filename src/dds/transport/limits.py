@@ -53,6 +53,7 @@ class ClientLimits:
     idle_timeout_s: float = 30.0
     peers_max: int = 16_384  # address book and counters; the peer learned first is forgotten first
     addresses_per_peer_max: int = 8
+    through_relays: bool = True  # False: a peer counts as reached only at an address of its own
 
 
 @dataclass(slots=True)

@@ -11,7 +11,7 @@ import errno
 import logging
 import socket
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from dds import platforms
@@ -24,6 +24,8 @@ BACKLOG: Final = 256
 SWEEP_S: Final = 0.5
 OUT_OF_FILES_PAUSE_S: Final = 0.1
 _OUT_OF: Final = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
+
+Detour = Callable[[socket.socket, str], Awaitable[bool]]  # gets a new connection and its address; True: it has taken it
 
 _log = logging.getLogger(__name__)
 
@@ -40,6 +42,7 @@ class Listener:
         is_pressed: Callable[[], bool],
     ) -> None:
         self.table = ConnectionTable(limits, counters)
+        self.detour: Detour | None = None
         self._next_sweep: asyncio.TimerHandle | None = None  # none while all connections are idle
         self._has_newcomers = False  # connections that may not have sent a request yet
         self._context = context
@@ -86,23 +89,32 @@ class Listener:
                     _log.warning("cannot accept connections: %s", error.strerror)
                     await asyncio.sleep(OUT_OF_FILES_PAUSE_S)
                 continue
-            connection = Connection(str(address[0]).removeprefix("::ffff:"), lambda: None, loop.time())
-            if not self.table.admit(connection, loop.time()):
-                accepted.close()
-                continue
-            self._has_newcomers = True
-            self.watch()
-            task = loop.create_task(self._handshake(accepted, connection))
-            connection.abort = _canceller(task)
-            self._handshakes.add(task)
-            task.add_done_callback(self._handshakes.discard)
+            self.admit(accepted, Connection(str(address[0]).removeprefix("::ffff:"), lambda: None, loop.time()))
+
+    def admit(self, accepted: socket.socket, connection: Connection) -> None:
+        """Begin the handshake on a new connection, or close it at a limit."""
+        loop = asyncio.get_running_loop()
+        if not self._tasks or not self.table.admit(connection, loop.time()):
+            accepted.close()
+            return
+        self._has_newcomers = True
+        self.watch()
+        task = loop.create_task(self._handshake(accepted, connection))
+        connection.abort = _canceller(task)
+        self._handshakes.add(task)
+        task.add_done_callback(self._handshakes.discard)
 
     async def _handshake(self, accepted: socket.socket, connection: Connection) -> None:
         """Run the handshake. After that the protocol owns the connection, and removes it from the table."""
         try:
             async with asyncio.timeout(self._limits.handshake_timeout_s):
+                # A connection that is relayed already is never passed on, so relays cannot form a loop.
+                if self.detour is not None and connection.is_direct and await self.detour(accepted, connection.address):
+                    self.table.remove(connection)
+                    return
                 await start_tls(accepted, self._context, self._protocol_factory(connection), server_name=None)
         except (OSError, asyncio.CancelledError) as error:  # ssl.SSLError and timeouts are OSErrors
+            accepted.close()
             self._counters.handshakes_failed += 1
             self.table.remove(connection)
             _log.debug("no handshake with %s: %s", connection.address, error)
@@ -123,7 +135,7 @@ class Listener:
         self.table.cut_overdue(asyncio.get_running_loop().time(), pressed=self._is_pressed())
         phases = {connection.phase for connection in self.table}
         self._has_newcomers = Phase.HANDSHAKE in phases or Phase.FRESH in phases
-        if phases - {Phase.IDLE}:
+        if phases - {Phase.IDLE, Phase.PARKED}:
             self.watch()
 
 

@@ -39,6 +39,8 @@ from dds.wire.codec import Message, decode, encode
 MSGPACK: Final = "application/msgpack"
 OCTETS: Final = "application/octet-stream"
 NETWORK_HEADER: Final = "DDS-Network"  # requests and responses for another network are rejected
+RELAY_HEADER: Final = "DDS-Relay"  # in responses on a relayed connection: the relay's NodeID
+SEEN_HEADER: Final = "DDS-Seen"  # in responses to a direct caller of /v1/node: its IP address
 QUERY_FIELDS_MAX: Final = 16
 
 Body = Payload
@@ -70,6 +72,8 @@ class Request:
     address: str  # the remote address, for logs and limits; it proves nothing
     body: bytes
     stream: BodyStream | None = None  # instead of `body`, if the route `streams` and the length is declared
+    is_direct: bool = True  # else it came through a relay or a tunnel, and `address` is what that has reported
+    relay: NodeID | None = None
 
     def query(self) -> dict[str, str]:
         """The query's fields; of a repeated field the last counts.
@@ -104,6 +108,9 @@ class Route:
     `max_body_bytes` bounds the request's body. `max_reply_bytes` is the memory reserved for the response while the request is
     served; a larger response is still sent, but is counted too late to delay other requests. `peer_required` refuses anonymous
     clients with 401 before their body is read. A handler that `streams` finds the body in `Request.stream`.
+
+    A handler that `parks` waits for an event, and limits that time itself. Its request does not count as work under way, and
+    is cancelled when the client leaves or the server stops.
     """
 
     method: str
@@ -113,6 +120,7 @@ class Route:
     max_reply_bytes: int = 64 * KIB
     peer_required: bool = False
     streams: bool = False
+    parks: bool = False
 
 
 def rpc_route(

@@ -12,25 +12,36 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Sequence
+import socket
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final
 
 from dds.primitives.errors import DDSError, FormatError, LimitError
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.bodies import BodyBudget
 from dds.transport.connections import Connection, Phase
 from dds.transport.incoming import READ_AHEAD_BYTES, Incoming
 from dds.transport.limits import JOIN_BYTES_MAX, ServerCounters, ServerLimits
-from dds.transport.listener import Listener
+from dds.transport.listener import Detour, Listener
 from dds.transport.payload import pieces
 from dds.transport.request_body import BodyTooLarge, RequestBody
 from dds.transport.request_head import Headers, RequestHead
-from dds.transport.routes import NETWORK_HEADER, Body, Request, Response, Route, RouteTable, error_response, refusal
+from dds.transport.routes import (
+    NETWORK_HEADER,
+    RELAY_HEADER,
+    Body,
+    Request,
+    Response,
+    Route,
+    RouteTable,
+    error_response,
+    refusal,
+)
 from dds.transport.tls import server_context
 
 RETRY_AFTER_S: Final = 1
@@ -62,6 +73,7 @@ class PeerServer:
     ) -> None:
         self.node_id = NodeID(key.public)
         self.counters = ServerCounters()
+        self.on_caller: Callable[[Connection], None] = lambda connection: None  # after each handshake
         self._limits = limits or ServerLimits()
         assert all(r.max_body_bytes + r.max_reply_bytes <= self._limits.bodies_bytes_max for r in routes)
         self._key = key
@@ -70,6 +82,7 @@ class PeerServer:
         self._bandwidth = bandwidth or Bandwidth()
         self._room = BodyBudget(self._limits.bodies_bytes_max, self._limits.waiting_max, self._limits.waiting_timeout_s)
         self._requests: set[asyncio.Task[object]] = set()
+        self._parked: dict[Connection, asyncio.Task[object]] = {}
         self._open: set[Incoming] = set()
         self._all_closed = asyncio.Event()
         self._scratch = memoryview(bytearray(READ_AHEAD_BYTES))
@@ -90,12 +103,20 @@ class PeerServer:
         )
         return await self._listener.start(host, port)
 
+    def adopt(self, connected: socket.socket, address: str, relay: NodeID | None = None) -> None:
+        """Serve a connection that came through a relay or a tunnel, as if the caller at the IP `address` had dialled it."""
+        self._listener.admit(connected, Connection(address, lambda: None, self._now(), is_direct=False, relay=relay))
+
+    def divert(self, detour: Detour | None) -> None:
+        """Offer every accepted connection to `detour` before its handshake."""
+        self._listener.detour = detour
+
     async def stop(self, grace_s: float = 5.0) -> None:
         """Stop accepting, close quiet connections, give requests under way `grace_s` seconds, then close everything."""
         self._stopping = True
         await self._listener.close()
         for connection in self._listener.table:
-            if connection.is_quiet:
+            if connection.is_quiet or connection in self._parked:
                 connection.abort()
         if self._requests:
             _, unfinished = await asyncio.wait(self._requests, timeout=grace_s)
@@ -121,10 +142,13 @@ class PeerServer:
     def _opened(self, incoming: Incoming) -> None:
         self._open.add(incoming)
         self._all_closed.clear()
+        self.on_caller(incoming.connection)
 
     def _closed(self, incoming: Incoming) -> None:
         self._listener.table.remove(incoming.connection)
         self._open.discard(incoming)
+        if (parked := self._parked.get(incoming.connection)) is not None:
+            parked.cancel()
         if not self._open:
             self._all_closed.set()
 
@@ -180,8 +204,11 @@ class PeerServer:
                 taken = await self._reserve_memory(size + route.max_reply_bytes)
                 stream = body if route.streams and not head.is_chunked else None
                 whole = await _read(body, size) if stream is None else b""
-                asked = Request(params, query, Headers(head.fields), connection.peer, connection.address, whole, stream)
-                response = await self._handle(route, asked, connection)
+                caller = connection.peer, connection.address
+                asked = Request(
+                    params, query, Headers(head.fields), *caller, whole, stream, connection.is_direct, connection.relay
+                )
+                response = await (self._park if route.parks else self._handle)(route, asked, connection)
             except _Refusal as refused:
                 response = refused.response
             held = max(taken, len(response.body))
@@ -232,6 +259,19 @@ class PeerServer:
         self.counters.bodies_bytes_now = self._room.used
         return size
 
+    async def _park(self, route: Route, request: Request, connection: Connection) -> Response:
+        task = asyncio.current_task()
+        assert task is not None
+        self._parked[connection] = task
+        self._ended(task)
+        try:
+            return await self._handle(route, request, connection)
+        finally:
+            del self._parked[connection]
+            self._requests.add(task)
+            self.counters.requests_now = len(self._requests)
+            self._listener.watch()
+
     async def _handle(self, route: Route, request: Request, connection: Connection) -> Response:
         task = asyncio.current_task()
         assert task is not None
@@ -242,7 +282,7 @@ class PeerServer:
             given_up = task.cancel()
 
         connection.give_up = give_up
-        connection.enter(Phase.HANDLING, self._now())
+        connection.enter(Phase.PARKED if route.parks else Phase.HANDLING, self._now())
         try:
             return await route.handler(request)
         except DDSError as error:
@@ -264,7 +304,7 @@ class PeerServer:
     # ---- the response
 
     async def _write(self, incoming: Incoming, response: Response, *, keep: bool, with_body: bool = True) -> None:
-        head, gate = self._head(response, keep), self._bandwidth.up
+        head, gate = self._head(response, keep, incoming.connection.relay), self._bandwidth.up
         body: Body = response.body if with_body else b""
         incoming.connection.enter(Phase.SENDING, self._now(), len(body))
         gate.count(len(body))
@@ -279,7 +319,7 @@ class PeerServer:
                 await incoming.write(piece)
         self.counters.sent_bytes += len(body)
 
-    def _head(self, response: Response, keep: bool) -> bytes:
+    def _head(self, response: Response, keep: bool, relay: NodeID | None) -> bytes:
         lines = [
             f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}",
             f"Content-Type: {response.content_type}",
@@ -288,6 +328,8 @@ class PeerServer:
             f"{NETWORK_HEADER}: {self._network}",
             *(f"{name}: {value}" for name, value in response.headers.items()),
         ]
+        if relay is not None:
+            lines.append(f"{RELAY_HEADER}: {id_text(relay)}")
         if not keep:
             lines.append("Connection: close")
         return ("\r\n".join(lines) + "\r\n\r\n").encode("ascii")

@@ -46,7 +46,7 @@ class _PinnedServer(ssl.SSLObject):
     def do_handshake(self) -> None:
         super().do_handshake()
         try:
-            expected = leaf_certificate(parse_host_name(self.server_hostname or ""))
+            expected = leaf_certificate(parse_host_name((self.server_hostname or "").lower()))
         except InputError as error:
             raise ssl.SSLCertVerificationError(1, error.message) from None
         if self.getpeercert(binary_form=True) != expected:

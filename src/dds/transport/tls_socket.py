@@ -75,7 +75,8 @@ async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Rec
     """
     try:
         plain.setblocking(False)
-        plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if plain.family in (socket.AF_INET, socket.AF_INET6):  # a tunnel ends in a socket pair
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         records, started_s = OneByOne(plain, context, server_name), time.perf_counter()
         await _shake_hands(plain, records)
         connection = TlsSocket(plain, records.ssl_object, records.fastest(), receiver)

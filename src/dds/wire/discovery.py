@@ -20,6 +20,7 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
 from typing import Final, Generic, NamedTuple, TypeVar
@@ -32,9 +33,9 @@ from nacl.bindings import (
 from nacl.exceptions import CryptoError
 
 from dds.primitives.cid import CID, cid_from_bytes
-from dds.primitives.errors import FormatError, IntegrityError
+from dds.primitives.errors import FormatError, InputError, IntegrityError
 from dds.primitives.hashing import sha256, tagged_hash
-from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
+from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text, parse_id
 from dds.primitives.keys import PUBLIC_KEY_BYTES, SIGNATURE_BYTES, SigningKey, verify_tagged
 from dds.primitives.units import N_MAX
 from dds.wire.codec import Message, check_version, decode, decode_versioned, encode
@@ -74,6 +75,7 @@ SEALED_BYTES_MAX: Final = 2 + _NONCE_BYTES + _AEAD_TAG_BYTES + SIGNED_RECORD_BYT
 _HOST_NAME = re.compile(r"(?!-)[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63})*", re.ASCII)
 _PORT = re.compile(r"[1-9][0-9]{0,4}", re.ASCII)
 _RELAY = re.compile(r"https://[a-z0-9.-]{1,100}(?::[1-9][0-9]{0,4})?/?", re.ASCII)
+_MEMBER_RELAY = re.compile(r"https://([a-z2-7]{52})\.dds\.invalid", re.ASCII)
 _LABEL = re.compile(r"[\x21-\x7e]*", re.ASCII)
 
 
@@ -91,7 +93,7 @@ class NodeRecord(Message, frozen=True):
     price: int  # the ledger's smallest unit per GiB and epoch
     software: str
     dht: str  # `host:port` of its DHT node (UDP), or empty
-    iroh: list[str]  # its iroh endpoint: `https://` relays and the `host:port` of its UDP socket; may be empty
+    iroh: list[str]  # further routes: the members that relay for it (`relays_of`), and its iroh endpoint (`iroh_routes`)
     seq: int  # the signer's clock in ms: the newest record of a node replaces the others
     expires_ms: int
 
@@ -213,6 +215,25 @@ def _are_iroh_addresses(addresses: list[str]) -> bool:
 def is_relay(address: str) -> bool:
     """Whether this is the URL of an iroh relay, not a socket address."""
     return len(address) <= RELAY_CHARS_MAX and _RELAY.fullmatch(address) is not None
+
+
+def relay_route(relay: NodeID) -> str:
+    """How a record names a member that relays for its node. Older releases take it for an iroh relay that does not exist."""
+    return f"https://{id_text(relay)}.dds.invalid"
+
+
+def relays_of(record: NodeRecord) -> list[NodeID]:
+    """The members whose addresses the record lists beside its node's own."""
+    found = []
+    for named in filter(None, map(_MEMBER_RELAY.fullmatch, record.iroh)):
+        with suppress(InputError):
+            found.append(NodeID(parse_id(named[1])))
+    return found
+
+
+def iroh_routes(record: NodeRecord) -> list[str]:
+    """The node's iroh endpoint: `https://` relays and the `host:port` of its UDP socket; may be empty."""
+    return [route for route in record.iroh if _MEMBER_RELAY.fullmatch(route) is None]
 
 
 def _are_counts(*values: int) -> bool:

@@ -67,7 +67,7 @@ class OriginPart(Part):
 
     def _for_owner(self, handler: Handler) -> Handler:
         async def checked(request: Request) -> Response:
-            if not self.origin.is_own_machine(request.address) or request.peer != self.origin.owner:
+            if not (request.is_direct and self.origin.is_own_machine(request.address)) or request.peer != self.origin.owner:
                 return refusal(403, "not-owner", "only this origin's own home may send this request, from the same machine")
             return await handler(request)
 

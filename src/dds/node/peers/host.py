@@ -43,7 +43,7 @@ from dds.runtime.workers import NOW, Wait, Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.dht import DHTNode, ValueType
 from dds.transport.dht_contact import PINGED_MAX, DhtContact
-from dds.transport.routes import Request, Response, Route
+from dds.transport.routes import SEEN_HEADER, Request, Response, Route
 from dds.wire.api import PEERS_MAX as SHARED_PEERS_MAX
 from dds.wire.discovery import (
     CLOCK_SKEW_MS_MAX,
@@ -154,6 +154,7 @@ class PeerHost(Part):
         self._own: tuple[NodeRecord, bytes] | None = None
         self._contact = None if dht is None else DhtContact(dht, self._dht_addresses, self.changed)
         self._dialled_ms: int | None = None  # when a peer last reached us at our present addresses
+        self.dialled_directly_ms: int | None = None  # the same without a relay, at any address
         self.may_live_long: Callable[[], bool] = lambda: False  # its record may; set by roles.py
         self.registered: set[NodeID] = set()  # other nodes on the ledger; kept by rendezvous.py
         self.has_moved = asyncio.Event()  # cleared by rendezvous.py
@@ -179,7 +180,9 @@ class PeerHost(Part):
             self.offer(request.body, FROM_CALLER)
         if is_public(request.address) or not self._has_peers_beyond(request.address):
             self._dialled_ms = self._clock_ms()
-        return Response(body=self.own_record())
+            if request.is_direct:
+                self.dialled_directly_ms = self._dialled_ms
+        return Response(body=self.own_record(), headers={SEEN_HEADER: request.address} if request.is_direct else {})
 
     def _has_peers_beyond(self, host: str) -> bool:
         """Whether the network is wider than the machine or private network that `host` is in."""

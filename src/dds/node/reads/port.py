@@ -6,7 +6,7 @@ It separates serving (keep/routes.py, the edge cache's routes) from accounting (
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, fields
 from typing import Protocol, Self
 
 from dds.primitives.ids import FragmentRoot
@@ -19,7 +19,7 @@ class OwedRead(Request):
 
     @classmethod
     def of(cls, request: Request) -> Self:
-        return cls(request.params, request.query_string, request.headers, request.peer, request.address, request.body)
+        return cls(*(getattr(request, each.name) for each in fields(Request)))
 
 
 @dataclass(frozen=True, slots=True)

@@ -180,7 +180,9 @@ class Network:
                 plain.greet()
             if not plain.is_open:
                 raise ConnectionResetError("closed during the handshake")
-            if server_name is not None and (plain.peer.identity is None or host_name(plain.peer.identity) != server_name):
+            if server_name is not None and (
+                plain.peer.identity is None or host_name(plain.peer.identity) != server_name.lower()
+            ):
                 raise ssl.SSLCertVerificationError(1, "the server's certificate does not belong to the expected node")
         except BaseException:
             plain.abort()
