@@ -112,7 +112,11 @@ def publish(village: Village, founder: Machine) -> Machine:
     founding.follow(founder, "Invite publishers and readers")
     assert laptop.dds.json("wallet", "show")["balance"] == 60 * TOKEN
 
-    shown = page.follow(laptop)
+    headings = [block.heading for block in page.left]
+    shown = page.follow(laptop, *headings[: headings.index("Publish a new version") + 1])
+    assert {laptop.variables["ID"], laptop.variables["NEW"]} <= listed(laptop).keys(), "no block of the guide removes a version"
+    laptop.type("dds get $NEW -o second-copy; diff -r site second-copy; dds rm $ID")  # by hand, as the guide says
+    shown += page.follow(laptop)
     assert "First post\n" in shown and "<h1>" in shown and "My site" not in shown
     assert (laptop.directory / "copy/index.html").read_text() == "<h1>My site</h1>\n"
     assert (laptop.directory / "album-copy/note.txt").read_text() == "For friends only\n"
