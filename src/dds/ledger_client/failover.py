@@ -30,7 +30,8 @@ SEND_PAUSE_S: Final = 0.25  # before the second round; doubled each time
 HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link every host is slow
 RECENT_REQUESTS: Final = 3
 AWAY_HINT: Final = (
-    "check that the ledger host is running ('dds service start' on its machine). If it is gone for good, the nodes' operators "
+    "check that the ledger host is running ('dds service start' on its machine) and that its port is open. On its LAN, "
+    "a router without hairpin NAT needs a local DNS entry for it. If it is gone for good, the nodes' operators "
     "can replace it: see 'dds ledger appoint --help', and 'dds ledger hosts' for whether they have. "
     "Reading content needs no ledger"
 )

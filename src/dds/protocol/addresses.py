@@ -68,6 +68,12 @@ def is_public(host: str) -> bool:
     return address is not None and address.is_global
 
 
+def translated_ports(addresses: Iterable[Address]) -> list[int]:
+    """The ports of the addresses that may be a NAT router's: public IPv4 addresses and DNS names."""
+    named = [(parse_ip(host), port) for host, port in addresses if not is_loopback(host)]
+    return list(dict.fromkeys(port for ip, port in named if ip is None or (ip.version == 4 and ip.is_global)))
+
+
 def telling_first(addresses: Iterable[Address]) -> list[Address]:
     """The IP addresses that say most about a node's location first: public ones, then IPv4, then by number.
 

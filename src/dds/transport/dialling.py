@@ -11,15 +11,17 @@ import asyncio
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Final
 
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
+from dds.protocol.addresses import translated_ports
 from dds.transport.certificate import host_name
 from dds.transport.connection_pool import PooledConnection
 from dds.transport.limits import ClientLimits
-from dds.transport.race import first_of
+from dds.transport.race import WrongGuess, first_of
 from dds.transport.tls_socket import connect, start_tls
 
 Address = tuple[str, int]
@@ -85,6 +87,8 @@ class Dialler:
         tunnel = await self._book.way_to(node) if self._book.way_to is not None else None
         accepted = asyncio.Event()
         attempts = [partial(self._reach, name, address, accepted) for address in self._book.known(node)]
+        if self._limits.through_relays and (ports := translated_ports(self._book.known(node))):
+            attempts.append(partial(self._reach_here, name, ports, accepted))
         pauses_s = [NEXT_ADDRESS_S] * len(attempts)
         if tunnel is not None:
             attempts.append(partial(self._reach, name, tunnel, asyncio.Event()))  # its local end always accepts
@@ -117,6 +121,16 @@ class Dialler:
         targets = dict.fromkeys((each[0], each[4]) for each in found)
         attempts = [partial(self._shake_hands, name, family, target, accepted) for family, target in targets]
         return await first_of(attempts, [NEXT_ADDRESS_S] * len(attempts), PooledConnection.close)
+
+    async def _reach_here(self, name: str, ports: Sequence[int], accepted: asyncio.Event) -> PooledConnection:
+        """The node or its relay may run on this machine, behind a router that does not let it dial its own public address.
+
+        Whatever else listens here cannot prove the node's key.
+        """
+        for port in () if accepted.is_set() else ports:
+            with suppress(OSError):
+                return await self._shake_hands(name, socket.AF_INET, ("127.0.0.1", port), asyncio.Event())
+        raise WrongGuess
 
     async def _shake_hands(self, name: str, family: int, target: object, accepted: asyncio.Event) -> PooledConnection:
         line, plain = PooledConnection(), await connect(family, target)

@@ -12,13 +12,17 @@ from typing import TypeVar
 T = TypeVar("T")
 
 
+class WrongGuess(Exception):
+    """An attempt that was only a guess has failed. Its error would mislead, so it is never the one reported."""
+
+
 async def first_of(
     attempts: Sequence[Callable[[], Awaitable[T]]], pauses_s: Sequence[float], give_back: Callable[[T], object]
 ) -> T:
     """Start each attempt when those before it have failed, or after its pause. There is at least one; the first has no pause.
 
     Raises:
-        the last attempt's error, if all have failed.
+        the error of the last attempt that was no guess, if all have failed.
     """
     if len(attempts) == 1:
         return await attempts[0]()
@@ -31,7 +35,7 @@ async def first_of(
             if winner is not None:
                 break
             tasks.append(asyncio.ensure_future(attempt()))
-        winner = winner or await _winner(tasks, None) or tasks[-1]
+        winner = winner or await _winner(tasks, None) or [task for task in tasks if not _was_wrong(task)][-1]
         return winner.result()
     finally:
         for task in tasks:
@@ -53,6 +57,10 @@ async def _winner(tasks: Sequence[asyncio.Future[T]], timeout_s: float | None) -
         if not running or (left_s is not None and left_s <= 0):
             return None
         await asyncio.wait(running, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+
+
+def _was_wrong(task: asyncio.Future[T]) -> bool:
+    return not task.cancelled() and isinstance(task.exception(), WrongGuess)
 
 
 def _settle(task: asyncio.Future[T], give_back: Callable[[T], object]) -> None:

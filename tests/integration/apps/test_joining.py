@@ -8,11 +8,12 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
 from dds.apps.cli.admin.doctor_network import check_nodes, check_responding
 from dds.apps.cli.admin.doctor_node import check_peers
-from dds.client.discovery.invitations import contact_of, genesis_of, survey
+from dds.client.discovery.invitations import contact_of, genesis_of, survey, write_invitation
 from dds.client.discovery.network import RECHECK_MS, Network, open_network
 from dds.node.node import Node, open_node
 from dds.primitives.errors import PeerRefused, PeerUnreachable, UnavailableError
@@ -21,8 +22,10 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import ClientConfig, NodeConfig, NodeHome, private_directory, write_node_config
 from dds.storage.homes.known_nodes import load_known_nodes
 from dds.transport.client import PeerClient
-from dds.wire.discovery import NODE, NODE_LIFETIME_MS, NODE_PATH, READY_PATH, open_record
-from dds.wire.invitation import VERSION, Invitation
+from dds.transport.routes import Response, message_response
+from dds.wire.api import PeersReply
+from dds.wire.discovery import NODE, NODE_LIFETIME_MS, NODE_PATH, READY_PATH, open_record, relay_route, sign_record
+from dds.wire.invitation import VERSION, Contact, Invitation
 from tests.integration.node.test_peer_host import until
 from tests.support.network.discovery_samples import CONTENT, NETWORK, signed_node, signing_key
 from tests.support.network.node_sites import sites
@@ -137,3 +140,19 @@ async def test_the_ledger_leads_to_registered_nodes_and_takes_no_other_records(t
             VERSION, NETWORK, await genesis_of(config), (contact_of(ledger),), (contact_of(*config.bootstrap),)
         )
         assert [each.node_id for each in (await survey(invitation)).nodes] == [live.node_id]
+
+
+async def test_an_invitation_names_relayed_nodes_only_if_no_other_answers(tmp_path: Path) -> None:
+    async with sites(tmp_path, 2) as (direct, relayed):
+        behind = msgspec.structs.replace(open_record(relayed.record(), NODE, NETWORK), iroh=[relay_route(direct.node_id)])
+        records = [direct.record(), sign_record(relayed.key, NODE, behind)]
+
+        async def peers(_request: object) -> Response:
+            return message_response(PeersReply(records))
+
+        direct.lies["GET", "/v1/peers"] = relayed.lies["GET", "/v1/peers"] = peers
+        contacts = [Contact(each.node_id, each.address) for each in (relayed, direct)]
+        config = ClientConfig(NETWORK, tuple(map(str, contacts)))
+        assert (await write_invitation(config)).nodes == (contacts[1],)
+        await direct.stop()
+        assert (await write_invitation(config)).nodes == (contacts[0],)

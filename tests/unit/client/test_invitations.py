@@ -7,7 +7,7 @@ import textwrap
 import pytest
 from msgspec.structs import replace
 
-from dds.client.discovery.invitations import Survey, merged, require_same_network
+from dds.client.discovery.invitations import Survey, _in_other_family, merged, require_same_network
 from dds.primitives.errors import ConfigError, InputError
 from dds.storage.homes.home import ClientConfig
 from dds.wire.invitation import VERSION, Contact, Invitation, invitation_text, parse_invitation
@@ -55,3 +55,12 @@ async def test_a_newer_invitation_updates_a_home_and_an_older_or_foreign_one_doe
     await require_same_network(home, INVITATION)
     with pytest.raises(ConfigError, match="its ledger differs"):
         await require_same_network(home, replace(INVITATION, genesis=b"x" * 32))
+
+
+def test_a_node_is_also_named_by_a_public_address_of_the_other_family() -> None:
+    four, private, six, second_six = (
+        replace(NODE, address=f"{host}:4001") for host in ("5.5.1.2", "[fd00::2]", "[2a05:5::2]", "[2a05:5::3]")
+    )
+    silent = Contact(b"x" * 32, "[2a05:6::2]:4001")
+    known = [silent, four, private, six, second_six]
+    assert (_in_other_family([four], known), _in_other_family([six], known)) == ([six], [four])

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from dds.transport.race import first_of
+from dds.transport.race import WrongGuess, first_of
 from tests.support.patience import HANG_S
 
 
@@ -74,3 +74,11 @@ async def test_a_race_that_is_called_off_ends_all_attempts() -> None:
     await asyncio.gather(race, return_exceptions=True)
     await asyncio.sleep(0)
     assert ended == ["one", "one"]
+
+
+async def test_a_wrong_guess_does_not_hide_the_reason() -> None:
+    async def guess() -> str:
+        raise WrongGuess
+
+    with pytest.raises(OSError, match="two"):
+        await first_of([failing("one"), failing("two"), guess], [0, 0, 0], print)

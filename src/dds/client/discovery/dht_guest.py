@@ -23,11 +23,13 @@ WAIT_AGAIN_S: Final = 20.0  # after a timeout, callers do not wait again for thi
 
 
 class DhtGuest:
-    """Joins the DHT on first use. `addresses` returns DHT nodes, best first."""
+    """Joins the DHT on first use. `addresses` returns DHT nodes, best first; `pinged` how this machine reaches them."""
 
-    def __init__(self, network: str, addresses: Callable[[], Sequence[Address]]) -> None:
+    def __init__(
+        self, network: str, addresses: Callable[[], Sequence[Address]], pinged: Callable[[], Sequence[Address]] | None = None
+    ) -> None:
         self._dht, self._addresses = DHTNode(network, is_guest=True), addresses
-        self.contact = DhtContact(self._dht, addresses)
+        self.contact = DhtContact(self._dht, pinged or addresses)
         self._task: asyncio.Task[None] | None = None
         self._wait_until_s = -math.inf
 

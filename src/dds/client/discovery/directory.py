@@ -19,7 +19,7 @@ from typing import Final
 from dds.client.discovery.exchange import Exchange
 from dds.primitives.errors import ConfigError, FormatError
 from dds.primitives.ids import NodeID
-from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_private_daemon
+from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_loopback, is_private_daemon
 from dds.protocol.landmarks import LOOK_UP_FROM_PEERS
 from dds.protocol.providers import Ring, by_turns
 from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
@@ -184,6 +184,17 @@ class Directory:
         records.sort(key=lambda record: record.node_id not in self.answered)
         recorded = [address for record in records[:NODES_KEPT_MAX] for address in dht_addresses(record)]
         return by_turns([recorded, map(parse_host_port, self._config.dht_bootstrap)])
+
+    def dht_contacts(self) -> list[Address]:
+        """`dht_addresses`, with loopback for the home's own node: its router may not let this machine reach the public one."""
+        here = {
+            (host, port): ("127.0.0.1", port)
+            for node, configured in self.bootstrap.items()
+            if node in self.records and all_loopback(configured)
+            for host, port in dht_addresses(self.records[node])
+            if not is_loopback(host)
+        }
+        return list(dict.fromkeys(here.get(address, address) for address in self.dht_addresses()))
 
     def is_on_loopback(self) -> bool:
         """Whether the whole network is on this machine."""

@@ -19,14 +19,14 @@ from dds.ledger_client.following import HostFollower
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, DDSError, FormatError, UnavailableError
 from dds.primitives.ids import NodeID
-from dds.protocol.addresses import all_loopback, is_wildcard
+from dds.protocol.addresses import all_loopback, is_public, is_wildcard
 from dds.protocol.host_chain import Trust
 from dds.runtime.tasks import gather_all
 from dds.storage.homes.addresses import LEDGER_HOSTS_MAX, LedgerAccess, parse_node_address
 from dds.storage.homes.home import BOOTSTRAP_COUNT_MAX, ClientConfig, NodeConfig
 from dds.storage.homes.known_hosts import addresses_of, present_hosts
 from dds.transport.client import PeerClient
-from dds.wire.discovery import NODE, NodeRecord, format_address, open_record, parse_address
+from dds.wire.discovery import NODE, NodeRecord, format_address, open_record, parse_address, relays_of
 from dds.wire.invitation import CONTACTS_MAX, VERSION, Contact, Invitation
 
 Config = TypeVar("Config", ClientConfig, NodeConfig)
@@ -50,23 +50,34 @@ class Survey:
 async def write_invitation(config: ClientConfig, remembered: Sequence[bytes] = ()) -> Invitation:
     """Build an invitation that names storage nodes that are reachable now. `remembered`: signed node records.
 
+    A node behind relays is named only if no other answers: it is reachable only while they are, and at their addresses.
+
     Raises:
         UnavailableError: no node answers, or the genesis is neither pinned nor available.
     """
     name, hosts = config.network, await _present_contacts(config)
     first = [*map(contact_of, config.bootstrap[:PROBED_NODES_MAX]), *_storage_nodes(name, remembered)]
     answers = await _ask_nodes(name, first)
-    known = _storage_nodes(name, (raw for records in answers.values() for raw in records))
-    answers |= await _ask_nodes(name, [each for each in known if each not in first])
-    nodes = [each for each in known if each in answers]
-    if not nodes:
+    signed = [raw for records in answers.values() for raw in records]
+    for is_relayed in (False, True):
+        known = _storage_nodes(name, signed, is_relayed=is_relayed)
+        answers |= await _ask_nodes(name, [each for each in known if each not in first])
+        if nodes := _one_per_node(each for each in known if each in answers)[:INVITED_NODES_MAX]:
+            break
+    else:
         raise UnavailableError(f"no storage node of network {name!r} answers at its public address", hint="see: dds doctor")
     genesis = config.ledger_access.genesis or await genesis_of(config)
     if hosts and genesis is None:
         raise UnavailableError("the ledger does not answer, so its genesis is unknown", hint="see: dds ledger status")
-    return Invitation(
-        VERSION, name, genesis, hosts, tuple(_one_per_node(nodes)[:INVITED_NODES_MAX]), None, config.public_gateways
-    )
+    return Invitation(VERSION, name, genesis, hosts, (*nodes, *_in_other_family(nodes, known)), None, config.public_gateways)
+
+
+def _in_other_family(answered: Sequence[Contact], known: Sequence[Contact]) -> list[Contact]:
+    """A second public address of each node, for newcomers with only IPv4 or only IPv6. It is not tried from here."""
+    hosts = {each: parse_address(each.address)[0] for each in known}
+    is_ipv6 = {each.node_id: ":" in hosts[each] for each in answered}
+    public = (each for each in known if each.node_id in is_ipv6 and is_public(hosts[each]))
+    return _one_per_node(each for each in public if (":" in hosts[each]) != is_ipv6[each.node_id])
 
 
 async def _present_contacts(config: ClientConfig) -> tuple[Contact, ...]:
@@ -99,8 +110,9 @@ async def survey(invitation: Invitation) -> Survey:
         )
     live_hosts = [host for host, found in zip(hosts, hashes, strict=True) if found]
     if not answers:  # ledger hosts pass on the records of registered nodes
-        listed = await _ask_nodes(name, live_hosts)
-        answers = await _ask_nodes(name, _storage_nodes(name, (raw for records in listed.values() for raw in records)))
+        listed = [raw for records in (await _ask_nodes(name, live_hosts)).values() for raw in records]
+        answers = await _ask_nodes(name, _storage_nodes(name, listed))
+        answers = answers or await _ask_nodes(name, _storage_nodes(name, listed, is_relayed=True))
     if not answers:
         raise UnavailableError(
             f"no node in the invitation answers ({', '.join(each.address for each in invitation.nodes)})",
@@ -196,14 +208,15 @@ async def _ask_nodes(network: str, contacts: Sequence[Contact]) -> dict[Contact,
     return {contact: records for contact, records in zip(distinct, answers, strict=True) if records is not None}
 
 
-def _storage_nodes(network: str, signed: Iterable[bytes]) -> list[Contact]:
-    """Return a random sample, so that invitations do not all depend on the same nodes."""
+def _storage_nodes(network: str, signed: Iterable[bytes], *, is_relayed: bool = False) -> list[Contact]:
+    """Return a random sample of those with or without relays, so that invitations do not all depend on the same nodes."""
     records: list[NodeRecord] = []
     for raw in set(signed):
         with suppress(FormatError):
             records.append(open_record(raw, NODE, network))
     newest = {record.node_id: record for record in sorted(records, key=lambda record: record.seq)}
     storing = [record for record in newest.values() if STORAGE_ROLES.intersection(record.roles)]
+    storing = [record for record in storing if bool(relays_of(record)) == is_relayed]
     random.SystemRandom().shuffle(storing)
     return [Contact(record.node_id, address) for record in storing for address in record.addresses][:PROBED_NODES_MAX]
 

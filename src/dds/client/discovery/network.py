@@ -149,7 +149,7 @@ class Network:
         self._was_offline = False
         self._given_dht = dht
         self._lan: LanPeers | None = None
-        self._guest = DhtGuest(self.name, self._directory.dht_addresses)
+        self._guest = DhtGuest(self.name, self._directory.dht_addresses, self._directory.dht_contacts)
         self._locator: Locator | None = None
         self._transient_failures = 0
         self._refreshed_ms = self.now_ms()
