@@ -17,6 +17,7 @@ YEARS ?= 10
 COMETBFT := v0.38.25
 COMETBFT_STAMP := .tools/cometbft-$(COMETBFT)
 TAHOE_STAMP := .tools/tahoe/.ready
+SETUPTOOLS_OUTPUT := build/lib* build/temp* build/bdist*
 LOWEST := .tools/lowest
 CONDA := .tools/conda
 WINDOWS := .tools/windows
@@ -37,7 +38,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-fast release-check mutants lowest conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench bench-tiny compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-long test-full test-fast long-list release-check mutants lowest conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench bench-tiny compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -96,10 +97,21 @@ compile-tests:
 	-@$(BIN)/pytest --collect-only > /dev/null
 
 # Four at a time on two cores: tests spend much of their time waiting for epochs and timeouts.
-test: ## lint, then every test
+PYTEST := $(BIN)/pytest -n 4 --dist loadgroup --no-loadscope-reorder
+
+test: ## lint, types, and all but the long tests
 	@$(MAKE) --no-print-directory -j 2 venv
 	@$(MAKE) --no-print-directory -j 4 lint-style lint-types lint-layers compile-tests
-	$(BIN)/pytest -n 4 --dist loadgroup --no-loadscope-reorder --durations 10 $(ARGS)
+	$(PYTEST) --part=short $(ARGS)
+
+test-long: $(STAMP) ## the long tests, which `make test` leaves out
+	$(PYTEST) --part=long $(ARGS)
+
+test-full: $(STAMP) ## the full forms of long stories, and every planted release
+	$(PYTEST) --part=full $(ARGS)
+
+long-list: $(STAMP) ## choose the long tests again, from the times of the last `make test` and `make test-long`
+	$(BIN)/python -m tests.parts.rewrite
 
 test-fast: $(STAMP) ## unit, property and vector tests only
 	$(BIN)/pytest -n 2 tests/unit tests/property tests/vectors
@@ -108,7 +120,7 @@ mutants: $(STAMP) ## plant bugs: a test or the fault tester must notice each (ma
 	$(BIN)/python -m tests.mutants $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
 RELEASE_CHECKS := docs wheels dist conda container windows clients fuzz bench-tiny 'lab STORY=upgrade' 'sim SEED=4 RUNS=7' \
-	'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' mutants
+	'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' test-full mutants
 
 release-check: export PATH := $(PATH):/usr/sbin:/sbin
 release-check: ## the checks that .ci/run leaves out; installs missing programs with apt-get
@@ -121,7 +133,7 @@ $(LOWEST)/.ready $(DIST)/.ready $(DOCS)/.ready: .tools/%/.ready: requirements/%.
 	@touch $@
 
 lowest: $(LOWEST)/.ready ## build a wheel, and put and get with the lowest versions that setup.py allows
-	rm -rf build
+	rm -rf $(SETUPTOOLS_OUTPUT)
 	$(LOWEST)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-compile --no-build-isolation --force-reinstall .
 	$(LOWEST)/bin/python -m pip check
 	$(LOWEST)/bin/python -P tests/lowest.py
@@ -134,7 +146,7 @@ $(CONDA)/.ready: requirements/runtime.txt requirements/build.txt pyproject.toml
 	@touch $@
 
 conda: $(STAMP) $(CONDA)/.ready ## run the README's example and the daemon on conda-forge's Python 3.14
-	rm -rf build
+	rm -rf $(SETUPTOOLS_OUTPUT)
 	$(CONDA)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --no-build-isolation --force-reinstall .
 	$(CONDA)/bin/python -m pip check
 	$(BIN)/python -m tests.conda $(CONDA)/bin

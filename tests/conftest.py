@@ -24,7 +24,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
+from tests.parts import plugin
 from tests.support.effort import repeats
+from tests.support.memory_disk import remove_abandoned
 
 ID_CHARS_MAX = 200
 STRETCHES = {"e2e": (0.0, 0.9), "sim": (0.0, 0.75), "unit": (0.9, 1.1)}  # of a parallel run
@@ -40,6 +42,17 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; children inherit that, but no handler
     signal.signal(signal.SIGHUP, lambda *_: None)
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--part", choices=list(plugin.COMMANDS), help="run only this part of the suite: see tests/parts/lists.py")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "full(is_due=False): only `make test-full` runs it; if it is due, `make test-long` too")
+    remove_abandoned()
+    if config.option.part:
+        plugin.register(config, config.option.part)
 
 
 def pytest_sessionstart() -> None:
@@ -62,16 +75,24 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """In a parallel run, spread the files of each kind over the whole run. Networks that run side by side slow each other, and
     their daemons work in every epoch, so each would cost more. Some simulations take minutes, so none starts late. The unit
-    tests are short, and come last.
+    tests are short, and come last. Where costs are known, each kind goes from its longest file to its shortest instead, so
+    that the workers finish together.
     """
+    known_s = {}
+    if selection := config.pluginmanager.get_plugin("selection"):
+        selection.select(config, items)
+        known_s = {config.rootpath / file: cost_s for file, cost_s in selection.costs_s().items()}
     if not getattr(config.option, "loadgroup", False):
         return
-    kinds, places = defaultdict(list), {}
+    kinds, places = defaultdict(dict), {}
     for path in dict.fromkeys(item.path for item in items):
-        kinds[path.relative_to(Path(__file__).parent).parts[0]].append(path)
-    for kind, paths in kinds.items():
-        start, stop = STRETCHES.get(kind, (0.0, 1.0))
-        places |= {path: start + (stop - start) * number / len(paths) for number, path in enumerate(paths)}
+        kinds[path.relative_to(Path(__file__).parent).parts[0]][path] = known_s.get(path, 1)
+    for kind, costs_s in kinds.items():
+        place, stop = (0.0, 1.0) if known_s else STRETCHES.get(kind, (0.0, 1.0))
+        step = (stop - place) / sum(costs_s.values())
+        for path in sorted(costs_s, key=costs_s.get, reverse=True):
+            places[path] = place
+            place += step * costs_s[path]
     items.sort(key=lambda item: places[item.path])
 
 

@@ -351,7 +351,7 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2, help="mutants at a time")
     parser.add_argument("--recent", type=int, metavar="COMMITS", help="mutants of the files that the last commits changed")
     parser.add_argument(
-        "--budget", type=float, default=inf, metavar="SECONDS", help="stop after this long; assumes that `make test` passes"
+        "--budget", type=float, default=inf, metavar="SECONDS", help="stop after this long; assumes that the tests pass"
     )
     options = parser.parse_args()
     mutants = [mutant for mutant in read_list() if options.only in f"{mutant.name} {mutant.file} {mutant.tester}"]

@@ -19,8 +19,9 @@ from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.unlisted import keep_step
 from dds.storage.fragments.upkeep import Upkeep
 from tests.support.effort import repeats
+from tests.support.memory_disk import fast_directory
 from tests.support.patience import HANG_S
-from tests.support.storage.store_kit import OWNER, fast_directory, manifest_of, raw_of
+from tests.support.storage.store_kit import OWNER, manifest_of, raw_of
 from tests.support.storage.store_writer import CONFIG, Change, Op, change_of, data_of, encoding_of, segment_id_of, upload_of
 
 KILLS = repeats(210)

@@ -1,10 +1,10 @@
-"""Tests of whole networks in one process keep their files in memory. The devnets of `e2e` use a disk."""
+"""Tests of whole networks in one process keep their files in memory."""
 
 from pathlib import Path
 
 import pytest
 
-from tests.support.storage.store_kit import fast_directory
+from tests.support.memory_disk import fast_directory
 
 IN_MEMORY = ("client", "node", "apps", "s3")
 

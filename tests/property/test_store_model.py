@@ -20,11 +20,11 @@ from dds.storage.fragments.manifest_index import Rank, rank_of
 from dds.storage.fragments.upkeep import Upkeep
 from dds.wire.api import MANIFESTS_PER_CONTENT_MAX
 from tests.support.effort import repeats
+from tests.support.memory_disk import fast_directory
 from tests.support.storage.store_kit import (
     SMALL,
     Clock,
     content_of,
-    fast_directory,
     let_pass,
     manifest_of,
     open_store,

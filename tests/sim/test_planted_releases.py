@@ -4,9 +4,12 @@ Each such mutant names its story in `undo`. The bug stays planted throughout, an
 Options follow the story. shared: the catalog is on the network. restore, erased: it needs `dds restore`, with `--erased`.
 renew: the name never reached the catalog, so a restore would bring it back as a version of its site.
 unlisted: the data is neither a put nor a site. guarded: a second check stops it before anything is lost.
+
+The stories follow the mutants' schedule: `make test-long` plays a few whose files changed lately, `make test-full` all.
 """
 
 import asyncio
+from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -30,7 +33,7 @@ from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.keyfile import load_key
 from dds.wire._pins import PIN_BYTES, PINS_MAX
 from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments
-from tests.mutants import Workspace, read_list
+from tests.mutants import PACKAGE, Workspace, changed_files, of_files, read_list
 from tests.support.virtual_time import play
 
 RELEASING = [each for each in read_list() if each.undo not in ("", "none")]
@@ -41,6 +44,8 @@ MAY_RELEASE = (  # files below src/dds
     *("client/write/_earlier_copy", "ledger/_pins", "protocol/catalog", "protocol/uploads", "storage/client_state/"),
 )
 ATTEMPTS_MAX = 4  # of a story that draws its timing or its homes
+RECENT_COMMITS = 30
+DUE_MUTANTS_MAX = 6
 
 
 class Stories(_stories.Stories):
@@ -189,16 +194,27 @@ def words(request, workspace, monkeypatch):
         yield request.param.undo.split()
 
 
-def planted(mutants):
-    return pytest.mark.parametrize("words", mutants, ids=[each.name for each in mutants], indirect=True)
+def due():
+    """The names of those whose files have changed last. Without a history, every file counts as changed."""
+    files = changed_files(PACKAGE, RECENT_COMMITS)
+    files = list(dict.fromkeys(each.file for each in RELEASING)) if files is None else files
+    alike = [replace(each, tester="") for each in RELEASING]  # here those of the fault tester take no longer
+    return {each.name for each in of_files(alike, files)[:DUE_MUTANTS_MAX]}
 
 
-@planted(RELEASING)
+def pytest_generate_tests(metafunc):
+    """Not on import: each story's process imports this module."""
+    if "words" in metafunc.fixturenames:
+        names = due()
+        mutants = [each for each in RELEASING if metafunc.function is not test_it_is_lost_otherwise or "unlisted" in each.undo]
+        cases = [pytest.param(each, id=each.name, marks=pytest.mark.full(is_due=each.name in names)) for each in mutants]
+        metafunc.parametrize("words", cases, indirect=True)
+
+
 def test_it_comes_back_on_day_13(words, tmp_path):
     play(it_comes_back, tmp_path, *words)
 
 
-@planted([each for each in RELEASING if "unlisted" in each.undo])
 def test_it_is_lost_otherwise(words, tmp_path):
     """The oracle of payments knows only objects and sites."""
     play(it_is_lost, tmp_path, *words)

@@ -1,4 +1,4 @@
-"""How often tests repeat themselves with other seeds, examples and kills: `DDS_THOROUGH=1 make test` repeats more."""
+"""How often tests repeat themselves with other seeds, examples and kills: more with `DDS_THOROUGH=1`."""
 
 import os
 

@@ -34,8 +34,9 @@ from tests.integration.storage.test_store_disks import (
     run,
     two_disks,
 )
+from tests.support.memory_disk import fast_directory
 from tests.support.pages import REPOSITORY
-from tests.support.storage.store_kit import OWNER, SMALL, content_of, fast_directory, open_store, segment_of, sweep_all
+from tests.support.storage.store_kit import OWNER, SMALL, content_of, open_store, segment_of, sweep_all
 
 mount = test_mounts.mount
 ALL = PACKED, ON_FIRST, ON_SECOND, LATER

@@ -23,12 +23,12 @@ from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.image import build_image
 from dds.storage.fragments.upkeep import Upkeep
 from tests.support.effort import IS_THOROUGH
+from tests.support.memory_disk import fast_directory
 from tests.support.storage.store_kit import (
     OWNER,
     SMALL,
     UPLOAD,
     content_of,
-    fast_directory,
     manifest_of,
     open_store,
     raw_of,

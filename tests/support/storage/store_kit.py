@@ -4,9 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import random
-import shutil
-import tempfile
-from contextlib import AbstractContextManager
 from pathlib import Path
 
 from dds.primitives.cid import CID, cid_of
@@ -50,13 +47,6 @@ def manifest_of(number: int, publisher: int = 0, created_ms: int = 1) -> Manifes
     return ManifestNote(
         cid, PublisherID(bytes([publisher]) * 32), created_ms, content_of(f"m{number}.{publisher}.{created_ms}", 300)
     )
-
-
-def fast_directory(fallback: Path) -> AbstractContextManager[str]:
-    """A directory in memory where there is one: what survives a kill is in the page cache, on a disk or not."""
-    memory = Path("/dev/shm")
-    has_room = memory.is_dir() and shutil.disk_usage(memory).free > 8 << 30  # a container's has 64 MiB
-    return tempfile.TemporaryDirectory(dir=memory if has_room else fallback, prefix="dds-test-")
 
 
 class Clock:

@@ -24,6 +24,7 @@ from dds.storage.fragments.image import BLOCK_BYTES
 from dds.storage.fragments.index import CONTENTS, Index, State
 from dds.storage.fragments.upkeep import Upkeep
 from dds.wire.api import ENCODINGS_PER_SEGMENT_MAX, MANIFESTS_PER_CONTENT_MAX
+from tests.support.memory_disk import fast_directory
 from tests.support.storage.store_kit import (
     OWNER,
     SMALL,
@@ -31,7 +32,6 @@ from tests.support.storage.store_kit import (
     Clock,
     compact_all,
     content_of,
-    fast_directory,
     let_pass,
     manifest_of,
     open_store,

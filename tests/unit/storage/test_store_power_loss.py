@@ -16,12 +16,12 @@ from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.image import build_image
 from dds.storage.fragments.upkeep import Upkeep
+from tests.support.memory_disk import fast_directory
 from tests.support.storage.recorded_disk import Disk, RecordingOps
 from tests.support.storage.store_kit import (
     OWNER,
     Clock,
     content_of,
-    fast_directory,
     let_pass,
     manifest_of,
     open_store,
