@@ -25,7 +25,10 @@ from dds.node.keep.staging import StagingQuota
 from dds.node.keep.upkeep import StoreKeeper, pace_for
 from dds.node.part import Part
 from dds.node.peers.announcements import HoldingsAnnouncer
+from dds.node.peers.callers import Callers
+from dds.node.peers.dialback import DialbackHost
 from dds.node.peers.lan_peers import LanDiscovery
+from dds.node.peers.pathfinder import Pathfinder
 from dds.node.peers.provider_lists import ListSender
 from dds.node.peers.reach import NodeReach
 from dds.node.reads.interests import Interests
@@ -62,6 +65,7 @@ from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
 from dds.transport.routes import Route
+from dds.transport.server import PeerServer
 from dds.wire import _withdrawals
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
@@ -70,6 +74,7 @@ from dds.wire.providers import content_key
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
+    from dds.ledger_client.watch import EntriesPort
     from dds.node.audit.audits import NodeAudits
     from dds.node.keep.garbage_collector import GarbageCollector
     from dds.node.log import LogKeeper
@@ -94,6 +99,9 @@ class Assembly:
         metrics_page: Callable[[], Awaitable[str]],
         on_sweep: Callable[[], Awaitable[None]],
     ) -> None:
+        self.server: PeerServer  # set before the parts start; it needs their routes
+        self.callers = Callers(context.peers.table)
+        self.pathfinder: Pathfinder | None = None
         self._context, self._node_id = context, NodeID(context.key.public)
         self._quota, self._refused = quota, refused
         self._health, self._metrics_page, self._on_sweep = health, metrics_page, on_sweep
@@ -155,6 +163,7 @@ class Assembly:
             self.monitor,
             make_paying(context, purse, audits),
             reach,
+            *self._ways_in(reach, dialback, audits),
             context.announcer,
             make_peer_cache(context),
             context.peers,
@@ -167,7 +176,7 @@ class Assembly:
             dialback,
             audits,
             None if audits is None else audits.probing(reach, config.probe_period_s),
-            None if audits is None else audits.locating(context.files.root),
+            None if audits is None else audits.locating(context.files.root, self.callers.of_relayed),
             make_asking(context, audits),
             meter,
             popularity,
@@ -206,6 +215,28 @@ class Assembly:
             if collector is not None:
                 collector.fates.is_ledger_verified = ledger_keeper.is_verified
         return [part for part in parts if part is not None]
+
+    def _ways_in(self, reach: NodeReach, dialback: DialbackHost, audits: NodeAudits | None) -> list[Part]:
+        """Only for a node that others must reach. Only one with a ledger relays, since it asks who is registered."""
+        context = self._context
+        if not context.stores and {"witness", "ecn"}.isdisjoint(context.config.roles):
+            return []
+        self.pathfinder = Pathfinder(context, reach, lambda: self.server)
+        dialback.before_self_test = self.pathfinder.settle
+        self.monitor.watch_reach(self.pathfinder)
+        if audits is None or not context.config.offer_relay:
+            return [self.pathfinder]
+        from dds.node.peers.registrations import Registrations
+        from dds.node.peers.relay import Relay, RelayParts
+        from dds.node.reads.repairs import LedgerHolders
+
+        def ledger() -> EntriesPort:
+            holders = context.repairs.holders
+            return (holders.last_state() if isinstance(holders, LedgerHolders) else None) or audits.ledger
+
+        registered, can_spare = Registrations(ledger, context.files.root), self.monitor.traffic.can_spare
+        parts = RelayParts(lambda: self.server, context.bandwidth, registered.includes, can_spare, reach.as_others_see)
+        return [self.pathfinder, Relay(parts)]
 
     def _forwarder(self, learn: Learn) -> Part | None:
         """Only for a paid storage node: without a reservation, nothing would say where it may send."""

@@ -50,6 +50,7 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.protocol.peers import PeerTable
+from dds.protocol.reach import IPV6_ONLY_FEATURE
 from dds.runtime.logs import DaemonLog, event
 from dds.runtime.metrics import Registry
 from dds.runtime.reloading import NOT_RELOADED, changed_keys, reloading
@@ -304,6 +305,9 @@ class Node:
         self.workers: dict[str, Worker] = {}
         routes = [*made.all_routes(), Route("GET", WORKERS_PATH, self._get_workers, peer_required=True)]
         self.server = PeerServer(key, network=config.network, routes=routes, limits=limits, bandwidth=bandwidth)
+        self.server.on_caller = made.callers.note
+        self._pathfinder = made.pathfinder
+        made.server = self.server
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)
@@ -459,16 +463,20 @@ class Node:
             roles=list(config.roles),
             region=config.region,
             operator=config.operator,
-            subnet=config.subnet,
+            subnet=self._reach.subnet(),
             free_bytes=self._free_bytes(),
             capacity_bytes=self._monitor.config.capacity_bytes,
             price=0,
-            software=f"dds/{__version__}{HINTS_FEATURE + INDEX_FEATURE if self._stores else ''}",
+            software=f"dds/{__version__}{self._features()}",
             dht=self._reach.dht_address(),
             iroh=self._reach.iroh,
             seq=0,  # seq and expires_ms are filled in when it is signed
             expires_ms=0,
         )
+
+    def _features(self) -> str:
+        has_only_ipv6 = self._pathfinder is not None and self._pathfinder.families == {6}
+        return (IPV6_ONLY_FEATURE if has_only_ipv6 else "") + (HINTS_FEATURE + INDEX_FEATURE if self._stores else "")
 
     def _free_bytes(self) -> int:
         free = self._monitor.offered_bytes if self._stores and not self._monitor.is_paused else 0

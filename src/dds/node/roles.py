@@ -14,13 +14,14 @@ from dds.node.part import Part
 from dds.node.peers.address_lookup import AddressLookup
 from dds.node.peers.cache import PeerCache
 from dds.node.peers.dialback import DialbackHost, DialbackParts
+from dds.node.peers.reach import local_host
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.providers import is_index_enough
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes import known_nodes
-from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 
@@ -200,7 +201,7 @@ def make_audits(node: NodeContext, lookup: AddressLookup | None = None) -> NodeA
         """A witness that stores data also audits itself."""
         if other != node.key.public:
             return lookup.learn(other)
-        node.client.learn(other, [parse_host_port(address) for address in node.addresses()])
+        node.client.learn(other, [(local_host(config.host), node.port())])
         return None
 
     ledger = ledger_at(config.ledger_access, node.client, config.network)

@@ -1,8 +1,9 @@
 """The dial-back rules: which callers are served, which addresses are tried, and which peers a node asks.
 
 A node that dials any address on request could be abused as a port scanner. So it dials only addresses in the caller's own
-signed record, and only those on the machine that the connection came from. At most DIALBACKS_AT_ONCE_MAX run at once, within a
-budget per caller and in total. Test data flows from the caller, so a request costs the caller most. Pure: time is an argument.
+signed record, and only those on the machine that the connection came from, or of a member that relays for it. At most
+DIALBACKS_AT_ONCE_MAX run at once, within a budget per caller and in total. Test data flows from the caller, so a request costs
+the caller most. Pure: time is an argument.
 
 Source: docs/spec/wire.md, "Dial-back"; docs/why/identity.md.
 """
@@ -17,14 +18,15 @@ from typing import Final
 from dds.primitives.errors import FormatError, InputError, LimitError
 from dds.primitives.ids import NodeID
 from dds.protocol.peers import Peer
-from dds.wire.discovery import NODE, NodeRecord, is_current, open_record
+from dds.wire.discovery import NODE, NodeRecord, is_current, open_record, relays_of
 
 DIALBACKS_AT_ONCE_MAX: Final = 4
 PEER_EVERY_S: Final = 15.0  # per caller, on average
-PEER_BURST: Final = 4  # per caller
+PEER_BURST: Final = 8  # per caller; a node that joins asks several times in each IP version
 TOTAL_EVERY_S: Final = 1.0  # for all callers together
 TOTAL_BURST: Final = 32
 CALLERS_REMEMBERED_MAX: Final = 1024
+NOT_TRIED: Final = "not tried"  # begins the problem of an address that was not dialled
 
 
 class DialbackGate:
@@ -85,7 +87,7 @@ def callers_record(raw: bytes, caller: NodeID, network: str, now_ms: int) -> Nod
 def may_dial(resolved: Iterable[str], source: str, *, tunnelled: bool = False) -> bool:
     """Whether one of a host's resolved addresses is the source of the caller's connection.
 
-    `tunnelled`: remote connections arrive through loopback (iroh), so a loopback source proves nothing.
+    `tunnelled`: remote connections arrive through loopback, so a loopback source proves nothing.
     """
     try:
         wanted = _plain(source)
@@ -103,7 +105,10 @@ def _plain(text: str) -> ipaddress.IPv4Address | ipaddress.IPv6Address:
 
 
 def choose_observers(candidates: Sequence[Peer], own: NodeRecord, limit: int) -> list[Peer]:
-    """Choose up to `limit` peers from as many regions and operators as possible, the best candidates first."""
+    """Choose up to `limit` peers from as many regions and operators as possible, the best candidates first.
+
+    A relayed peer does not see where the request comes from, so it is chosen last.
+    """
     left = [peer for peer in candidates if peer.record is not None]
     chosen: list[Peer] = []
     regions: set[str] = set()
@@ -118,9 +123,9 @@ def choose_observers(candidates: Sequence[Peer], own: NodeRecord, limit: int) ->
     return chosen
 
 
-def _familiar(peer: Peer, regions: set[str], operators: set[str]) -> tuple[bool, bool]:
+def _familiar(peer: Peer, regions: set[str], operators: set[str]) -> tuple[bool, bool, bool]:
     assert peer.record is not None
-    return peer.record.region in regions, peer.record.operator in operators
+    return bool(relays_of(peer.record)), peer.record.region in regions, peer.record.operator in operators
 
 
 def check_transfer(wanted: int, got: int) -> None:

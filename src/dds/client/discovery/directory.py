@@ -26,7 +26,7 @@ from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_add
 from dds.storage.homes.known_hosts import present_hosts
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient
-from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NODE_LIFETIME_MS, NodeRecord, is_current, open_record
+from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NODE_LIFETIME_MS, NodeRecord, is_current, open_record, relays_of
 from dds.wire.providers import TAGS_MAX, is_index_node, record_tag, takes_hints
 
 log = logging.getLogger(__name__)
@@ -137,9 +137,14 @@ class Directory:
         return b"".join(self._tags.values()) if len(self._tags) <= TAGS_MAX else None
 
     def dial_at(self, node: NodeID, first: Sequence[Address]) -> None:
-        """Dial `first`, then the record's addresses, then the configured ones, since a DNS name outlives a record."""
-        recorded = dial_addresses(self._latest[node][0]) if node in self._latest else []
-        self._client.learn(node, list(dict.fromkeys([*first, *recorded, *self.bootstrap.get(node, ())])))
+        """Dial `first`, then the record's addresses, then the configured ones, since a DNS name outlives a record.
+
+        A node or relay on this machine comes before its record, which leads out through the router.
+        """
+        record = self.latest(node)
+        recorded, relays = ([], []) if record is None else (dial_addresses(record), relays_of(record))
+        local = [each for way in (node, *relays) for each in self.bootstrap.get(way, ()) if is_loopback(each[0])]
+        self._client.learn(node, list(dict.fromkeys([*first, *local, *recorded, *self.bootstrap.get(node, ())])))
 
     async def exchange(self) -> bool:
         """Fetch current records. Returns whether any node answered."""

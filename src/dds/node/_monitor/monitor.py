@@ -31,6 +31,7 @@ from dds.node._monitor.traffic import Traffic
 from dds.node.context import NodeContext
 from dds.node.part import Part
 from dds.node.peers.dialback import DialbackHost
+from dds.node.peers.pathfinder import Pathfinder
 from dds.primitives.errors import DDSError, DiskFullError, LedgerRefused, UnavailableError
 from dds.primitives.text import counted
 from dds.primitives.units import MIB, human_bytes
@@ -96,6 +97,10 @@ class Monitor(Part):
         self._saved_bytes, self._logged, self._is_unheard = 0, Verdict().text(), False
         self._saving, self._reading = asyncio.Lock(), asyncio.Lock()
         self._add_metrics()
+
+    def watch_reach(self, pathfinder: Pathfinder) -> None:
+        """Report it if others cannot reach this node, once the pathfinder has found no way either."""
+        self._outside.pathfinder = pathfinder
 
     def _add_metrics(self) -> None:
         def levels() -> dict[str, float]:

@@ -13,9 +13,11 @@ import msgspec
 from dds.client._own_node import HEALTH_BYTES_MAX
 from dds.node.context import NodeContext
 from dds.node.peers.dialback import DialbackHost
+from dds.node.peers.pathfinder import Pathfinder
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.protocol._verdict import Finding, clock_findings
+from dds.protocol.dialback import NOT_TRIED
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import parse_node_address
 from dds.wire.dialback import Count, Observation
@@ -31,12 +33,18 @@ class Outside:
     def __init__(self, node: NodeContext, dialback: DialbackHost) -> None:
         self._node, self._dialback = node, dialback
         self.findings: dict[str, list[Finding]] = {}
+        self.pathfinder: Pathfinder | None = None  # None: nobody needs to reach this node
         dialback.on_self_test = lambda seen: self.findings.update(self._judged(seen))
 
     async def check(self) -> None:
         found = self._judged(await self._dialback.observe(1))
-        if found != {"reach": [], "clock": []}:
+        if not found or found["clock"] or _fails(found):
             found = self._judged(await self._dialback.observe(OBSERVERS))
+        if _fails(found) and not _fails(self.findings) and self.pathfinder is not None:
+            before = self._node.addresses()
+            await self.pathfinder.settle()
+            if self._node.addresses() != before:
+                found = self._judged(await self._dialback.observe(OBSERVERS))
         if "clock" not in found and (skews_ms := await self._skews_ms()):  # peers refuse the record of a very wrong clock
             found["clock"] = clock_findings(skews_ms)
         self.findings |= found
@@ -44,16 +52,24 @@ class Outside:
     def _judged(self, observations: Sequence[Observation]) -> dict[str, list[Finding]]:
         if not (replies := [(each.clock_skew_ms, each.reply) for each in observations if each.reply is not None]):
             return {}
-        found, config = {"clock": clock_findings([skew_ms for skew_ms, _ in replies])}, self._node.config
+        found = {"clock": clock_findings([skew_ms for skew_ms, _ in replies])}
         problems = [address.problem for _, reply in replies for address in reply.seen]
         where, advertise = ", ".join(self._node.addresses()), "correct its address: dds node set --advertise HOST:PORT"
-        if config.iroh or not all(problems) or not (self._node.stores or {"witness", "ecn"} & set(config.roles)):
+        if self.pathfinder is None:
             return found | {"reach": []}
-        if not all(each.startswith("not tried") for each in problems):
+        if not all(problems):
+            return found | {"reach": list(map(self._family_closed, sorted(self.pathfinder.closed)))}
+        if not all(each.startswith(NOT_TRIED) for each in problems):
             todo = f"open TCP port {self._node.port()} in the firewall and forward it in the router, or {advertise}"
-            return found | {"reach": [Finding("unreachable", f"other nodes cannot connect to this one at {where}", todo)]}
+            text = f"other nodes cannot connect to this one at {where}, and no member relays for it"
+            return found | {"reach": [Finding("unreachable", text, todo)]}
         text = f"the node advertises {where}, but its connections come from another address and no peer has dialled it lately"
         return found | {"reach": [] if self._node.peers.health()["reachable"] else [Finding("unreachable", text, advertise)]}
+
+    def _family_closed(self, family: int) -> Finding:
+        text = f"members with only IPv{family} cannot connect to this node, and no member relays for it over IPv{family}"
+        todo = f"one member needs an open port on both IPv4 and IPv6; this node's is TCP {self._node.port()}"
+        return Finding(f"no-ipv{family}", text, todo, is_problem=False)
 
     async def _skews_ms(self) -> list[int]:
         node, config = self._node, self._node.config
@@ -74,6 +90,10 @@ class Outside:
             raw = await self._node.client.get(other, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=TIME_TIMEOUT_S)
             return msgspec.json.decode(raw, type=_Time).time_ms - wall_clock_ms()
         return None
+
+
+def _fails(findings: dict[str, list[Finding]]) -> bool:
+    return any(each.is_problem for each in findings.get("reach", ()))
 
 
 class _Time(msgspec.Struct):

@@ -16,7 +16,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.node.audit.accepting import RulesAcceptor
 from dds.node.audit.auditor import Auditor
 from dds.node.audit.heartbeat import HeartbeatSender
-from dds.node.audit.locating import Locator
+from dds.node.audit.locating import CalledFrom, Locator
 from dds.node.audit.possession import Possession
 from dds.node.audit.probing import Prober, Reach
 from dds.node.audit.recheck import Rechecker
@@ -102,10 +102,12 @@ class NodeAudits(Part):
         p = self._parts
         return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics, p.learn)
 
-    def locating(self, directory: Path) -> Locator | None:
+    def locating(self, directory: Path, called_from: CalledFrom = lambda node: None) -> Locator | None:
         """Return the observer of locations, or None unless the node is a witness. `directory` may have an address database."""
         p = self._parts
-        return None if self.witness is None else Locator(p.key, p.ledger, p.learn, p.client.known, AddressDatabase(directory))
+        if self.witness is None:
+            return None
+        return Locator(p.key, p.ledger, p.learn, p.client.known, AddressDatabase(directory), called_from)
 
     def admission(self) -> Admission:
         """Return the admission control for commits."""

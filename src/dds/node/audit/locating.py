@@ -23,7 +23,7 @@ from dds.placement.subnet import IP, UNOBSERVED, subnet_label, subnet_start
 from dds.primitives.errors import ConfigError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
-from dds.protocol.addresses import Address, parse_ip
+from dds.protocol.addresses import Address, parse_ip, telling_first
 from dds.protocol.locating import Schedule, is_its_turn, is_news, needs_location
 from dds.runtime.logs import event
 from dds.runtime.tasks import gather_all
@@ -34,6 +34,8 @@ from dds.wire.ledger import SIGHTINGS_MAX, ReportLocations, Sighting
 
 BEGIN_PART: Final = 0.25  # of the epoch: after the first audit answers
 DIALS_AT_ONCE: Final = 32
+
+CalledFrom = Callable[[NodeID], Sequence[str] | None]  # as `Callers.of_relayed`
 
 _log: Final = logging.getLogger("dds.witness")
 
@@ -55,7 +57,9 @@ class Locator(Part):
         learn: Learn,
         addresses_of: Callable[[NodeID], Sequence[Address]],
         database: AddressDatabase,
+        called_from: CalledFrom = lambda node: None,
     ) -> None:
+        self._called_from = called_from
         self._key, self._ledger, self._learn, self._addresses_of, self._database = key, ledger, learn, addresses_of, database
         self._schedule, self._finder = Schedule(), AddressFinder()
         self._published: dict[int, tuple[NodeID, Sequence[Address]]] = {}  # when each node's entry was last read
@@ -104,21 +108,28 @@ class Locator(Part):
                 self._published.pop(number, None)
                 continue
             before = located(node, votes, survey)
-            self._published.setdefault(number, (NodeID(node.node_id), self._addresses_of(NodeID(node.node_id))))
+            self._published.setdefault(number, (NodeID(node.node_id), self._whereabouts(NodeID(node.node_id))))
             is_open = before.subnet == UNOBSERVED or bool(before.votes) or number in moved or is_its_turn(number, epoch)
             self._schedule.note(number, is_open=is_open)
             wanted += [_Subject(number, NodeID(node.node_id), before, standing)] if is_open else []
         known = set(await dialable(self._learn, [each.node_id for each in wanted]))
-        self._published |= {each.number: (each.node_id, self._addresses_of(each.node_id)) for each in wanted}
-        return [each for each in wanted if each.node_id in known]
+        self._published |= {each.number: (each.node_id, self._whereabouts(each.node_id)) for each in wanted}
+        # A relayed node that has not called this witness lately is not known to be anywhere, or nowhere.
+        return [each for each in wanted if each.node_id in known and self._called_from(each.node_id) != []]
+
+    def _whereabouts(self, node: NodeID) -> Sequence[Address]:
+        return [*self._addresses_of(node), *((host, 0) for host in self._called_from(node) or ())]
 
     def _has_moved(self, node: NodeID, before: Sequence[Address]) -> bool:
-        return bool(before) and self._addresses_of(node) != before
+        return bool(before) and self._whereabouts(node) != before
 
     async def _subnet_of(self, node: NodeID) -> IP | None:
-        """The first address of the subnet in which the node answers."""
-        async with self._room:
-            host = await self._finder.answering(node, self._addresses_of(node))
+        """The first address of the subnet in which the node answers or, if it is relayed, from which it calls."""
+        if called_from := self._called_from(node):
+            host: str | None = next((each for each, _ in telling_first((each, 0) for each in called_from)), None)
+        else:
+            async with self._room:
+                host = await self._finder.answering(node, self._addresses_of(node))
         return None if host is None or (address := parse_ip(host)) is None else subnet_start(address)
 
     def _regions(self, survey: Survey | None, starts: Sequence[IP]) -> tuple[bytes, dict[IP, str]]:

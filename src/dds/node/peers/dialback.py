@@ -13,21 +13,23 @@ import ipaddress
 import secrets
 import socket
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dds.node.part import Part
+import msgspec
+
+from dds.node.part import Part, always
 from dds.primitives.errors import DDSError, InputError, LimitError, NotFoundError, PeerTimeout, RemoteError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
-from dds.protocol.dialback import DialbackGate, callers_record, check_transfer, choose_observers, may_dial
+from dds.protocol.dialback import NOT_TRIED, DialbackGate, callers_record, check_transfer, choose_observers, may_dial
 from dds.protocol.peers import Peer, PeerTable
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
-from dds.transport.dialling import Distance
+from dds.transport.dialling import Address, Distance
 from dds.transport.limits import ClientLimits
 from dds.transport.routes import Request, Response, Route, refusal, rpc_route
 from dds.wire.dialback import (
@@ -45,7 +47,7 @@ from dds.wire.dialback import (
     SelfTestReply,
     SelfTestRequest,
 )
-from dds.wire.discovery import NODE, SIGNED_RECORD_BYTES_MAX, NodeRecord, open_record, parse_address
+from dds.wire.discovery import NODE, SIGNED_RECORD_BYTES_MAX, NodeRecord, open_record, parse_address, relays_of
 
 RESOLVE_TIMEOUT_S: Final = 2.0
 LOOKUPS_MAX: Final = 2  # concurrent name lookups, including abandoned ones
@@ -90,6 +92,7 @@ class DialbackHost(Part):
         self._names = _Names()
         self._offers: dict[bytes, _Offer] = {}
         self._testing = False
+        self.before_self_test: Callable[[], Awaitable[object]] = always
         self.on_self_test: Callable[[Sequence[Observation]], None] = lambda observations: None
 
     def routes(self) -> list[Route]:
@@ -123,17 +126,33 @@ class DialbackHost(Part):
         self._gate.enter(caller, asyncio.get_running_loop().time())
         try:
             record = callers_record(message.record, caller, parts.network, parts.clock_ms())
-            seen = await self._look(caller, record, request.address, message)
+            seen = await self._look(caller, record, request.address if request.is_direct else None, message)
         finally:
             self._gate.leave()
         return self._reply(caller, seen)
 
-    async def _look(self, caller: NodeID, record: NodeRecord, source: str, message: DialbackRequest) -> tuple[AddressSeen, ...]:
-        """Try each address once, and fetch the agreed bytes over the first that answers."""
+    async def _look(
+        self, caller: NodeID, record: NodeRecord, source: str | None, message: DialbackRequest
+    ) -> tuple[AddressSeen, ...]:
+        """Try each address once, and fetch the agreed bytes over the first that answers. A relayed call has no `source`."""
         seen: list[AddressSeen] = []
         left = message.transfer_bytes
+        of_relays = self._relay_addresses(record)
+        by_port: dict[int, AddressSeen] = {}  # on the source: a name and its address need one test
         for address in record.addresses:
-            found = await self._try(caller, address, source, message.nonce, left)
+            host, port = parse_address(address)
+            if address in of_relays:
+                found = await self._try(caller, address, (host, port), message.nonce, left, through_relays=True)
+                # What went wrong stays untold, since the relay's record could name a stranger's port.
+                found = AddressSeen(address, "the relay did not connect the call", 0, 0) if found.problem else found
+            elif source is None:
+                found = AddressSeen(address, f"{NOT_TRIED}: your connection came through a relay", 0, 0)
+            elif obstacle := await self._obstacle(host, source):
+                found = AddressSeen(address, f"{NOT_TRIED}: {obstacle}", 0, 0)
+            else:
+                if port not in by_port:
+                    by_port[port] = await self._try(caller, address, (source, port), message.nonce, left, through_relays=False)
+                found = msgspec.structs.replace(by_port[port], address=address)
             seen.append(found)
             if not found.problem:
                 left = 0
@@ -142,20 +161,33 @@ class DialbackHost(Part):
             self._parts.report(caller, True, min(each.round_trip_us for each in dialled) / MICRO)
         return tuple(seen)
 
-    async def _try(self, caller: NodeID, address: str, source: str, nonce: bytes, byte_count: int) -> AddressSeen:
-        host, port = parse_address(address)
+    def _relay_addresses(self, record: NodeRecord) -> set[str]:
+        """The addresses of the relays that the record names, as far as they are this node or peers that answer."""
+        parts, found = self._parts, set[str]()
+        for relay in relays_of(record):
+            if relay == self._own_id:
+                found.update(open_record(parts.own_record(), NODE, parts.network).addresses)
+            elif (peer := parts.table.get(relay)) is not None and peer.answers:
+                found.update(peer.addresses)
+        return found
+
+    async def _obstacle(self, host: str, source: str) -> str:
+        """Why this host may not be dialled; empty if it may."""
         resolved = await self._names.resolve(host)
         if resolved is None:
-            return AddressSeen(address, "not tried: too many names are being looked up here", 0, 0)
-        if not may_dial(resolved, source, tunnelled=self._parts.tunnelled):
-            return AddressSeen(address, f"not tried: your connection came from {source}", 0, 0)
-        limits = ClientLimits(connections_max=1, connections_per_peer_max=1, connect_timeout_s=self._parts.connect_timeout_s)
+            return "too many names are being looked up here"
+        return "" if may_dial(resolved, source, tunnelled=self._parts.tunnelled) else f"your connection came from {source}"
+
+    async def _try(
+        self, caller: NodeID, address: str, target: Address, nonce: bytes, byte_count: int, *, through_relays: bool
+    ) -> AddressSeen:
         parts = self._parts
+        limits = ClientLimits(1, 1, parts.connect_timeout_s, through_relays=through_relays)
         try:
             async with PeerClient(
                 parts.key, network=parts.network, limits=limits, bandwidth=parts.bandwidth, distance=parts.distance
             ) as client:
-                client.learn(caller, [(source, port)])
+                client.learn(caller, [target])
                 await _ask_record(client, caller)  # connects
                 took_s = await _ask_record(client, caller)
                 rate = await _fetch(client, caller, nonce, byte_count) if byte_count else 0
@@ -185,6 +217,7 @@ class DialbackHost(Part):
             raise LimitError("a self-test is already running", hint="try again when it has ended")
         self._testing = True
         try:
+            await self.before_self_test()
             self.on_self_test(said := await self.observe(message.observers, message.transfer_bytes))
             return SelfTestReply(len(self._parts.table), tuple(said))
         finally:
@@ -203,14 +236,7 @@ class DialbackHost(Part):
         reply, problem, skew_ms = None, "", 0
         try:
             parts.learn(peer.node_id)
-            reply = await parts.client.call(
-                peer.node_id,
-                "/v1/dialback",
-                DialbackRequest(record, nonce, byte_count),
-                DialbackReply,
-                max_bytes=DIALBACK_REPLY_BYTES_MAX,
-                timeout_s=OBSERVER_TIMEOUT_S,
-            )
+            reply = await ask_dialback(parts.client, peer.node_id, record, nonce, byte_count)
             skew_ms = reply.time_ms - parts.clock_ms()
         except RemoteError as error:
             problem = error.message[:PROBLEM_CHARS_MAX]
@@ -284,6 +310,18 @@ def _nonce(text: str) -> bytes:
     if len(raw) != NONCE_BYTES:
         raise InputError("invalid nonce", hint=f"{2 * NONCE_BYTES} hexadecimal digits")
     return raw
+
+
+async def ask_dialback(
+    client: PeerClient, observer: NodeID, record: bytes, nonce: bytes = bytes(NONCE_BYTES), byte_count: int = 0
+) -> DialbackReply:
+    """Ask a peer to dial the addresses in our signed `record`.
+
+    Raises:
+        RemoteError
+    """
+    message, limit = DialbackRequest(record, nonce, byte_count), DIALBACK_REPLY_BYTES_MAX
+    return await client.call(observer, "/v1/dialback", message, DialbackReply, max_bytes=limit, timeout_s=OBSERVER_TIMEOUT_S)
 
 
 async def ask_self_test(client: PeerClient, node: NodeID, message: SelfTestRequest) -> SelfTestReply:

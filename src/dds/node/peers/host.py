@@ -280,6 +280,12 @@ class PeerHost(Part):
         assert self._own is not None
         return self._own[1]
 
+    def record_with(self, addresses: list[str]) -> bytes:
+        """Return our signed record with other addresses, for a peer to test them. It is never published."""
+        self.own_record()
+        assert self._own is not None
+        return sign_record(self._key, NODE, msgspec.structs.replace(self._own[0], addresses=addresses, iroh=[]))
+
     def shared(self, limit: int = SHARED_PEERS_MAX) -> list[bytes]:
         """Return records for a peer: our own first, then a random sample of the others."""
         own = [] if self._describe is None else [self.own_record()]

@@ -1,8 +1,8 @@
 """Keeps a node's ports mapped at its router, so that a node at home can be dialled.
 
 Tries NAT-PMP, which responds at once or never, and then UPnP. Decides the lease time, when to renew a mapping (a restarted
-router has lost it), and which addresses to advertise. Failures are logged and retried; the node keeps running and is reachable
-over iroh if that is enabled.
+router has lost it), and which addresses to advertise. Failures are logged and retried; the node keeps running, and is reached
+through relays meanwhile.
 Source: docs/spec/nat.md; RFC 6886, sections 3.3, 3.6 and 3.7.
 """
 
@@ -143,13 +143,16 @@ class PortKeeper:
         """`changed` receives the mappings whenever they change."""
         self._ports, self._changed, self._routers = tuple(ports), changed, tuple(routers)
         self.mapped: list[Mapped] = []
+        self.has_tried = asyncio.Event()
         self._router: Router | None = None
         self._retry_s = RENEW_S_MIN
 
     async def run(self) -> None:
         try:
             while True:
-                await self._rest(await self._renew())
+                pause_s = await self._renew()
+                self.has_tried.set()
+                await self._rest(pause_s)
         finally:
             await self._release()
 

@@ -1,34 +1,37 @@
-"""A node's reachability: its advertised or interface addresses, ports mapped at the router, and an iroh endpoint.
+"""A node's addresses: configured, of its interfaces, mapped at the router, observed by members, and of its relays.
 
-Decides which addresses the node's record has, and notices changes. port_keeper.py maps ports, and transport/iroh_link.py runs
-iroh.
+Keeps the addresses of the node's record, and notices changes. pathfinder.py finds the observed ones and the relays,
+port_keeper.py maps ports, and transport/iroh_link.py runs iroh.
 
 Source: docs/spec/discovery.md, "Addresses"; docs/spec/nat.md.
 """
 
 from __future__ import annotations
 
+import asyncio
 import ipaddress
 import logging
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.node.part import Part
+from dds.placement.subnet import subnet_of
 from dds.primitives.errors import ConfigError, DDSError, FormatError, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
-from dds.protocol.addresses import is_wildcard
+from dds.protocol.addresses import is_loopback, is_wildcard, parse_ip
 from dds.protocol.peers import PeerTable
+from dds.protocol.reach import Line, published
 from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeConfig, load_node_config
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
-from dds.wire.discovery import ADDRESSES_MAX, NodeRecord, format_address, parse_address
+from dds.wire.discovery import ADDRESSES_MAX, NodeRecord, format_address, iroh_routes, parse_address, relay_route
 
 if TYPE_CHECKING:
-    from dds.node.peers.port_keeper import Mapped
+    from dds.node.peers.port_keeper import Mapped, PortKeeper
     from dds.transport.iroh_link import IrohLink
 
 log = logging.getLogger("dds.peers")
@@ -73,10 +76,16 @@ class NodeReach(Part):
         self._key, self._config, self._table, self._changed = key, config, table, changed
         self._client, self._ports = client, ports
         self._config_file, self._config_ns = config_file, _modified_ns(config_file)
-        self._advertised = checked_addresses(config.advertised)
-        self._hosts = self._interfaces() or [_own_address(config.host)]
+        self.advertised = checked_addresses(config.advertised)
+        self._hosts = self._interfaces() or [local_host(config.host)]
         self._outer: list[str] = []  # addresses at the router
         self._outer_dht: list[str] = []
+        self.lines: dict[int, Line] = {}  # by IP version, as members have observed them
+        self._relays: Mapping[NodeID, Mapping[int, str]] = {}  # their addresses, by IP version
+        self._missing: Collection[int] = ()  # the IP versions that they serve
+        self._wants_mapping = asyncio.Event()
+        self._keeper: PortKeeper | None = None
+        self.on_new_address: Callable[[], None] = lambda: None  # what members have observed may be out of date
         self.looked_up: Callable[[NodeID], NodeRecord | None] = lambda node: None  # as `AddressLookup.found`
         self._link = self._make_link() if config.iroh else None
 
@@ -89,7 +98,7 @@ class NodeReach(Part):
     def _hints(self, node: NodeID) -> list[str]:
         peer = self._table.get(node)
         record = self.looked_up(node) or (None if peer is None else peer.record)
-        return [] if record is None else record.iroh
+        return [] if record is None else iroh_routes(record)
 
     async def start(self) -> None:
         """Make the server reachable, and let the client reach others.
@@ -99,7 +108,7 @@ class NodeReach(Part):
         """
         if self._link is not None:
             await self._link.start(self._config.host, self._config.iroh_port)
-            self._link.serve((_own_address(self._config.host), self._ports()[0]))
+            self._link.serve((local_host(self._config.host), self._ports()[0]))
             self._client.add_way(self._link.way_to)
 
     def stranger(self, node: NodeID) -> PeerClient:
@@ -133,49 +142,139 @@ class NodeReach(Part):
 
         port, dht_port = self._ports()
         ports = (Port("TCP", port), Port("UDP", dht_port))
-        return workers | {"ports": Worker(lambda: PortKeeper(ports, self._mapped, default_routers()).run())}
+        self._keeper = PortKeeper(ports, self._mapped, default_routers())
+        if self._config.nat == "auto":
+            self._wants_mapping.set()
+        return workers | {"ports": Worker(self._keeper.run, first=Wait(event=self._wants_mapping, clears=False))}
+
+    def try_mapping(self) -> None:
+        """Ask the router to forward the ports from now on, if the settings allow it and there is a router."""
+        if (line := self.lines.get(4)) is not None and line.host not in self._hosts and not is_loopback(line.host):
+            self._wants_mapping.set()
+
+    async def mapping_tried(self) -> None:
+        """Wait for the router's first answer, if it is being asked."""
+        if self._keeper is not None and self._wants_mapping.is_set():
+            await self._keeper.has_tried.wait()
 
     def _has_changed(self) -> bool:
-        return _modified_ns(self._config_file) != self._config_ns or self._interfaces() not in ([], self._hosts)
+        if _modified_ns(self._config_file) != self._config_ns:
+            return True
+        return not self.advertised and self._interfaces() not in ([], self._hosts)
 
     async def _check(self) -> None:
         self.check_addresses()
 
     def check_addresses(self) -> None:
         """Follow `advertised` in node.toml and the interfaces. While the machine is offline its last addresses stay."""
-        before = self.addresses()
+        before = self._own()
         if (modified_ns := _modified_ns(self._config_file)) != self._config_ns:
             self._config_ns = modified_ns
             try:
-                self._advertised = checked_addresses(load_node_config(self._config_file).advertised)
+                self.advertised = checked_addresses(load_node_config(self._config_file).advertised)
             except DDSError as error:
                 log.warning("ignoring the changes to node.toml: %s", error.message)
         self._hosts = self._interfaces() or self._hosts
-        if self.addresses() != before:
-            log.info("this node is now at %s", ", ".join(self.addresses()))
-            self._changed()
+        if self._own() != before:
+            self._moved()
+
+    def _moved(self) -> None:
+        """What members have confirmed was about the former addresses."""
+        if self.lines:
+            self.lines = {family: line for family, line in self.lines.items() if not line.open_at}
+            self.on_new_address()
+        self._publish()
+
+    def _publish(self) -> None:
+        log.info("this node is now at %s", ", ".join(self.addresses()))
+        self._changed()
 
     def _interfaces(self) -> list[str]:
-        return interface_addresses(self._config.host) if is_wildcard(self._config.host) and not self._advertised else []
+        return interface_addresses(self._config.host) if is_wildcard(self._config.host) else []
+
+    def adopt(self, lines: Mapping[int, Line]) -> None:
+        """Take over what members have observed. An IP version without a result keeps its last one."""
+        before = self.addresses(), [each.host for each in self.lines.values()]
+        self.lines = dict(sorted((self.lines | dict(lines)).items()))
+        # Witnesses locate a relayed node by its calls, so it also calls its peers when only its line has changed.
+        if before[0] != self.addresses() or (self._relays and before[1] != [each.host for each in self.lines.values()]):
+            self._publish()
+
+    def use_relays(self, relays: Mapping[NodeID, Mapping[int, str]], missing: Collection[int]) -> None:
+        before = self.addresses(), self.iroh
+        self._relays = relays
+        self._missing = missing
+        if before != (self.addresses(), self.iroh):
+            self._publish()
 
     def _mapped(self, mapped: list[Mapped]) -> None:
         self._outer = [format_address(each.host, each.external_port) for each in mapped if each.port.protocol == "TCP"]
         self._outer_dht = [format_address(each.host, each.external_port) for each in mapped if each.port.protocol == "UDP"]
-        self._changed()
+        self._moved()
 
     def addresses(self) -> list[str]:
-        """Return our addresses, best first: the configured ones, or else the router's and this machine's."""
-        own = [format_address(host, self._ports()[0]) for host in self._hosts]
-        return self._advertised or list(dict.fromkeys([*self._outer, *own]))[:ADDRESSES_MAX]
+        """Return the addresses of our record, best first."""
+        return published(self._confirmed(), list(self._relays.values()), self._missing, self._own())
+
+    def _confirmed(self) -> list[str]:
+        """The addresses at which members have reached us, and configured ones that they cannot test."""
+        reached = [line.open_at for line in self.lines.values() if line.open_at]
+        return reached + ([] if self.is_advertised_tested else self.advertised)
+
+    def _own(self) -> list[str]:
+        """The configured addresses, or else the router's and this machine's."""
+        return self.advertised or [*self._outer, *(format_address(host, self._ports()[0]) for host in self._hosts)]
+
+    def candidates(self, host: str) -> list[str]:
+        """The addresses that a member who sees us at `host` should try."""
+        ports = [parse_address(each)[1] for each in (*self._outer, *self.advertised)] + [self._ports()[0]]
+        at_host = list(dict.fromkeys(format_address(host, port) for port in ports))[: ADDRESSES_MAX // 2]
+        return list(dict.fromkeys([*self.advertised[: ADDRESSES_MAX - len(at_host)], *at_host]))
+
+    def is_known_host(self, host: str) -> bool:
+        """Whether it is no news that a member sees us at this IP address."""
+        if (line := self.lines.get(6 if ":" in host else 4)) is not None:
+            return host == line.host or host in self._hosts
+        return host in self._hosts or any(parse_address(each)[0] == host for each in self._own())
+
+    @property
+    def is_advertised_tested(self) -> bool:
+        return any(line.is_advertised for line in self.lines.values())
+
+    @property
+    def is_mapped(self) -> bool:
+        return any(line.open_at in self._outer for line in self.lines.values())
+
+    @property
+    def families(self) -> frozenset[int]:
+        """The IP versions in which this machine has an address that the node listens on."""
+        if self._config.host == "::" and self._hosts == ["::1"]:  # offline
+            return frozenset({4, 6})
+        return frozenset(6 if ":" in host else 4 for host in self._hosts)
+
+    def as_others_see(self, caller: str) -> str:
+        """A caller's IP address, with this machine's own in place of loopback."""
+        if not is_loopback(caller):
+            return caller
+        hosts = [*(line.host for line in self.lines.values()), *(parse_address(each)[0] for each in self._own()), *self._hosts]
+        return next(host for host in hosts if parse_ip(host) is not None)
+
+    def subnet(self) -> str:
+        """The subnet of the observed line, unless the operator has given the node a label of another kind."""
+        declared = self._config.subnet
+        observed = next(filter(None, (subnet_of(line.host) for line in self.lines.values())), declared)
+        return observed if declared == "local" or declared.endswith(("-24", "-48")) else declared
 
     def dht_address(self) -> str:
-        if self._outer_dht and not self._advertised:
+        if self._outer_dht and not self.advertised:
             return self._outer_dht[0]
-        return format_address(parse_address(self.addresses()[0])[0], self._ports()[1])
+        return format_address(parse_address([*self._confirmed(), *self._own()][0])[0], self._ports()[1])
 
     @property
     def iroh(self) -> list[str]:
-        return [] if self._link is None else self._link.addresses[:ADDRESSES_MAX]
+        """The further routes of our record."""
+        endpoint = [] if self._link is None else self._link.addresses
+        return [*endpoint[: ADDRESSES_MAX - len(self._relays)], *map(relay_route, self._relays)]
 
 
 def _modified_ns(path: Path) -> int | None:
@@ -185,7 +284,7 @@ def _modified_ns(path: Path) -> int | None:
         return None
 
 
-def _own_address(host: str) -> str:
+def local_host(host: str) -> str:
     """Return the address at which this machine dials itself."""
     address = ipaddress.ip_address(host)
     if not address.is_unspecified:

@@ -166,7 +166,7 @@ class NodeConfig:
     origin_bytes_max: Size = 100 * GIB  # total size of an origin's own copies
     bootstrap: Peers = ()
     dht_bootstrap: Hosts = ()
-    nat: Literal["off", "auto"] = "off"  # ask the router to forward our ports, by UPnP or NAT-PMP
+    nat: Literal["off", "auto", "fallback"] = "off"  # ask the router to forward our ports; fallback: only if they are closed
     iroh: bool = False  # also use iroh, in both directions, where dialling fails
     iroh_port: Port = 0  # UDP; 0: any free one
     iroh_relays: Relays = ()  # servers that help two nodes behind routers to meet

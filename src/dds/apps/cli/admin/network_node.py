@@ -1,17 +1,18 @@
 """The paid node that `dds network create` and `dds network join --node` set up: configuration, start, reachability, stake.
 
-Every step may be repeated, so a command that failed is simply run again. A node registers only after it has started and was
-not found unreachable: the default geometry counts on every registered node.
+Every step may be repeated, so a command that failed is simply run again. A node registers only after it has started, and is
+reachable or has been offered a relay: the default geometry counts on every registered node.
 """
 
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
 import socket
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Any, Final
 
 from dds.apps.cli.admin.doctor_node import check_port
 from dds.apps.cli.common.ledger_session import with_ledger
@@ -21,6 +22,8 @@ from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
 from dds.apps.cli.nodes.node_join import Terms, join_ledger
 from dds.apps.cli.nodes.node_standing import tell_missing
+from dds.apps.cli.nodes.node_status import way_text
+from dds.client._own_node import HEALTH_BYTES_MAX
 from dds.ledger.records import NUMBERS
 from dds.ledger_host.endpoint import choose_endpoint
 from dds.node.peers.dialback import ask_self_test
@@ -30,6 +33,8 @@ from dds.primitives.errors import ConfigError, DDSError, InputError, Unavailable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import human_bytes
+from dds.protocol.dialback import NOT_TRIED
+from dds.protocol.reach import RELAY_OFFERED
 from dds.runtime.services import node_service
 from dds.storage.disk.config_file import checked
 from dds.storage.homes.addresses import parse_host_port
@@ -47,6 +52,7 @@ from dds.storage.homes.keyfile import load_or_create_key
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
 from dds.wire.dialback import OBSERVERS_MAX, AddressSeen, SelfTestRequest
+from dds.wire.discovery import READY_PATH
 
 NODE_PORT: Final = 4001  # TCP and UDP
 ALL_INTERFACES: Final = "0.0.0.0"  # noqa: S104 - others have to reach a storage node
@@ -54,6 +60,7 @@ DUAL_STACK: Final = "::"
 NO_SUBNET: Final = "local"  # all private addresses count as one subnet
 MEETING_POLL_S: Final = 0.2
 MEETING_POLLS_MAX: Final = 100
+HEALTH_TIMEOUT_S: Final = 10.0
 OPERATOR_CHARS: Final = 12  # characters of the account that form the default operator name
 ROLES: Final[tuple[Role, ...]] = ("origin", "ssn", "witness")  # "origin" makes it the home's daemon too
 
@@ -67,6 +74,22 @@ class NodeOptions:
     capacity: str | None = None
     region: str | None = None
     operator: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _Reach:
+    """The result of a self-test."""
+
+    seen: list[AddressSeen]
+    health: dict[str, Any]  # the node's own report
+
+    @property
+    def is_confirmed(self) -> bool:
+        return any(not each.problem for each in self.seen)
+
+    @property
+    def way(self) -> str:
+        return str(self.health.get("way", ""))
 
 
 def existing_node(home: Home) -> NodeConfig | None:
@@ -93,6 +116,7 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
     if is_new:
         operator = id_text(home.identity().public)[:OPERATOR_CHARS]
         config = replace(config, roles=tuple(sorted({*config.roles, *ROLES})), operator=operator, port=NODE_PORT)
+        config = replace(config, nat="fallback") if config.nat == "off" else config
     if is_new or options.advertise or options.port:
         config = _with_address(config, options)
     config = replace(
@@ -178,13 +202,19 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) ->
     session.say(f"the node is running on TCP and UDP port {config.port}; log: {home.node.log_file}")
     if not others and config.subnet == NO_SUBNET:
         session.say(f"note: {public_host(config)} is not a public address; for members elsewhere, repeat with --advertise")
-    if others:
-        _require_reachable(session, config, run_async(_dial_back(config, key)))
+    reach = run_async(_dial_back(config, key)) if others else None
+    if reach is not None:
+        _require_way_in(session, config, reach)
     data: dict[str, object] = {"id": key.public, "pid": pid, "port": config.port}
     if config.ledger:
         standing = join_ledger(session, Terms(yes=yes))
         tell_missing(session, standing)
         data |= standing.to_dict()
+    if reach is not None:
+        if reach.way == RELAY_OFFERED:  # members relay for it only now that it is registered
+            reach = run_async(_dial_back(config, key))
+        _tell_way_in(session, reach)
+        data["reach"] = reach.health
     session.say(f"next: start it at boot: {command_hint('service install', session)}")
     session.say(f"next: back up its keys and your tokens: {command_hint('key backup FILE', session)}")
     return data
@@ -208,31 +238,42 @@ def _unordered(config: NodeConfig) -> NodeConfig:
     return replace(config, ledger="", ledger_hosts=hosts, bootstrap=tuple(sorted(config.bootstrap)))
 
 
-def _require_reachable(session: Session, config: NodeConfig, seen: list[AddressSeen]) -> None:
+def _require_way_in(session: Session, config: NodeConfig, reach: _Reach) -> None:
     """Observers dial only the address that a request came from. A public address that they did not try may still work.
 
     Raises:
-        UnavailableError: it is unreachable.
+        UnavailableError: the node is unreachable, and no member would relay for it.
     """
-    if config.iroh or any(not each.problem for each in seen):
+    if reach.is_confirmed or reach.way == RELAY_OFFERED:
         return
-    if failed := [each for each in seen if config.subnet == NO_SUBNET or not each.problem.startswith("not tried")]:
+    if failed := [each for each in reach.seen if config.subnet == NO_SUBNET or not each.problem.startswith(NOT_TRIED)]:
         raise UnavailableError(
-            f"other nodes cannot reach this one at {failed[0].address} ({failed[0].problem}); nothing was staked",
-            hint=f"open or forward TCP and UDP port {config.port}, then repeat the command with --advertise PUBLIC_ADDRESS;"
-            " 'dds node join' stakes without this check",
+            f"other nodes cannot reach this one at {failed[0].address} ({failed[0].problem}), and no member relays for it;"
+            " nothing was staked",
+            hint=f"open or forward TCP and UDP port {config.port}, or have a member with an open port run this release, then"
+            " repeat the command; 'dds node join' stakes without this check",
         )
-    session.say(f"warning: no other node has confirmed that this one is reachable; check: {command_hint('doctor', session)}")
 
 
-async def _dial_back(config: NodeConfig, key: SigningKey) -> list[AddressSeen]:
-    """Ask other nodes to dial this one. A node that has just started must first discover them."""
-    node = NodeID(key.public)
+def _tell_way_in(session: Session, reach: _Reach) -> None:
+    if reach.is_confirmed:
+        session.say(f"others reach the node {way_text(reach.health)}")
+    else:
+        session.say(
+            f"warning: no other node has confirmed that this one is reachable; check: {command_hint('doctor', session)}"
+        )
+
+
+async def _dial_back(config: NodeConfig, key: SigningKey) -> _Reach:
+    """Have the node look for a way in, and other nodes dial it. A node that has just started must first discover them."""
+    node, seen, health = NodeID(key.public), [], {}
     async with PeerClient(key, network=config.network) as client:
         client.learn(node, [parse_host_port(local_address(config.host, config.port))])
         with suppress(DDSError):
             for _ in range(MEETING_POLLS_MAX):
                 if observed := (await ask_self_test(client, node, SelfTestRequest(OBSERVERS_MAX, 0))).observations:
-                    return [address for each in observed if each.reply is not None for address in each.reply.seen]
+                    seen = [address for each in observed if each.reply is not None for address in each.reply.seen]
+                    break
                 await asyncio.sleep(MEETING_POLL_S)
-    return []
+            health = json.loads(await client.get(node, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S))
+    return _Reach(seen, health.get("reach", {}))

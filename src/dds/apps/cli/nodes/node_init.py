@@ -66,7 +66,8 @@ def init(
         typer.Option(metavar="HOST:PORT", help="DHT node to contact first. Repeatable. [default: from config.toml]"),
     ] = None,
     nat: Annotated[
-        Literal["off", "auto"], typer.Option(help="With auto, ask the router to forward the ports by NAT-PMP or UPnP.")
+        Literal["off", "auto", "fallback"],
+        typer.Option(help="Ask the router to forward the ports by NAT-PMP or UPnP: always (auto), or if they are closed."),
     ] = "off",
     iroh: Annotated[
         bool, typer.Option("--iroh", help="Also accept connections over iroh, for a machine without an open port.")

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome
 
 LEDGER_TIMEOUT_S: Final = 8.0  # for a first answer: the status is wanted most during an outage
+RELAY_CHARS: Final = 8  # of a NodeID
 SHOWN_APART: Final = ("stopped", "rollback", "shares-missing", "disk-missing")  # findings that have a more detailed line
 
 
@@ -195,6 +196,11 @@ def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
         found.append(("uptime", duration_text(int(health["uptime_s"]) * 1000)))
     if addresses := health.get("addresses"):
         found.append(("advertised", _text(addresses)))
+    if reach := health.get("reach"):
+        found.append(("reached", way_text(reach)))
+    if (relay := health.get("relay")) and relay["carried_bytes"]:
+        carried = f"{human_bytes(relay['carried_bytes'])} since the start"
+        found.append(("relaying", f"for {counted(relay['nodes'], 'node')}; {carried}"))
     if "peers" in health:
         answering = f", {health['peers_answering']:,} responding" if "peers_answering" in health else ""
         found.append(("peers", f"{health['peers']:,} known{answering}"))
@@ -212,6 +218,19 @@ def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
     if denied := health.get("refused"):
         found.append(("denylist", f"{denied['listed']:,} listed, {counted(denied['left'], 'share')} still to hand over"))
     return found
+
+
+def way_text(reach: dict[str, Any]) -> str:
+    """How others reach a node, from `reach` in its health report. An older release reports nothing."""
+    at = f" at {', '.join(reach['open_at'])}" if reach.get("open_at") else ""
+    relays = ", ".join(each[:RELAY_CHARS] for each in reach.get("relays", ()))
+    return {
+        "mapped": f"through a port that its router has mapped{at}",
+        "relayed": (f"directly{at}, and otherwise " if at else "") + f"through other members ({relays}); it needs no open port",
+        "relay-offered": "through other members, once it has registered",
+        "closed": "by nobody: its port is closed, and no member relays for it",
+        "untested": "not tested yet",
+    }.get(reach.get("way", ""), f"through its open port{at}")
 
 
 def _kept(health: dict[str, Any]) -> list[str]:

@@ -235,7 +235,7 @@ class World:
         )
         write_node_config(host.home.node.config_file, config)
 
-    def reconfigure(self, host: Host, **settings: Any) -> None:
+    def reconfigure(self, host: Host, /, **settings: Any) -> None:
         """Change settings in the node's file. Most take effect at its next start."""
         path = host.home.node.config_file
         write_node_config(path, replace(load_node_config(path), **settings))

@@ -22,6 +22,7 @@ from dds.harness.sim.virtual.process import Machine, Process, Scheduler, resolve
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
+from dds.protocol.addresses import is_wildcard
 from dds.transport.certificate import host_name
 from dds.transport.tls_socket import Receiver
 
@@ -148,6 +149,7 @@ class Network:
         return Listener(self, process, place, is_local=address[0] == LOOPBACK)
 
     async def connect(self, _family: int, address: Any) -> Connection:
+        address = (LOOPBACK, address[1]) if is_wildcard(address[0]) else address  # as on Linux
         process, is_local = self.scheduler.current, address[0] == LOOPBACK
         here = process.machine
         there = self.machine_at(address[0], here)
@@ -174,6 +176,7 @@ class Network:
         plain.identity = None if key is None else NodeID(key.public)
         try:
             if server_name is not None:
+                plain.opening = server_name
                 plain.greet()
             await plain.greeted
             if server_name is None:
@@ -225,6 +228,7 @@ class Connection:
     def __init__(self, network: Network, process: Process) -> None:
         self.peer: Connection
         self.identity: NodeID | None = None
+        self.opening: str | bytes = ""  # what its greeting says: the name of a server, or a relay's ticket
         self.socket = self.ssl_object = self
         self.is_open, self.is_server = True, False
         self.greeted: asyncio.Future[None] = process.create_future()

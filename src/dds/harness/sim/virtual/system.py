@@ -27,18 +27,31 @@ import dds
 from dds.apps.cli import main as cli
 from dds.engines import replay
 from dds.harness.sim.virtual import dht
+from dds.harness.sim.virtual import splicing as virtual_splicing
 from dds.harness.sim.virtual.network import LOOPBACK, Network
 from dds.harness.sim.virtual.process import Scheduler
 from dds.ledger import tree
 from dds.ledger.machine import Context
 from dds.ledger.state import State
 from dds.node.home.lending import ConnectionLender
+from dds.node.peers import port_keeper
 from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes, signals
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes import age
 from dds.storage.trees import _file_cache
-from dds.transport import connection_pool, connections, flow, incoming, interfaces, listener, open_files, tls, tls_socket
+from dds.transport import (
+    connection_pool,
+    connections,
+    flow,
+    incoming,
+    interfaces,
+    listener,
+    open_files,
+    splicing,
+    tls,
+    tls_socket,
+)
 from dds.transport.dht import DHTNode
 
 T = TypeVar("T")
@@ -229,6 +242,10 @@ def _sockets(scheduler: Scheduler, network: Network) -> None:
         (tls_socket.connect, network.connect),
         (tls_socket.start_tls, network.start_tls),
         (listener._listen, network.listen),
+        (splicing.read_opening, virtual_splicing.read_opening),
+        (splicing.present_ticket, virtual_splicing.present_ticket),
+        (splicing.splice, virtual_splicing.splice),
+        (port_keeper.default_routers, list),  # no simulated router maps ports
         (tls.client_context, lambda key: key),
         (tls.server_context, lambda key: key),
         (tls.peer_of, lambda connection: connection.peer.identity),

@@ -1,0 +1,162 @@
+"""Nodes behind routers, on the real programs in virtual time: they find a way in by themselves, and follow their lines."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from dds.client._own_node import fresh_health
+from dds.harness.sim.tester import run, world
+from dds.harness.sim.tester.users import require
+from dds.primitives.ids import id_text
+from dds.storage.homes.keyfile import load_key
+from tests.support.virtual_time import play
+
+MINUTE_S = 60
+
+
+async def ok(w, host, *words):
+    return (require(await w.dds(host, *words)).results or [None])[0]
+
+
+async def village(w, nodes):
+    """Every node is a witness. Returns a member's home with tokens."""
+    world.WITNESSES = nodes
+    await w.found(nodes, run.NEWEST)
+    w.connect(home := w.new_host("owner"))
+    await asyncio.sleep(1)
+    await ok(w, w.founder, "wallet send", id_text(home.home.identity().public), 10, "--yes")
+    return home
+
+
+async def stored(w, home):
+    (w.root / "archive").write_bytes(Random(1).randbytes(2_000_000))
+    return (await ok(w, home, "put", w.root / "archive", "--yes"))["content"]
+
+
+async def health(w, node):
+    return await w.embed(node, "health").call(fresh_health(node.home.node, world.NETWORK))
+
+
+def name(node):
+    return id_text(load_key(node.home.node.key_file).public)
+
+
+async def assert_whole(w, content):
+    """A new home reaches every holder."""
+    w.connect(reader := w.new_host(f"reader-{len(w.network.machines)}"))
+    found = await ok(w, reader, "stat", content)
+    assert all(segment["live"] == segment["n"] for segment in found["segments"]), found
+
+
+async def five_behind_routers(w):
+    home = await village(w, 7)
+    open_nodes, closed = w.nodes[:2], w.nodes[2:]
+    await w.put_behind_nat(open_nodes[0], is_forwarded=True, has_hairpin=False)
+    for node in closed:
+        await w.put_behind_nat(node, is_forwarded=False)
+    await asyncio.sleep(10 * MINUTE_S)
+    for node in closed:
+        reach = (await health(w, node))["reach"]
+        assert (reach["way"], reach["line"]) == ("relayed", [node.machine.public_ip])
+        assert sorted(reach["relays"]) == sorted(map(name, open_nodes))
+    content = await stored(w, home)
+    await w.pass_epochs(4)
+    for node in w.nodes:
+        assert not (await health(w, node))["problems"]
+        standing = (await w.dds(node, "node status")).results[0]["paid"]["standing"]
+        assert not standing["missed_in_row"], standing
+    await assert_located(w, home, content)
+
+    for node in (open_nodes[0], closed[0]):
+        w.network.change_address(node.machine)
+    await w.pass_epochs(3)
+    await assert_located(w, home, content)
+
+    w.power_off(open_nodes[1])
+    await asyncio.sleep(3 * MINUTE_S)
+    for node in closed:
+        assert (await health(w, node))["reach"]["relays"] == [name(open_nodes[0])]
+    w.connect(reader := w.new_host("reader"))
+    await ok(w, reader, "get", content, "-o", w.root / "copy")
+    assert (w.root / "copy").read_bytes() == (w.root / "archive").read_bytes()
+
+
+async def assert_located(w, home, content):
+    lines = {name(node): node.machine.public_ip.rpartition(".")[0] + ".0-24" for node in w.nodes}
+    holders = [holder for segment in (await ok(w, home, "stat", content))["segments"] for holder in segment["holders"]]
+    assert len(holders) >= 6 and all(each["subnet"] == lines[each["node"]] for each in holders), (holders, lines)
+
+
+async def new_address(w, is_advertised):
+    home = await village(w, 4)
+    content = await stored(w, home)
+    for node in w.nodes[1:]:
+        advertised = (f"{node.machine.public_ip}:{world.PORT}",) if is_advertised else ()
+        await w.put_behind_nat(node, is_forwarded=True, advertised=advertised)
+        await asyncio.sleep(MINUTE_S)
+    for node in w.nodes[1:]:
+        new = w.network.change_address(node.machine)
+        await asyncio.sleep(7 * MINUTE_S)
+        found = await health(w, node)
+        assert found["addresses"][0] == f"{new}:{world.PORT}" and found["reach"]["way"] == "open", found
+    await assert_whole(w, content)
+
+
+async def port_closes_and_opens(w):
+    home = await village(w, 4)
+    content, node = await stored(w, home), w.nodes[3]
+    node.machine.inbound = "dropped"
+    w.network.break_connections(node.machine)
+    await asyncio.sleep(7 * MINUTE_S)
+    found = await health(w, node)
+    assert len(found["reach"]["relays"]) == 2 and not found["problems"], found
+    await assert_whole(w, content)
+    node.machine.inbound = "open"
+    await asyncio.sleep(62 * MINUTE_S)
+    found = await health(w, node)
+    assert (found["reach"]["way"], found["addresses"]) == ("open", [f"{node.machine.ip}:{world.PORT}"]), found
+
+
+async def without_the_ledger(w):
+    home = await village(w, 4)
+    for node in w.nodes[1:]:
+        await w.put_behind_nat(node, is_forwarded=False)
+    await asyncio.sleep(5 * MINUTE_S)
+    content = await stored(w, home)
+    w.power_off(w.ledger)
+    await w.nodes[0].daemon.stop()
+    await w.start(w.nodes[0]).started()
+    await asyncio.sleep(5 * MINUTE_S)
+    w.connect(reader := w.new_host("reader"))
+    assert (await health(w, w.nodes[0]))["relay"]["nodes"] == 3
+    await ok(w, reader, "get", content, "-o", w.root / "copy")
+
+
+async def nobody_relays(w):
+    await village(w, 4)
+    await w.put_behind_nat(w.nodes[3], is_forwarded=False, use_relays=False)
+    await asyncio.sleep(25 * MINUTE_S)
+    found = await health(w, w.nodes[3])
+    assert found["reach"]["way"] == "closed" and "unreachable" in [each["code"] for each in found["problems"]], found
+
+
+def test_five_of_seven_nodes_behind_routers_are_paid_located_and_read(tmp_path):
+    play(five_behind_routers, tmp_path)
+
+
+@pytest.mark.parametrize("is_advertised", [False, True])
+def test_a_node_with_a_forwarded_port_adopts_the_new_address_of_its_line(tmp_path, is_advertised):
+    play(new_address, tmp_path, is_advertised)
+
+
+def test_a_running_node_takes_relays_while_its_port_is_closed(tmp_path):
+    play(port_closes_and_opens, tmp_path)
+
+
+def test_a_relay_that_restarts_without_the_ledger_still_serves_its_nodes(tmp_path):
+    play(without_the_ledger, tmp_path)
+
+
+def test_a_node_without_a_way_in_says_so(tmp_path):
+    play(nobody_relays, tmp_path)
