@@ -259,7 +259,7 @@ class Pathfinder(Part):
             has_moved = relay not in members or members[relay].addresses != link.member.addresses
             if link.task.done() or has_moved or missing.isdisjoint(link.by_family):
                 await cancel_all([self._links.pop(relay).task])
-        self._is_offered = False
+        is_offered = False  # `health` is read meanwhile, and must keep the last answer
         if config.use_relays and config.ledger:
             untried = [member for member in members.values() if member.node_id not in self._links]
             for _ in range(MEMBERS_TRIED_MAX):
@@ -268,13 +268,16 @@ class Pathfinder(Part):
                 taken = [config.operator, *(each.member.operator for each in self._links.values())]
                 member = other_operators_first(untried, taken)[0]
                 untried.remove(member)
-                await self._attach(member, missing)
+                is_offered |= await self._attach(member, missing)
+        self._is_offered = is_offered
         self._reach.use_relays({relay: link.by_family for relay, link in self._links.items()}, missing)
 
-    async def _attach(self, member: Member, missing: frozenset[int]) -> None:
+    async def _attach(self, member: Member, missing: frozenset[int]) -> bool:
+        """Return whether the member refuses only because this node has not registered."""
         node, found = self._node, await _resolved(member)
         if missing.isdisjoint(found):
-            return
+            return False
+        is_offered = False
         if self._polls is None:  # a client of their own, so that waiting requests disturb no measurement of the link
             client = PeerClient(node.key, network=node.config.network, limits=_DIRECT, bandwidth=node.bandwidth)
             self._polls = await self._stack.enter_async_context(client)
@@ -283,14 +286,15 @@ class Pathfinder(Part):
             try:
                 await attachment.open()
             except RemoteError as error:
-                self._is_offered |= isinstance(error, PeerRefused) and error.remote_code == UNREGISTERED
+                is_offered |= isinstance(error, PeerRefused) and error.remote_code == UNREGISTERED
                 _log.debug("%s does not relay for this node: %s", id_text(member.node_id), error.message)
                 continue
             _log.info("%s relays for this node", id_text(member.node_id))
             task = asyncio.create_task(attachment.run())
             task.add_done_callback(self._lost)
             self._links[member.node_id] = _Link(member, {each: text for each, (text, _) in found.items()}, task)
-            return
+            return False
+        return is_offered
 
     def _lost(self, task: asyncio.Task[None]) -> None:
         if not task.cancelled():
