@@ -8,6 +8,9 @@ import pytest
 from dds.client._own_node import fresh_health
 from dds.harness.sim.tester import run, world
 from dds.harness.sim.tester.users import require
+from dds.ledger.records import STANDINGS, number_key
+from dds.ledger_client.client import open_ledger
+from dds.node.peers.relay import Relay
 from dds.primitives.ids import id_text
 from dds.storage.homes.keyfile import load_key
 from tests.support.virtual_time import play
@@ -38,6 +41,14 @@ async def health(w, node):
     return await w.embed(node, "health").call(fresh_health(node.home.node, world.NETWORK))
 
 
+async def standings(w):
+    async def read():
+        async with open_ledger(w.founder.home.client_config().ledger_access, network=world.NETWORK) as ledger:
+            return await ledger.find_many([(STANDINGS, number_key(number)) for number in range(len(w.nodes))])
+
+    return list(filter(None, await w.embed(w.founder, "standings").call(read())))
+
+
 def name(node):
     return id_text(load_key(node.home.node.key_file).public)
 
@@ -64,8 +75,8 @@ async def five_behind_routers(w):
     await w.pass_epochs(4)
     for node in w.nodes:
         assert not (await health(w, node))["problems"]
-        standing = (await w.dds(node, "node status")).results[0]["paid"]["standing"]
-        assert not standing["missed_in_row"], standing
+    holders = [each for each in await standings(w) if each.passed]
+    assert len(holders) >= 6 and not any(each.missed_in_row for each in holders), holders
     await assert_located(w, home, content)
 
     for node in (open_nodes[0], closed[0]):
@@ -139,6 +150,46 @@ async def nobody_relays(w):
     await asyncio.sleep(25 * MINUTE_S)
     found = await health(w, w.nodes[3])
     assert found["reach"]["way"] == "closed" and "unreachable" in [each["code"] for each in found["problems"]], found
+
+
+async def mute_relays(w):
+    home = await village(w, 5)
+    content, node = await stored(w, home), w.nodes[4]
+    await w.put_behind_nat(node, is_forwarded=False)
+    await asyncio.sleep(2 * MINUTE_S)
+    mute, carry = set((await health(w, node))["reach"]["relays"]), Relay._carry
+
+    async def drop_calls(relay, *call):
+        if id_text(relay._parts.server().node_id) not in mute:
+            await carry(relay, *call)
+
+    Relay._carry = drop_calls
+    await asyncio.sleep(7 * MINUTE_S)
+    relays = set((await health(w, node))["reach"]["relays"])
+    assert len(mute) == len(relays) == 2 and not mute & relays
+    await assert_whole(w, content)
+
+
+async def registration(w):
+    await village(w, 3)
+    member, node = w.new_node(), w.nodes[-1]
+    w.configure_node(node, member)
+    await w.put_behind_nat(node, is_forwarded=False)
+    await asyncio.sleep(2 * MINUTE_S)
+    assert (await health(w, node))["reach"]["way"] == "relay-offered"
+    assert [(await health(w, each))["relay"]["nodes"] for each in w.nodes[:3]] == [0, 0, 0]
+    require(await w.pay(id_text(node.home.identity().public)))
+    await ok(w, node, "node join", "--yes")
+    await asyncio.sleep(6 * MINUTE_S)
+    assert (await health(w, node))["reach"]["way"] == "relayed"
+
+
+def test_a_node_replaces_relays_that_connect_no_call(tmp_path):
+    play(mute_relays, tmp_path)
+
+
+def test_a_relay_serves_a_node_only_once_it_has_registered(tmp_path):
+    play(registration, tmp_path)
 
 
 def test_five_of_seven_nodes_behind_routers_are_paid_located_and_read(tmp_path):

@@ -40,9 +40,11 @@ class Outside:
         found = self._judged(await self._dialback.observe(1))
         if not found or found["clock"] or _fails(found):
             found = self._judged(await self._dialback.observe(OBSERVERS))
-        if _fails(found) and not _fails(self.findings) and self.pathfinder is not None:
+        if _fails(found) and self.pathfinder is not None:
             before = self._node.addresses()
-            await self.pathfinder.settle()
+            await self.pathfinder.shun_relays()
+            if not _fails(self.findings):
+                await self.pathfinder.settle()
             if self._node.addresses() != before:
                 found = self._judged(await self._dialback.observe(OBSERVERS))
         if "clock" not in found and (skews_ms := await self._skews_ms()):  # peers refuse the record of a very wrong clock

@@ -52,6 +52,7 @@ ASK_TIMEOUT_S: Final = 5.0
 MAPPING_WAIT_S: Final = 15.0  # of a self-test, for the router
 MEMBERS_TRIED_MAX: Final = 8  # in one search for observers or relays
 HOSTS_REMEMBERED_MAX: Final = 64
+SHUNNED_MAX: Final = 64
 _DIRECT: Final = ClientLimits(through_relays=False)
 
 _log: Final = logging.getLogger("dds.nat")
@@ -74,6 +75,7 @@ class Pathfinder(Part):
         self._reach = reach
         self._server = server
         self._links: dict[NodeID, _Link] = {}
+        self._shunned: list[NodeID] = []  # relays through which no call arrived, the latest last
         self._needed = frozenset[int]()  # families
         self._peer_changes = 0  # of the table, when `_needed` was computed
         self._doubted: dict[str, None] = {}  # the hosts at which members have seen us
@@ -250,6 +252,14 @@ class Pathfinder(Part):
 
     # -- relays -------------------------------------------------------------------------------------------------------------
 
+    async def shun_relays(self) -> None:
+        """No observer has got through. Leave the present relays, and take them again only for want of others."""
+        async with self._working:
+            self._shunned = [each for each in self._shunned if each not in self._links] + list(self._links)
+            del self._shunned[:-SHUNNED_MAX]
+            await cancel_all([each.task for each in self._links.values()])
+            await self._keep_relays()
+
     async def _keep_relays(self) -> None:
         missing, config = self._missing(), self._node.config
         if 4 in missing:
@@ -266,11 +276,14 @@ class Pathfinder(Part):
                 if not untried or len(self._links) >= RELAYS_MAX:
                     break
                 taken = [config.operator, *(each.member.operator for each in self._links.values())]
-                member = other_operators_first(untried, taken)[0]
+                member = min(other_operators_first(untried, taken), key=self._shunned_rank)
                 untried.remove(member)
                 is_offered |= await self._attach(member, missing)
         self._is_offered = is_offered
         self._reach.use_relays({relay: link.by_family for relay, link in self._links.items()}, missing)
+
+    def _shunned_rank(self, member: Member) -> int:
+        return self._shunned.index(member.node_id) if member.node_id in self._shunned else -1
 
     async def _attach(self, member: Member, missing: frozenset[int]) -> bool:
         """Return whether the member refuses only because this node has not registered."""
