@@ -42,12 +42,12 @@ def _move(community: Community, ann: Host, stored: Stored) -> None:
     _advertise(explicit)
     for host in (named, automatic, explicit):
         host.renumber()
-    expect("outside" in doctor_failures(explicit), "doctor to notice a stale advertised address")
+    wait_for("the observed address", lambda: health(explicit)["addresses"][0] == f"{explicit.address}:4001", SETTLE_S)
     _advertise(explicit)
     wait_for("the interface's address", lambda: health(automatic)["addresses"] == [f"{automatic.address}:4001"], SETTLE_S)
     wait_for("doctor to pass", lambda: not any(map(doctor_failures, community.nodes)), SETTLE_S)
     read_back(ann, stored, store(ann, *ON_ALL_FOUR))
-    community.lab.say("three running nodes moved (DNS name, interface, node set): get and put follow")
+    community.lab.say("three running nodes moved (DNS name, interface, stale advertised address): get and put follow")
 
 
 def _advertise(host: Host) -> None:

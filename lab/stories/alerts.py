@@ -7,8 +7,10 @@ import re
 import sys
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
+from dds.storage.homes.home import load_node_config, write_node_config
 from lab.checks import expect, faketime, store
 from lab.community import found
 from lab.network import Host, Lab, in_parallel, wait_for
@@ -47,6 +49,11 @@ def read_only(lab: Lab, host: Host) -> None:
 
 
 def closed_port(lab: Lab, host: Host) -> None:
+    """With relays, a closed port is no trouble."""
+    settings = host.home / "node/node.toml"
+    write_node_config(settings, replace(load_node_config(settings), use_relays=False))
+    host.dds("service", "stop")
+    host.dds("service", "start")
     rule = f'iifname "wan" tcp dport {_address(host).rpartition(":")[2]} drop'
     host.edge.shell(f"nft 'table inet closed {{ chain input {{ type filter hook input priority 0; {rule}; }}; }}'")
     _watch(lab, host, "unreachable", lambda: host.edge.shell("nft delete table inet closed"))
