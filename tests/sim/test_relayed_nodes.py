@@ -10,9 +10,12 @@ from dds.harness.sim.tester import run, world
 from dds.harness.sim.tester.users import require
 from dds.ledger.records import STANDINGS, number_key
 from dds.ledger_client.client import open_ledger
+from dds.node.peers.dialback import ask_self_test
 from dds.node.peers.relay import Relay
 from dds.primitives.ids import id_text
 from dds.storage.homes.keyfile import load_key
+from dds.transport.client import PeerClient
+from dds.wire.dialback import SelfTestRequest
 from tests.support.virtual_time import play
 
 MINUTE_S = 60
@@ -47,6 +50,15 @@ async def standings(w):
             return await ledger.find_many([(STANDINGS, number_key(number)) for number in range(len(w.nodes))])
 
     return list(filter(None, await w.embed(w.founder, "standings").call(read())))
+
+
+async def self_test(w, node):
+    async def ask():
+        async with PeerClient(key := load_key(node.home.node.key_file), network=world.NETWORK) as client:
+            client.learn(key.public, [("127.0.0.1" if node.machine.router_ip else node.machine.ip, world.PORT)])
+            return await ask_self_test(client, key.public, SelfTestRequest(3, 0))
+
+    return (await w.embed(node, "self-test").call(ask())).observations
 
 
 def name(node):
@@ -135,6 +147,8 @@ async def without_the_ledger(w):
         await w.put_behind_nat(node, is_forwarded=False)
     await asyncio.sleep(5 * MINUTE_S)
     content = await stored(w, home)
+    for node in w.nodes[:2]:  # the only open one is tested by those that it relays for
+        assert any(not address.problem for each in await self_test(w, node) for address in each.reply.seen)
     w.power_off(w.ledger)
     await w.nodes[0].daemon.stop()
     await w.start(w.nodes[0]).started()

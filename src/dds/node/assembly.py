@@ -176,7 +176,7 @@ class Assembly:
             dialback,
             audits,
             None if audits is None else audits.probing(reach, config.probe_period_s),
-            None if audits is None else audits.locating(context.files.root, self.callers.of_relayed),
+            None if audits is None else audits.locating(context.files.root, partial(self._called_from, reach)),
             make_asking(context, audits),
             meter,
             popularity,
@@ -237,6 +237,10 @@ class Assembly:
         registered, can_spare = Registrations(ledger, context.files.root), self.monitor.traffic.can_spare
         parts = RelayParts(lambda: self.server, context.bandwidth, registered.includes, can_spare, reach.as_others_see)
         return [self.pathfinder, Relay(parts)]
+
+    def _called_from(self, reach: NodeReach, node: NodeID) -> list[str] | None:
+        """A witness may be unable to dial its own line, so it takes the members' word for where that is."""
+        return (reach.line or None) if node == self._node_id else self.callers.of_relayed(node)
 
     def _forwarder(self, learn: Learn) -> Part | None:
         """Only for a paid storage node: without a reservation, nothing would say where it may send."""

@@ -21,7 +21,7 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.providers import is_index_enough
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes import known_nodes
-from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 
@@ -201,7 +201,7 @@ def make_audits(node: NodeContext, lookup: AddressLookup | None = None) -> NodeA
         """A witness that stores data also audits itself."""
         if other != node.key.public:
             return lookup.learn(other)
-        node.client.learn(other, [(local_host(config.host), node.port())])
+        node.client.learn(other, [(local_host(config.host), node.port()), *map(parse_host_port, node.addresses())])
         return None
 
     ledger = ledger_at(config.ledger_access, node.client, config.network)

@@ -34,7 +34,7 @@ class Sighting:
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """What most members agree on; the fields are those of `Sighting`."""
+    """What most members agree on. The fields are those of `Sighting`; `host` is empty if they see different ones."""
 
     host: str
     open_at: str = ""
@@ -42,18 +42,22 @@ class Line:
 
 
 def line_of(sightings: Sequence[Sighting]) -> Line | None:
-    """The address that more than half of the answering operators saw; None without such a majority.
+    """The address that more than half of the answering operators saw; None if none has answered.
 
-    It is open only if more than half of them reached it: needless relays cost little, and missing ones the node's pay.
+    It is open only if more than half of those reached it: needless relays cost little, and missing ones the node's pay. A
+    member that sees a private address is behind the same router, and counts only if no other sees a public one.
     """
-    latest = {each.operator: each for each in sightings}.values()
-    for host, count in Counter(each.host for each in latest).most_common(1):
-        if 2 * count > len(latest):
-            agreeing = [each for each in latest if each.host == host]
-            reached = [each.open_at for each in agreeing if each.open_at]
-            open_at = reached[0] if 2 * len(reached) > count else ""
-            return Line(host, open_at, any(each.is_advertised for each in agreeing))
-    return None
+    widest = max((_scope(each.host) for each in sightings), default=0)
+    latest = {each.operator: each for each in sightings if _scope(each.host) == widest}.values()
+    if not latest:
+        return None
+    ((host, count),) = Counter(each.host for each in latest).most_common(1)
+    if 2 * count <= len(latest):  # as behind a carrier's NAT with a pool of addresses
+        return Line("")
+    agreeing = [each for each in latest if each.host == host]
+    reached = [each.open_at for each in agreeing if each.open_at]
+    open_at = reached[0] if 2 * len(reached) > count else ""
+    return Line(host, open_at, any(each.is_advertised for each in agreeing))
 
 
 @dataclass(frozen=True, slots=True)

@@ -36,9 +36,15 @@ def members(*records):
 def test_one_member_cannot_give_a_node_an_address_that_others_do_not_see():
     liar = Sighting("liar", ELSEWHERE, f"{ELSEWHERE}:4001")
     assert line_of([liar, Sighting("a", HERE, OPEN), Sighting("b", HERE, OPEN)]) == Line(HERE, OPEN)
-    assert line_of([liar, Sighting("a", HERE, OPEN)]) is None
-    assert line_of([liar, liar, Sighting("a", HERE)]) is None
+    assert line_of([liar, Sighting("a", HERE, OPEN)]) == Line("")
+    assert line_of([liar, liar, Sighting("a", HERE)]) == Line("")
     assert line_of([]) is None
+
+
+def test_a_member_behind_the_same_router_counts_only_if_there_is_no_other():
+    neighbour = Sighting("a", "192.168.1.1")
+    assert line_of([neighbour, Sighting("b", HERE, OPEN)]) == Line(HERE, OPEN)
+    assert line_of([neighbour]) == Line("192.168.1.1")
 
 
 def test_a_port_is_open_only_if_most_observers_reach_it():

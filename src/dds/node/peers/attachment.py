@@ -22,6 +22,7 @@ from dds.wire.relay import CALLS_MAX, RELAY_PATH, REPLY_BYTES_MAX, WAIT_S_MAX, C
 
 REPLY_S: Final = 8.0  # beyond the wait for a call
 CONNECT_S: Final = 5.0
+EMPTY_GAP_S: Final = 1.0  # between requests that bring no call, in case a relay does not let them wait
 
 Adopt = Callable[[socket.socket, str, NodeID], None]  # as `PeerServer.adopt`
 
@@ -48,10 +49,13 @@ class Attachment:
 
     async def run(self) -> None:
         """Take calls until the relay fails or refuses."""
+        loop = asyncio.get_running_loop()
         try:
             while True:
+                next_s = loop.time() + EMPTY_GAP_S
                 try:
-                    await self._poll(WAIT_S_MAX)
+                    if not await self._poll(WAIT_S_MAX):
+                        await asyncio.sleep(next_s - loop.time())
                 except RemoteError:
                     await self._poll(0)  # a router may only have dropped the connection
         except RemoteError as error:
@@ -59,7 +63,8 @@ class Attachment:
         finally:
             await cancel_all(list(self._taking))
 
-    async def _poll(self, wait_s: int) -> None:
+    async def _poll(self, wait_s: int) -> bool:
+        """Return whether there were calls."""
         request, timeout_s = RelayRequest(wait_s), wait_s + REPLY_S
         try:
             async with asyncio.timeout(timeout_s):
@@ -74,6 +79,7 @@ class Attachment:
             task = asyncio.create_task(self._take(call))
             self._taking.add(task)
             task.add_done_callback(self._taking.discard)
+        return bool(reply.calls)
 
     async def _take(self, call: Call) -> None:
         """The node dials nothing but the relay, whatever a call says."""

@@ -137,14 +137,15 @@ class DialbackHost(Part):
         """Try each address once, and fetch the agreed bytes over the first that answers. A relayed call has no `source`."""
         seen: list[AddressSeen] = []
         left = message.transfer_bytes
-        of_relays = self._relay_addresses(record)
+        relays = relays_of(record)
+        familiar = self._addresses_of(relays or ([caller] if source is None else []))
         by_port: dict[int, AddressSeen] = {}  # on the source: a name and its address need one test
         for address in record.addresses:
             host, port = parse_address(address)
-            if address in of_relays:
-                found = await self._try(caller, address, (host, port), message.nonce, left, through_relays=True)
-                # What went wrong stays untold, since the relay's record could name a stranger's port.
-                found = AddressSeen(address, "the relay did not connect the call", 0, 0) if found.problem else found
+            if address in familiar:
+                found = await self._try(caller, address, (host, port), message.nonce, left, through_relays=bool(relays))
+                if found.problem:  # what went wrong stays untold, since a peer's record could name a stranger's port
+                    found = AddressSeen(address, "the relay did not connect the call" if relays else "no connection", 0, 0)
             elif source is None:
                 found = AddressSeen(address, f"{NOT_TRIED}: your connection came through a relay", 0, 0)
             elif obstacle := await self._obstacle(host, source):
@@ -161,13 +162,13 @@ class DialbackHost(Part):
             self._parts.report(caller, True, min(each.round_trip_us for each in dialled) / MICRO)
         return tuple(seen)
 
-    def _relay_addresses(self, record: NodeRecord) -> set[str]:
-        """The addresses of the relays that the record names, as far as they are this node or peers that answer."""
+    def _addresses_of(self, members: Sequence[NodeID]) -> set[str]:
+        """The published addresses of those that are this node or peers that answer, and so are dialled anyway."""
         parts, found = self._parts, set[str]()
-        for relay in relays_of(record):
-            if relay == self._own_id:
+        for member in members:
+            if member == self._own_id:
                 found.update(open_record(parts.own_record(), NODE, parts.network).addresses)
-            elif (peer := parts.table.get(relay)) is not None and peer.answers:
+            elif (peer := parts.table.get(member)) is not None and peer.answers:
                 found.update(peer.addresses)
         return found
 

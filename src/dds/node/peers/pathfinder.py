@@ -101,9 +101,8 @@ class Pathfinder(Part):
     def health(self) -> Mapping[str, object]:
         reach = self._reach
         relays = [id_text(each) for each in self._links]
-        line = [each.host for each in reach.lines.values()]
         open_at = [each.open_at for each in reach.lines.values() if each.open_at]
-        return {"reach": {"way": self._way(), "relays": relays, "line": line, "open_at": open_at}}
+        return {"reach": {"way": self._way(), "relays": relays, "line": reach.line, "open_at": open_at}}
 
     @property
     def families(self) -> frozenset[int]:

@@ -194,10 +194,10 @@ class NodeReach(Part):
 
     def adopt(self, lines: Mapping[int, Line]) -> None:
         """Take over what members have observed. An IP version without a result keeps its last one."""
-        before = self.addresses(), [each.host for each in self.lines.values()]
+        before = self.addresses(), self.line
         self.lines = dict(sorted((self.lines | dict(lines)).items()))
         # Witnesses locate a relayed node by its calls, so it also calls its peers when only its line has changed.
-        if before[0] != self.addresses() or (self._relays and before[1] != [each.host for each in self.lines.values()]):
+        if before[0] != self.addresses() or (self._relays and before[1] != self.line):
             self._publish()
 
     def use_relays(self, relays: Mapping[NodeID, Mapping[int, str]], missing: Collection[int]) -> None:
@@ -238,6 +238,11 @@ class NodeReach(Part):
         return host in self._hosts or any(parse_address(each)[0] == host for each in self._own())
 
     @property
+    def line(self) -> list[str]:
+        """The IP addresses at which members see us."""
+        return [each.host for each in self.lines.values() if each.host]
+
+    @property
     def is_advertised_tested(self) -> bool:
         return any(line.is_advertised for line in self.lines.values())
 
@@ -256,13 +261,13 @@ class NodeReach(Part):
         """A caller's IP address, with this machine's own in place of loopback."""
         if not is_loopback(caller):
             return caller
-        hosts = [*(line.host for line in self.lines.values()), *(parse_address(each)[0] for each in self._own()), *self._hosts]
+        hosts = [*self.line, *(parse_address(each)[0] for each in self._own()), *self._hosts]
         return next(host for host in hosts if parse_ip(host) is not None)
 
     def subnet(self) -> str:
         """The subnet of the observed line, unless the operator has given the node a label of another kind."""
         declared = self._config.subnet
-        observed = next(filter(None, (subnet_of(line.host) for line in self.lines.values())), declared)
+        observed = next(filter(None, map(subnet_of, self.line)), declared)
         return observed if declared == "local" or declared.endswith(("-24", "-48")) else declared
 
     def dht_address(self) -> str:

@@ -18,7 +18,7 @@ from typing import Final
 
 from dds.node.part import Part
 from dds.node.reads.meter import address_block
-from dds.primitives.errors import LimitError
+from dds.primitives.errors import LimitError, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all, wait_for_event
@@ -77,6 +77,7 @@ class Relay(Part):
         self._tickets: dict[bytes, asyncio.Future[socket.socket]] = {}
         self._calls: dict[asyncio.Task[None], tuple[NodeID, bytes]] = {}  # with the node and the caller's subnet
         self._counts: Counter[bytes] = Counter()  # of calls, for both
+        self._is_stopped = False
         self.carried_bytes = 0
 
     def routes(self) -> Sequence[Route]:
@@ -86,6 +87,7 @@ class Relay(Part):
         return {"relay": {"nodes": len(self._nodes), "connections": len(self._calls), "carried_bytes": self.carried_bytes}}
 
     async def stop(self) -> None:
+        self._is_stopped = True
         for node in list(self._nodes):
             self._detach(node)
         await cancel_all(list(self._calls))
@@ -100,6 +102,8 @@ class Relay(Part):
         if not self._parts.can_spare(SPARE_BYTES_MIN):
             raise LimitError("this node has no traffic left for relaying this month", hint="use another member")
         is_registered = await self._parts.is_registered(node)
+        if self._is_stopped:
+            raise UnavailableError("this node is stopping", hint="use another member")
         if node not in self._nodes and len(self._nodes) >= NODES_MAX:
             raise LimitError(f"this node already relays for {NODES_MAX} others", hint="use another member")
         if not is_registered:
