@@ -32,7 +32,7 @@ from dds.primitives.units import KIB, MIB
 from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
-from dds.transport.connection_pool import ConnectionPool
+from dds.transport.connection_pool import ConnectionPool, PooledConnection
 from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
 from dds.transport.flow import Flow, stall_timeout
 from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
@@ -40,10 +40,12 @@ from dds.transport.link import Link, Operation, Transfer
 from dds.transport.open_files import OPEN_FILES_HINT, OUT_OF_FILES, is_out_of_files
 from dds.transport.payload import Payload
 from dds.transport.presence import Presence
+from dds.transport.punching import BULK_BYTES_MIN, Puncher
 from dds.transport.routes import NETWORK_HEADER, OCTETS, SEEN_HEADER
 from dds.transport.tls import client_context
 from dds.wire.api import ErrorReply
 from dds.wire.codec import Message, decode, encode
+from dds.wire.punching import PUNCH_BYTES_MAX, PUNCH_PATH, PunchReply, PunchRequest
 
 Reply = TypeVar("Reply", bound=Message)
 
@@ -54,6 +56,7 @@ NEARBY_ROUND_TRIP_S: Final = 0.005
 ONE_CONNECTION_BYTES: Final = 12 * MIB
 NEXT_CONNECTION_BYTES: Final = (ONE_CONNECTION_BYTES, 64 * MIB, 128 * MIB)  # moved with one node
 LARGE_TRANSFER_BYTES: Final = 128 * KIB
+INTRODUCTION_TIMEOUT_S: Final = 10.0
 PROBE_PATH: Final = "/v1/node"  # any reply will do
 _NO_ROUTE: Final = (errno.ENETUNREACH, errno.ENETDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, socket.EAI_AGAIN)
 _NETWORK_NAME: Final = NETWORK_HEADER.lower().encode()
@@ -118,12 +121,13 @@ class PeerClient:
         self.bytes_per_s_max = 0  # see `limit_rate`
         self.on_seen: Callable[[NodeID, str], None] = lambda node, host: None  # the address at which a node says it sees us
         self._on_wire = 0  # requests in flight
+        self._puncher = Puncher(self._introduce)
         self._presence = Presence(self._book.nodes, self._probe)
         self.link = Link(self._presence, self._connect, lambda: self._lines.close_idle())
 
     async def __aenter__(self) -> Self:
         self._lines = ConnectionPool(
-            Dialler(client_context(self._key), self._book, self._limits, self._distance).dial, self._limits
+            Dialler(client_context(self._key), self._book, self._limits, self._distance, self._puncher).dial, self._limits
         )
         self._turns = asyncio.Semaphore(self._limits.connections_max)
         return self
@@ -133,6 +137,7 @@ class PeerClient:
     ) -> None:
         await self.link.close()
         await self._lines.close()
+        await self._puncher.close()
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
         """Replace a node's addresses: (IPv4, IPv6 or host name, port), in order of preference.
@@ -186,6 +191,7 @@ class PeerClient:
         return self._sharing(Transfer(node_id, size_bytes, operation, is_upload=True), self._peer(node_id).traffic.sent_bytes)
 
     def _sharing(self, transfer: Transfer, moved_bytes: int) -> Transfer:
+        self._puncher.expect(transfer.request.node, transfer.request.size_bytes)
         if transfer.request.size_bytes > LARGE_TRANSFER_BYTES and self.link.base_round_trip_s < NEARBY_ROUND_TRIP_S:
             transfer.request.per_node_max = 1 + bisect_right(NEXT_CONNECTION_BYTES, moved_bytes)
         return transfer
@@ -364,7 +370,7 @@ class PeerClient:
 
     async def _ask(self, peer: _Peer, head: bytes, body: Payload | None, answer: Answer, flow: Flow, *, fresh: bool) -> Answer:
         try:
-            line = await self._lines.take(peer.node_id, fresh=fresh)
+            line = await self._take(peer.node_id, len(body or b""), flow, fresh=fresh)
         except (OSError, UnicodeError) as error:  # the latter: a host name that DNS cannot spell
             if isinstance(error, ConnectionRefusedError):
                 self._presence.heard(peer.node_id)
@@ -387,6 +393,42 @@ class PeerClient:
             self._presence.heard(peer.node_id)
         return answer
 
+    async def _take(self, node_id: NodeID, body_bytes: int, flow: Flow, *, fresh: bool) -> PooledConnection:
+        """Take a connection from the pool. A direct path replaces the relayed ones, and a large transfer waits for one."""
+        line = await self._lines.take(node_id, fresh=fresh)
+        if not line.has_distant_relay:
+            return line
+        # A small request may be a part of a transfer. Without one it is control traffic, which never causes a direct path.
+        size_bytes = max(flow.size_bytes, body_bytes if body_bytes >= BULK_BYTES_MIN else 0)
+        if size_bytes and (outcome := self._puncher.before_relaying(node_id, size_bytes)) is not None:
+            self._lines.give_back(node_id, line)  # for the introduction
+            flow.is_punching = True
+            try:
+                await outcome.wait()
+            finally:
+                flow.is_punching = False
+            line = await self._lines.take(node_id)
+        while line.has_distant_relay and self._puncher.path(node_id) is not None:
+            line.close()
+            self._lines.give_back(node_id, line)
+            line = await self._lines.take(node_id)
+        return line
+
+    async def _introduce(self, node_id: NodeID, request: PunchRequest) -> PunchReply:
+        """Takes no turn: the transfers that wait for its outcome may hold them all."""
+        peer = self._peer(node_id)
+        body = encode(request)
+        head = _head(peer, "POST", PUNCH_PATH, None, body)
+        try:
+            async with asyncio.timeout(INTRODUCTION_TIMEOUT_S):
+                answer = await self._ask(peer, head, body, Answer(PUNCH_BYTES_MAX), Flow(), fresh=False)
+                if not answer.has_begun:
+                    answer = await self._ask(peer, head, body, Answer(PUNCH_BYTES_MAX), Flow(), fresh=True)
+        except TimeoutError:
+            raise PeerTimeout(f"no reply within {INTRODUCTION_TIMEOUT_S:g} s", peer=peer.text) from None
+        self._check(peer, answer)
+        return decode(answer.body(), PunchReply, max_bytes=PUNCH_BYTES_MAX)
+
     async def _probe(self, node_id: NodeID, timeout_s: float) -> None:
         await self._attempt(self._peer(node_id), "GET", PROBE_PATH, None, None, ERROR_BODY_BYTES_MAX, timeout_s, None)
 
@@ -394,6 +436,7 @@ class PeerClient:
         await self._book.complete(node_id)
         with suppress(OSError, UnicodeError):  # the request that follows reports it
             self._lines.give_back(node_id, await self._lines.take(node_id))
+        self._puncher.expect(node_id)  # only large transfers connect ahead
 
     def _check(self, peer: _Peer, answer: Answer) -> None:
         if not (answer.is_whole or answer.fault):

@@ -21,6 +21,7 @@ from dds.transport.bandwidth import Bandwidth, Gate
 from dds.transport.limits import JOIN_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.payload import Parts, Payload, pieces
 from dds.transport.tcp_info import TcpInfo, discard_unsent, tcp_info
+from dds.transport.tls import came_through_relay
 from dds.transport.tls_socket import TlsSocket
 
 SCRATCH_BYTES: Final = 64 * KIB  # also the most that is read at once under a rate limit
@@ -38,7 +39,10 @@ def _scratch() -> memoryview:
 class PooledConnection:
     """One connection. It is closed after an exchange unless it can be reused."""
 
-    def __init__(self) -> None:
+    def __init__(self, tunnel_info: Callable[[], TcpInfo] | None = None) -> None:
+        """`tunnel_info` gives the round trip and the acknowledged bytes, if the socket is only the local end of a tunnel."""
+        self._tunnel_info = tunnel_info
+        self.has_distant_relay = False  # then a direct connection would be better
         self.idle_since_s = 0.0
         self.paced_bytes: int | None = None  # reply bytes that have passed our rate limit; None without a limit
         self._answer: Answer | None = None
@@ -48,6 +52,10 @@ class PooledConnection:
     @property
     def is_open(self) -> bool:
         return self._tls.is_open
+
+    @property
+    def is_relayed(self) -> bool:
+        return self.is_open and came_through_relay(self._tls.ssl_object)
 
     async def exchange(self, head: bytes, body: Payload, answer: Answer, caps: Bandwidth, traffic: Traffic) -> None:
         """Send a request, and fill `answer` until it is over."""
@@ -70,7 +78,8 @@ class PooledConnection:
                 self.close(at_once=is_cut)
 
     def tcp_info(self) -> TcpInfo:
-        return tcp_info(self._tls if self.is_open else None)
+        info = tcp_info(self._tls if self.is_open else None)
+        return info if self._tunnel_info is None else self._tunnel_info()._replace(received_bytes=info.received_bytes)
 
     async def _send(self, head: bytes, body: Payload, answer: Answer, gate: Gate, traffic: Traffic) -> bool:
         """Return whether the full request was sent before the response arrived."""

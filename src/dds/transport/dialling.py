@@ -13,7 +13,7 @@ import ssl
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
@@ -21,6 +21,7 @@ from dds.protocol.addresses import translated_ports
 from dds.transport.certificate import host_name
 from dds.transport.connection_pool import PooledConnection
 from dds.transport.limits import ClientLimits
+from dds.transport.punching import Puncher, is_public
 from dds.transport.race import WrongGuess, first_of
 from dds.transport.tls_socket import connect, start_tls
 
@@ -72,7 +73,15 @@ class Dialler:
     """A handshake that times out on an accepted connection doubles the node's next timeout: one end is overloaded or the link
     is congested, and starting again with the same limit would add load and never succeed."""
 
-    def __init__(self, context: ssl.SSLContext, book: AddressBook, limits: ClientLimits, distance: Distance | None) -> None:
+    def __init__(
+        self,
+        context: ssl.SSLContext,
+        book: AddressBook,
+        limits: ClientLimits,
+        distance: Distance | None,
+        puncher: Puncher | None = None,
+    ) -> None:
+        self._puncher = puncher
         self._context, self._book, self._limits, self._distance = context, book, limits, distance
         self._backoff: dict[NodeID, int] = {}
 
@@ -84,6 +93,8 @@ class Dialler:
         name = host_name(node) if self._limits.through_relays else host_name(node).upper()  # relays ignore capitals
         if self._distance is not None:
             await asyncio.sleep(CONNECTING_ROUND_TRIPS * self._distance(node))
+        if (direct := await self._connect_directly(node, name)) is not None:
+            return direct
         tunnel = await self._book.way_to(node) if self._book.way_to is not None else None
         accepted = asyncio.Event()
         attempts = [partial(self._reach, name, address, accepted) for address in self._book.known(node)]
@@ -112,6 +123,22 @@ class Dialler:
         finally:
             overdue.cancel()
         self._backoff.pop(node, None)
+        if line.has_distant_relay and self._puncher is not None:
+            self._puncher.note_relayed(node)
+        return line
+
+    async def _connect_directly(self, node: NodeID, name: str) -> PooledConnection | None:
+        """Use the node's direct path, if it has one. A path that fails is closed, which leaves the relay."""
+        if self._puncher is None or (path := self._puncher.path(node)) is None:
+            return None
+        plain, tunnel_info = path.connect()
+        line = PooledConnection(tunnel_info)
+        try:
+            async with asyncio.timeout(self._limits.connect_timeout_s):
+                await start_tls(plain, self._context, line, server_name=name)
+        except OSError:
+            path.close()
+            return None
         return line
 
     async def _reach(self, name: str, address: Address, accepted: asyncio.Event) -> PooledConnection:
@@ -132,8 +159,10 @@ class Dialler:
                 return await self._shake_hands(name, socket.AF_INET, ("127.0.0.1", port), asyncio.Event())
         raise WrongGuess
 
-    async def _shake_hands(self, name: str, family: int, target: object, accepted: asyncio.Event) -> PooledConnection:
+    async def _shake_hands(self, name: str, family: int, target: tuple[Any, ...], accepted: asyncio.Event) -> PooledConnection:
         line, plain = PooledConnection(), await connect(family, target)
         accepted.set()
         await start_tls(plain, self._context, line, server_name=name)
+        # A relay on our own network adds no trip over the internet, and does not see our public address.
+        line.has_distant_relay = line.is_relayed and is_public(target[0])
         return line

@@ -20,7 +20,9 @@ CHECKS_PER_TIMEOUT: Final = 4
 class Flow:
     """Counts the bytes of one request over all its attempts. A peer cannot raise the counts beyond the request's sizes."""
 
-    def __init__(self) -> None:
+    def __init__(self, size_bytes: int = 0) -> None:
+        self.size_bytes = size_bytes  # of the transfer that the request belongs to
+        self.is_punching = False  # the request waits for a direct connection
         self.sent_bytes = self.received_bytes = 0
         self.round_trip_s = self.base_round_trip_s = 0.0
         self.partial_body = b""  # what the last interrupted attempt received of a range

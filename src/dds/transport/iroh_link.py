@@ -4,7 +4,7 @@ The tunnel carries the usual TLS 1.3 stream, so identity, limits and messages ar
 iroh nor a relay is trusted: the peer must still prove the NodeID that was dialled. A node's iroh id is its NodeID: both are the
 Ed25519 key.
 
-    client -> 127.0.0.1 (a port for each node) -> QUIC stream -> the node's endpoint -> the node's own server port
+    client -> 127.0.0.1 (a port for each node) -> QUIC stream -> the node's endpoint -> the node's server
 
 One QUIC connection per node, and one stream per TCP connection. Source: docs/spec/nat.md; docs/why/identity.md; iroh 1.x.
 """
@@ -15,8 +15,9 @@ import asyncio
 import contextlib
 import ctypes
 import logging
+import socket
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -46,7 +47,11 @@ STREAMS_PER_CONNECTION_MAX: Final = 32
 CONNECTIONS_MAX: Final = 256  # concurrent incoming connections
 CONNECTIONS_PER_KEY_MAX: Final = 8  # the same, per key
 
+UNKNOWN_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - of all callers that come through an iroh relay
+
 Address = tuple[str, int]
+Adopt = Callable[[socket.socket, str], None]  # as `PeerServer.adopt`
+AfterRead = Callable[[int], Awaitable[None]]  # gets the size of each piece that has come from a stream
 Hints = Callable[[NodeID], Sequence[str]]  # from a node's record: "https://..." relays, and "host:port" of its UDP socket
 
 
@@ -117,11 +122,11 @@ class IrohLink:
 
     # -- incoming -------------------------------------------------------------------------------------------------------------
 
-    def serve(self, target: Address) -> None:
-        """Forward every incoming stream to `target`, the node's own server."""
+    def serve(self, target: Adopt | Address) -> None:
+        """Hand every incoming stream to `target`: a server's `adopt`, or a port that then sees all callers as local."""
         self._spawn(self._accept(target))
 
-    async def _accept(self, target: Address) -> None:
+    async def _accept(self, target: Adopt | Address) -> None:
         assert self._endpoint is not None
         while (incoming := await self._endpoint.accept_next()) is not None:
             if len(self._callers) >= CONNECTIONS_MAX and not self._drop_idlest(self._callers):
@@ -146,7 +151,7 @@ class IrohLink:
         victim.connection.close(0, b"idle")
         return True
 
-    async def _carry_all(self, caller: _Caller, incoming: iroh.Incoming, target: Address) -> None:
+    async def _carry_all(self, caller: _Caller, incoming: iroh.Incoming, target: Adopt | Address) -> None:
         try:
             async with asyncio.timeout(CONNECT_S):
                 connection = await (await incoming.accept()).connect()
@@ -166,9 +171,13 @@ class IrohLink:
         finally:
             self._callers.discard(caller)
 
-    async def _carry_one(self, caller: _Caller, stream: iroh.BiStream, target: Address) -> None:
+    async def _carry_one(self, caller: _Caller, stream: iroh.BiStream, target: Adopt | Address) -> None:
+        assert caller.connection is not None
         try:
-            await self._carry_to(stream, target)
+            if callable(target):
+                await hand_over(stream, _remote_ip(caller.connection), target)
+            else:
+                await self._carry_to(stream, target)
         finally:
             caller.streams -= 1
             caller.idle_since_s = asyncio.get_running_loop().time()
@@ -285,7 +294,7 @@ class IrohLink:
         """Replace an unresponsive connection. QUIC needs half a minute to give up, and a restarted node does not reset its old
         connections.
         """
-        if not await self._stops_responding(node, connection):
+        if not await stops_responding(connection, SILENCE_S, partial(self._is_current, node, connection)):
             return
         log.info("%s stopped responding over iroh; reconnecting", id_text(node))
         heard = connection.stats().udp_rx_datagrams
@@ -293,20 +302,6 @@ class IrohLink:
         await asyncio.wait((renewed,))
         if _result(renewed) is not None and connection.stats().udp_rx_datagrams == heard:
             connection.close(0, b"silent")  # pending requests fail now, and can be retried
-
-    async def _stops_responding(self, node: NodeID, connection: iroh.Connection) -> bool:
-        """Wait until the connection stops responding. Returns False if it is closed or replaced first; drop it then."""
-        loop = asyncio.get_running_loop()
-        sent = heard = 0
-        since_s = loop.time()
-        while connection.close_reason() is None and self._is_current(node, connection):
-            stats = connection.stats()
-            if stats.udp_rx_datagrams != heard or stats.udp_tx_datagrams == sent:
-                sent, heard, since_s = stats.udp_tx_datagrams, stats.udp_rx_datagrams, loop.time()
-            elif loop.time() - since_s > SILENCE_S and stats.udp_tx_datagrams - sent >= UNANSWERED_MIN:
-                return True
-            await asyncio.sleep(LOOK_S)
-        return False
 
     def _is_current(self, node: NodeID, connection: iroh.Connection) -> bool:
         task = self._connections.get(node)
@@ -332,6 +327,28 @@ class _ReplayBuffer:
             await sink.write_all(piece)
 
 
+async def stops_responding(connection: iroh.Connection, silence_s: float, is_wanted: Callable[[], bool]) -> bool:
+    """Wait until the connection stops responding. Returns False if it is closed or no longer wanted first."""
+    loop = asyncio.get_running_loop()
+    sent = heard = 0
+    since_s = loop.time()
+    while connection.close_reason() is None and is_wanted():
+        stats = connection.stats()
+        if stats.udp_rx_datagrams != heard or stats.udp_tx_datagrams == sent:
+            sent, heard, since_s = stats.udp_tx_datagrams, stats.udp_rx_datagrams, loop.time()
+        elif loop.time() - since_s > silence_s and stats.udp_tx_datagrams - sent >= UNANSWERED_MIN:
+            return True
+        await asyncio.sleep(LOOK_S)
+    return False
+
+
+def _remote_ip(connection: iroh.Connection) -> str:
+    paths = sorted((path for path in connection.paths() if path.is_ip), key=lambda path: not path.is_selected)
+    if not paths:
+        return UNKNOWN_ADDRESS
+    return str(paths[0].remote_addr).removeprefix("ip:").rpartition(":")[0].strip("[]").removeprefix("::ffff:")
+
+
 def _result(task: asyncio.Task[iroh.Connection]) -> iroh.Connection | None:
     return None if task.cancelled() or task.exception() is not None else task.result()
 
@@ -342,11 +359,33 @@ def _close(tunnel: asyncio.Task[asyncio.Server]) -> None:
         tunnel.result().close()
 
 
-async def _splice(stream: iroh.BiStream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+async def hand_over(stream: iroh.BiStream, address: str, adopt: Adopt, after_read: AfterRead | None = None) -> None:
+    """Let a server serve the stream of the caller at the IP `address`, until it ends."""
+    try:
+        served, ours = socket.socketpair()
+        adopt(served, address)
+        async with streams_of(ours) as (reader, writer):
+            await _splice(stream, reader, writer, after_read)
+    except OSError as error:
+        log.warning("cannot serve a connection over iroh: %s", error)
+
+
+@contextlib.asynccontextmanager
+async def streams_of(connected: socket.socket) -> AsyncIterator[tuple[asyncio.StreamReader, asyncio.StreamWriter]]:
+    """The socket is closed afterwards, once what was written has been sent."""
+    with connected:
+        reader, writer = await asyncio.open_connection(sock=connected.dup())
+    with contextlib.closing(writer):
+        yield reader, writer
+
+
+async def _splice(
+    stream: iroh.BiStream, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, after_read: AfterRead | None = None
+) -> None:
     """Copy in both directions until the local side ends; an abort on one side aborts the other. TLS has no half-close, so
     nothing is read after the local side has closed, and a peer that never ends its stream must not keep a socket open here.
     """
-    inward = asyncio.create_task(_from_stream(stream.recv(), writer))
+    inward = asyncio.create_task(_from_stream(stream.recv(), writer, after_read))
     outward = asyncio.create_task(_to_stream(reader, stream.send()))
     try:
         done, _ = await asyncio.wait((inward, outward), return_when=asyncio.FIRST_COMPLETED)
@@ -362,10 +401,12 @@ async def _splice(stream: iroh.BiStream, reader: asyncio.StreamReader, writer: a
         writer.close()
 
 
-async def _from_stream(source: iroh.RecvStream, writer: asyncio.StreamWriter) -> None:
+async def _from_stream(source: iroh.RecvStream, writer: asyncio.StreamWriter, after_read: AfterRead | None) -> None:
     while piece := await source.read(PIECE_BYTES):
         writer.write(piece)
         await writer.drain()
+        if after_read is not None:
+            await after_read(len(piece))
     if writer.can_write_eof():
         writer.write_eof()
 

@@ -59,7 +59,7 @@ class Transfer:
     def __init__(self, node: NodeID, size_bytes: int, operation: Operation | None = None, *, is_upload: bool = False) -> None:
         self.request = Request(node, size_bytes, operation)
         self.operation, self.is_upload = operation or Operation(), is_upload
-        self.flow = Flow()
+        self.flow = Flow(size_bytes)
         self.admitted = asyncio.Event()
         self.first_byte_s: float | None = None  # after it was admitted
         self.reported_bytes = 0
@@ -217,6 +217,8 @@ class Link:
                 self._sample(transfer)
                 if transfer.is_upload:  # the kernel measures round trips only while it sends
                     self.measured(transfer.flow.round_trip_s)
+            elif transfer.flow.is_punching:
+                self._scheduler(transfer).restarted(transfer.request, _now())  # the wait is ours, not the node's
             elif transfer.flow.is_paying and transfer.paying_s < PAYING_S + PAYING_ROUND_TRIPS * self.round_trip_s:
                 transfer.paying_s += TICK_S
                 self._scheduler(transfer).restarted(transfer.request, _now())  # a hedge would buy the same bytes again

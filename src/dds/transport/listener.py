@@ -43,6 +43,7 @@ class Listener:
     ) -> None:
         self.table = ConnectionTable(limits, counters)
         self.detour: Detour | None = None
+        self.relayed_context: ssl.SSLContext | None = None  # for connections that came through a relay
         self._next_sweep: asyncio.TimerHandle | None = None  # none while all connections are idle
         self._has_newcomers = False  # connections that may not have sent a request yet
         self._context = context
@@ -112,7 +113,8 @@ class Listener:
                 if self.detour is not None and connection.is_direct and await self.detour(accepted, connection.address):
                     self.table.remove(connection)
                     return
-                await start_tls(accepted, self._context, self._protocol_factory(connection), server_name=None)
+                context = self._context if connection.relay is None else self.relayed_context or self._context
+                await start_tls(accepted, context, self._protocol_factory(connection), server_name=None)
         except (OSError, asyncio.CancelledError) as error:  # ssl.SSLError and timeouts are OSErrors
             accepted.close()
             self._counters.handshakes_failed += 1

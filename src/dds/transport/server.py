@@ -105,6 +105,8 @@ class PeerServer:
 
     def adopt(self, connected: socket.socket, address: str, relay: NodeID | None = None) -> None:
         """Serve a connection that came through a relay or a tunnel, as if the caller at the IP `address` had dialled it."""
+        if relay is not None and self._listener.relayed_context is None:
+            self._listener.relayed_context = server_context(self._key, is_relayed=True)
         self._listener.admit(connected, Connection(address, lambda: None, self._now(), is_direct=False, relay=relay))
 
     def divert(self, detour: Detour | None) -> None:

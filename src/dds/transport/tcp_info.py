@@ -1,11 +1,12 @@
 """The kernel's counters of a TCP connection. Send buffers hold megabytes, so only acknowledgements show an upload's progress.
 
-Source: tcp(7), `struct tcp_info` of Linux 4.6 and later. Elsewhere the connection's own counts stand in: they
-run ahead by what is in the send buffer, and the handshake's duration counts as the round trip.
+Source: tcp(7), `struct tcp_info` of Linux 4.6 and later. Elsewhere, and for a socket pair, the connection's own counts stand
+in: they run ahead by what is in the send buffer, and the handshake's duration counts as the round trip.
 """
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from contextlib import suppress
@@ -31,13 +32,16 @@ class TcpInfo(NamedTuple):
 
 def tcp_info(connection: TlsSocket | None) -> TcpInfo:
     """Zeros if the kernel no longer has the connection."""
-    if connection is not None and not platforms.IS_LINUX:
-        round_trip_us = int(connection.handshake_s * 1e6)
-        return TcpInfo(round_trip_us, connection.written_bytes, connection.read_bytes, round_trip_us)
-    if connection is not None:
-        with suppress(OSError, ValueError, struct.error):
+    if connection is None:
+        return TcpInfo()
+    if platforms.IS_LINUX:
+        try:
             return TcpInfo(*_LAYOUT.unpack(connection.socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAYOUT.size)))
-    return TcpInfo()
+        except (OSError, ValueError, struct.error) as error:
+            if getattr(error, "errno", None) != errno.EOPNOTSUPP:
+                return TcpInfo()
+    round_trip_us = int(connection.handshake_s * 1e6)
+    return TcpInfo(round_trip_us, connection.written_bytes, connection.read_bytes, round_trip_us)
 
 
 def discard_unsent(connection: socket.socket | None) -> None:

@@ -23,7 +23,7 @@ import os
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Any
+from typing import Any, Final
 
 from dds import platforms
 from dds.primitives.errors import InputError
@@ -38,6 +38,9 @@ from dds.transport.certificate import (
     private_key_der,
 )
 from dds.transport.tls_groups import choose_group
+
+HTTP_ALPN: Final = "http/1.1"
+RELAYED_ALPN: Final = "dds-relayed"  # the same protocol; a server selects it on a connection that came through a relay
 
 
 class _PinnedServer(ssl.SSLObject):
@@ -74,16 +77,18 @@ def client_context(key: SigningKey | None) -> ssl.SSLContext:
     context.check_hostname = True
     context.verify_mode = ssl.CERT_REQUIRED
     context.sslobject_class = _PinnedServer
+    context.set_alpn_protocols([HTTP_ALPN, RELAYED_ALPN])
     choose_group(context)
     return context
 
 
-def server_context(key: SigningKey) -> ssl.SSLContext:
+def server_context(key: SigningKey, *, is_relayed: bool = False) -> ssl.SSLContext:
     """A context for serving as the node `key.public`."""
     context = _context(ssl.PROTOCOL_TLS_SERVER, key)
     context.verify_mode = ssl.CERT_OPTIONAL
     context.sslobject_class = _KnownClient
     context.num_tickets = 0
+    context.set_alpn_protocols([RELAYED_ALPN, HTTP_ALPN] if is_relayed else [HTTP_ALPN])
     return context
 
 
@@ -92,11 +97,15 @@ def peer_of(ssl_object: Any) -> NodeID | None:
     return ssl_object.node_id if isinstance(ssl_object, _KnownClient) else None
 
 
+def came_through_relay(ssl_object: Any) -> bool:
+    """What the server has told a client in the handshake, before any request is sent."""
+    return isinstance(ssl_object, _PinnedServer) and ssl_object.selected_alpn_protocol() == RELAYED_ALPN
+
+
 def _context(protocol: int, key: SigningKey | None) -> ssl.SSLContext:
     context = ssl.SSLContext(protocol)
     context.minimum_version = ssl.TLSVersion.TLSv1_3
     context.load_verify_locations(cadata=issuer_certificate())
-    context.set_alpn_protocols(["http/1.1"])
     if key is not None:
         with _key_file(key) as path:
             context.load_cert_chain(path)

@@ -247,7 +247,7 @@ def _sockets(scheduler: Scheduler, network: Network) -> None:
         (splicing.splice, virtual_splicing.splice),
         (port_keeper.default_routers, list),  # no simulated router maps ports
         (tls.client_context, lambda key: key),
-        (tls.server_context, lambda key: key),
+        (tls.server_context, lambda key, is_relayed=False: key),
         (tls.peer_of, lambda connection: connection.peer.identity),
         (DHTNode, partial(dht.Node, dht.Table(network))),
         (interfaces.is_local, lambda ip: ip in (LOOPBACK, scheduler.current.machine.ip)),
