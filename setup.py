@@ -39,21 +39,31 @@ DEPENDENCIES = [
     "zstandard>=0.23",
     "fastcdc>=1.7,<1.8",  # its boundaries decide ContentIDs
 ]
+# For machines behind routers, wherever these have wheels. DDS runs without them, and the extra `nat` asks for both anywhere.
+NAT_DEPENDENCIES = [
+    "iroh>=1.2,<1.3; sys_platform == 'darwin' and platform_machine == 'arm64'",  # a private method is replaced
+    "iroh>=1.2,<1.3; sys_platform == 'win32' and platform_machine == 'AMD64'",
+    "iroh>=1.2,<1.3; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64')",
+    "miniupnpc>=2.3.3; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64') "
+    "and python_version < '3.14'",
+]
 # The glibc that their Linux wheels need. Elsewhere they are left out, and the commands that need one say how to build it.
-GLIBC_MIN = {"opendht": (2, 34), "pyrage": (2, 17)}
+GLIBC_MIN = {"opendht": (2, 34), "pyrage": (2, 17), "iroh": (2, 28), "miniupnpc": (2, 17)}
 
 
 def dependencies(system: str, libc: str = "", version: str = "") -> list[str]:
     """What to install, given `sys.platform` and `platform.libc_ver()`."""
     glibc = tuple(map(int, re.findall(r"\d+", version))) if libc == "glibc" else ()
-    return [line for line in DEPENDENCIES if system != "linux" or glibc >= GLIBC_MIN.get(line.partition(">")[0], ())]
+    wanted = DEPENDENCIES + NAT_DEPENDENCIES
+    return [line for line in wanted if system != "linux" or glibc >= GLIBC_MIN.get(line.partition(">")[0], ())]
 
 
 def pure_dependencies() -> list[str]:
     """For a wheel that cannot know the C library: on Linux, only what installs with every one."""
     on_any_linux = dependencies("linux")
     elsewhere = [line for line in DEPENDENCIES if line not in on_any_linux and not line.endswith("== 'linux'")]
-    return on_any_linux + [f"{line}; sys_platform != 'linux'" for line in elsewhere]
+    nat = [line for line in NAT_DEPENDENCIES if "'linux'" not in line]
+    return on_any_linux + [f"{line}; sys_platform != 'linux'" for line in elsewhere] + nat
 
 
 if __name__ == "__main__":

@@ -10,15 +10,32 @@ from release.dist import check_sdist, check_tag, check_wheel
 from setup import dependencies, pure_dependencies
 
 
-@pytest.mark.parametrize(("system", "libc"), [("win32", ""), ("darwin", ""), ("linux", "musl")])
-def test_the_pure_wheel_requires_what_a_build_on_that_system_would(system, libc):
-    def required(lines):
-        wanted = map(Requirement, lines)
-        return {
-            each.name: each.specifier for each in wanted if not each.marker or each.marker.evaluate({"sys_platform": system})
-        }
+def required(lines, system, machine, python="3.11"):
+    found = {"sys_platform": system, "platform_machine": machine, "python_version": python}
+    return {each.name: each.specifier for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(found)}
 
-    assert required(pure_dependencies()) == required(dependencies(system, libc))
+
+@pytest.mark.parametrize(
+    ("system", "libc", "machine"), [("win32", "", "AMD64"), ("darwin", "", "arm64"), ("linux", "musl", "x86_64")]
+)
+def test_the_pure_wheel_requires_what_a_build_on_that_system_would(system, libc, machine):
+    assert required(pure_dependencies(), system, machine) == required(dependencies(system, libc), system, machine)
+
+
+@pytest.mark.parametrize(
+    ("system", "machine", "python", "names"),
+    [
+        (("linux", "glibc", "2.28"), "x86_64", "3.13", {"iroh", "miniupnpc"}),
+        (("linux", "glibc", "2.36"), "aarch64", "3.14", {"iroh"}),
+        (("linux", "glibc", "2.36"), "riscv64", "3.11", set()),
+        (("linux", "musl", "1.2.5"), "x86_64", "3.11", set()),
+        (("win32",), "AMD64", "3.11", {"iroh"}),
+        (("darwin",), "arm64", "3.11", {"iroh"}),
+        (("darwin",), "x86_64", "3.11", set()),
+    ],
+)
+def test_the_libraries_for_routers_are_required_where_they_have_wheels(system, machine, python, names):
+    assert required(dependencies(*system), system[0], machine, python).keys() & {"iroh", "miniupnpc"} == names
 
 
 @pytest.mark.parametrize(
