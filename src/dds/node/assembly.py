@@ -30,6 +30,7 @@ from dds.node.peers.dialback import DialbackHost
 from dds.node.peers.lan_peers import LanDiscovery
 from dds.node.peers.pathfinder import Pathfinder
 from dds.node.peers.provider_lists import ListSender
+from dds.node.peers.punching import PunchHost
 from dds.node.peers.reach import NodeReach
 from dds.node.reads.interests import Interests
 from dds.node.reads.popularity import PopularityCounter
@@ -224,8 +225,9 @@ class Assembly:
         self.pathfinder = Pathfinder(context, reach, lambda: self.server)
         dialback.before_self_test = self.pathfinder.settle
         self.monitor.watch_reach(self.pathfinder)
+        punching = PunchHost(lambda: [each.host for each in reach.lines.values()], lambda *caller: self.server.adopt(*caller))
         if audits is None or not context.config.offer_relay:
-            return [self.pathfinder]
+            return [self.pathfinder, punching]
         from dds.node.peers.registrations import Registrations
         from dds.node.peers.relay import Relay, RelayParts
         from dds.node.reads.repairs import LedgerHolders
@@ -236,7 +238,7 @@ class Assembly:
 
         registered, can_spare = Registrations(ledger, context.files.root), self.monitor.traffic.can_spare
         parts = RelayParts(lambda: self.server, context.bandwidth, registered.includes, can_spare, reach.as_others_see)
-        return [self.pathfinder, Relay(parts)]
+        return [self.pathfinder, punching, Relay(parts)]
 
     def _called_from(self, reach: NodeReach, node: NodeID) -> list[str] | None:
         """A witness may be unable to dial its own line, so it takes the members' word for where that is."""

@@ -308,6 +308,7 @@ class Node:
         self.server.on_caller = made.callers.note
         self._pathfinder = made.pathfinder
         made.server = self.server
+        self._reach.serve_tunnel = self.server.adopt
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)

@@ -32,7 +32,7 @@ from dds.wire.discovery import ADDRESSES_MAX, NodeRecord, format_address, iroh_r
 
 if TYPE_CHECKING:
     from dds.node.peers.port_keeper import Mapped, PortKeeper
-    from dds.transport.iroh_link import IrohLink
+    from dds.transport.iroh_link import Adopt, IrohLink
 
 log = logging.getLogger("dds.peers")
 
@@ -87,6 +87,7 @@ class NodeReach(Part):
         self._keeper: PortKeeper | None = None
         self.on_new_address: Callable[[], None] = lambda: None  # what members have observed may be out of date
         self.looked_up: Callable[[NodeID], NodeRecord | None] = lambda node: None  # as `AddressLookup.found`
+        self.serve_tunnel: Adopt = lambda connected, address: connected.close()  # the server's `adopt`, once it exists
         self._link = self._make_link() if config.iroh else None
 
     def _make_link(self) -> IrohLink:
@@ -108,7 +109,7 @@ class NodeReach(Part):
         """
         if self._link is not None:
             await self._link.start(self._config.host, self._config.iroh_port)
-            self._link.serve((local_host(self._config.host), self._ports()[0]))
+            self._link.serve(self.serve_tunnel)
             self._client.add_way(self._link.way_to)
 
     def stranger(self, node: NodeID) -> PeerClient:
