@@ -8,11 +8,11 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
-from setup import DEPENDENCIES
+from setup import DEPENDENCIES, NAT_DEPENDENCIES
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
-DECLARED = [Requirement(line) for line in DEPENDENCIES]
+DECLARED = [Requirement(line) for line in DEPENDENCIES + NAT_DEPENDENCIES]
 OPTIONAL = [Requirement(line) for lines in PROJECT["optional-dependencies"].values() for line in lines]
 
 

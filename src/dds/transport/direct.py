@@ -236,9 +236,16 @@ async def serve(connection: iroh.Connection, address: str, adopt: Adopt) -> None
             (tag,) = _TAG.unpack(await stream.recv().read_exact(_TAG.size))
             await iroh_link.hand_over(stream, address, adopt, acknowledge)
 
+    async def forbid_one_way_streams() -> None:
+        with suppress(failure):
+            await connection.accept_uni()
+            connection.close(0, b"one-way stream")
+
+    # The handshake has already granted more streams than we serve, and iroh would buffer each of them.
+    streams.spawn(forbid_one_way_streams())
     try:
         connection.set_max_concurrent_bi_streams(STREAMS_PER_CONNECTION_MAX)
-        while True:
+        while len(streams) <= 1 + STREAMS_PER_CONNECTION_MAX:
             streams.spawn(carry(await connection.accept_bi()))
     except failure as error:
         log.debug("a direct connection ended: %s", error)

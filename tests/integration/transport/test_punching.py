@@ -24,6 +24,7 @@ from dds.runtime.tasks import cancel_all
 from dds.transport import direct, punching
 from dds.transport.client import PeerClient
 from dds.transport.flow import Flow
+from dds.transport.iroh_link import STREAMS_PER_CONNECTION_MAX
 from dds.transport.routes import Request, Response, Route
 from dds.transport.server import PeerServer
 from dds.transport.splicing import splice
@@ -288,6 +289,17 @@ async def test_the_node_dials_nobody_for_a_private_address_or_without_a_relay() 
             await scene.introduce(9)
     await scene.server.stop(0)
     assert "iroh" not in sys.modules
+
+
+@isolated
+async def test_the_node_closes_a_connection_whose_streams_it_would_have_to_buffer() -> None:
+    for opener, count in (("open_uni", 1), ("open_bi", STREAMS_PER_CONNECTION_MAX + 1)):
+        async with scene_at() as scene:
+            await scene.download()
+            connection = scene.client._puncher._nodes[NODE].path._connection
+            streams = [await getattr(connection, opener)() for _ in range(count)]
+            await (streams[-1] if opener == "open_uni" else streams[-1].send()).write_all(b"x")
+            assert "closed by peer" in await connection.closed()
 
 
 def test_a_caller_dials_no_candidate_that_is_a_name_or_its_own_machine() -> None:
