@@ -225,7 +225,7 @@ class Assembly:
         self.pathfinder = Pathfinder(context, reach, lambda: self.server)
         dialback.before_self_test = self.pathfinder.settle
         self.monitor.watch_reach(self.pathfinder)
-        punching = PunchHost(lambda: [each.host for each in reach.lines.values()], lambda *caller: self.server.adopt(*caller))
+        punching = PunchHost(lambda: reach.line, lambda *caller: self.server.adopt(*caller))
         if audits is None or not context.config.offer_relay:
             return [self.pathfinder, punching]
         from dds.node.peers.registrations import Registrations

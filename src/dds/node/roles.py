@@ -77,7 +77,6 @@ def make_dialback(node: NodeContext) -> DialbackHost:
         node.peers.own_record,
         node.bandwidth,
         node.distance,
-        tunnelled=node.config.iroh,
     )
     return DialbackHost(parts)
 

@@ -39,7 +39,6 @@ from dds.wire.codec import Message, decode, encode
 MSGPACK: Final = "application/msgpack"
 OCTETS: Final = "application/octet-stream"
 NETWORK_HEADER: Final = "DDS-Network"  # requests and responses for another network are rejected
-RELAY_HEADER: Final = "DDS-Relay"  # in responses on a relayed connection: the relay's NodeID
 SEEN_HEADER: Final = "DDS-Seen"  # in responses to a direct caller of /v1/node: its IP address
 QUERY_FIELDS_MAX: Final = 16
 

@@ -20,7 +20,7 @@ from http import HTTPStatus
 from typing import Final
 
 from dds.primitives.errors import DDSError, FormatError, LimitError
-from dds.primitives.ids import NodeID, id_text
+from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.bodies import BodyBudget
@@ -33,7 +33,6 @@ from dds.transport.request_body import BodyTooLarge, RequestBody
 from dds.transport.request_head import Headers, RequestHead
 from dds.transport.routes import (
     NETWORK_HEADER,
-    RELAY_HEADER,
     Body,
     Request,
     Response,
@@ -306,7 +305,7 @@ class PeerServer:
     # ---- the response
 
     async def _write(self, incoming: Incoming, response: Response, *, keep: bool, with_body: bool = True) -> None:
-        head, gate = self._head(response, keep, incoming.connection.relay), self._bandwidth.up
+        head, gate = self._head(response, keep), self._bandwidth.up
         body: Body = response.body if with_body else b""
         incoming.connection.enter(Phase.SENDING, self._now(), len(body))
         gate.count(len(body))
@@ -321,7 +320,7 @@ class PeerServer:
                 await incoming.write(piece)
         self.counters.sent_bytes += len(body)
 
-    def _head(self, response: Response, keep: bool, relay: NodeID | None) -> bytes:
+    def _head(self, response: Response, keep: bool) -> bytes:
         lines = [
             f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}",
             f"Content-Type: {response.content_type}",
@@ -330,8 +329,6 @@ class PeerServer:
             f"{NETWORK_HEADER}: {self._network}",
             *(f"{name}: {value}" for name, value in response.headers.items()),
         ]
-        if relay is not None:
-            lines.append(f"{RELAY_HEADER}: {id_text(relay)}")
         if not keep:
             lines.append("Connection: close")
         return ("\r\n".join(lines) + "\r\n\r\n").encode("ascii")
