@@ -35,7 +35,7 @@ from tests.support.virtual_time import play
 PHOTO = Random(1).randbytes(1_200_000)
 
 
-async def village(world, nodes, *, with_content=True, rules=NEWEST):
+async def village(world, nodes, *, with_content=True, rules=NEWEST, **params):
     """A funded owner and, with `with_content`, its photo, site and bucket."""
 
     async def dds(home, *words):
@@ -50,7 +50,7 @@ async def village(world, nodes, *, with_content=True, rules=NEWEST):
         assert out.read_bytes() == PHOTO
 
     world.network.distance_s = 0.001
-    await world.found(nodes, rules)
+    await world.found(nodes, rules, **params)
     users = Users(world)
     world.connect(home := world.new_host("owner"))
     owner = await users.add("owner", home)

@@ -51,6 +51,7 @@ class Reader:
         self.network = network
         self._catalog, self._home = catalog, home
         self._plain = PlainContents()
+        self._speed: tuple[int, int | None] = 0, None  # until when it is valid, and what the nodes have measured
         self._contents = ContentHandles(network, self._holders, catalog)
         self._blocks = SingleBlocks(self._contents)
 
@@ -253,7 +254,16 @@ class Reader:
             needed = [] if anchor is None else [*needed, *anchor.segments]
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in needed]
         nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, needed)
-        return replace(stat, nines=stated_nines(segments, params, nodes, subnets, held_bytes))
+        speed = await self._measured_speed(held_bytes)
+        nines = stated_nines(segments, params, nodes, subnets, held_bytes, speed)
+        return replace(stat, nines=nines, measured_upload_bytes_per_s=speed)
+
+    async def _measured_speed(self, held_bytes: int) -> int | None:
+        from dds.client.discovery._speeds import REUSED_MS, measured_repair_speed
+
+        if held_bytes and self.network.now_ms() >= self._speed[0]:
+            self._speed = self.network.now_ms() + REUSED_MS, await measured_repair_speed(self.network, held_bytes)
+        return self._speed[1]
 
     async def _anchor_stat(self, post: CID) -> ContentStat | None:
         """The anchor of the log that has this post. Only the post's owner knows it."""

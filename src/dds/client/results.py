@@ -282,6 +282,7 @@ class ContentStat:
     weakest_link: str | None = (
         None  # a head, log, index or catalog that it needs and that has fewer nines; `nines` includes all
     )
+    measured_upload_bytes_per_s: int | None = None  # of a node, as `nines` uses it; None: it assumes 20 Mbit/s
 
 
 @dataclass(frozen=True, slots=True)

@@ -185,6 +185,7 @@ class Assembly:
             recovery,
             repair,
             make_spreading(repair),
+            self._speed_prober(repair),
             self._outage_repair(repair, collector),
             *make_exit(context, repair, self._refused, keepers, recovery, own_client),
             self._shedding(repair),
@@ -294,6 +295,13 @@ class Assembly:
     def _compare_room(self, encoding: EncodingRecord) -> None:
         for keeper in filter(None, (self._heads, self._logs)):
             keeper.arrived(encoding)
+
+    def _speed_prober(self, repair: NodeRepair | None) -> Part | None:
+        if repair is None:
+            return None
+        from dds.node.repair._speeds import SpeedProber
+
+        return SpeedProber(repair, lambda: self.monitor.stats.used_bytes)
 
     def _shedding(self, repair: NodeRepair | None) -> Part | None:
         if repair is None:

@@ -15,9 +15,9 @@ from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
 from dds.placement.selection import Bend, described_bends
 from dds.primitives.units import GIB
+from dds.protocol._deaths import LINK_BYTES_PER_S, Conditions, loss_before_repair, losses_per_year
 from dds.protocol._deaths import NODE_LIFE_YEARS as NODE_LIFE_YEARS
 from dds.protocol._deaths import REPAIR_DAYS as REPAIR_DAYS
-from dds.protocol._deaths import Conditions, loss_before_repair, losses_per_year
 from dds.protocol.durability import waits_of
 from dds.protocol.plan import nines_of
 
@@ -30,17 +30,20 @@ def stated_nines(
     network_nodes: int,
     subnets: Iterable[Mapping[str, int]] = (),
     held_bytes: int = 0,
+    measured_bytes_per_s: int | None = None,
 ) -> float | None:
     """The nines of keeping all `segments` for a year, rounded down to a tenth; None if there are no segments.
 
     Each segment comes with its number of live fragments. Without `params`, the default waits before a repair apply.
     `subnets`: for each segment, its live fragments by subnet. `held_bytes`: what a node holds on average.
+    `measured_bytes_per_s`: what it uploads for a rebuild, if that is known.
     """
     segments = list(segments)
     if not segments:
         return None
     nodes = max(network_nodes, *(live for _, live in segments))
-    given = Conditions(nodes, waits_of(params or Params(), nodes).wait_days, held_bytes // GIB * GIB)
+    link_bytes_per_s = measured_bytes_per_s or LINK_BYTES_PER_S
+    given = Conditions(nodes, waits_of(params or Params(), nodes).wait_days, held_bytes // GIB * GIB, link_bytes_per_s)
     loss = _loss(frozenset(Counter(segments).items()), given)
     struck = defaultdict[str, Counter[tuple[Geometry, int, int]]](Counter)
     for (geometry, live), fragments in zip(segments, subnets, strict=False):
@@ -63,8 +66,14 @@ def relaxed_subnets(notes: Iterable[str], width: int) -> Counter[str]:  # releas
     return bent_subnets(described_bends(notes), width)
 
 
-def nines_text(nines: float) -> str:
-    return f"{nines:.1f} nines a year, if nodes last a year, are replaced in a week and upload at 20 Mbit/s"
+def nines_text(nines: float, measured_bytes_per_s: int | None = None) -> str:
+    link = link_text(measured_bytes_per_s or LINK_BYTES_PER_S, is_measured=bool(measured_bytes_per_s))
+    return f"{nines:.1f} nines a year, if nodes last a year, are replaced in a week and upload at {link}"
+
+
+def link_text(bytes_per_s: int, *, is_measured: bool) -> str:
+    mbit = bytes_per_s * 8 / 1e6
+    return f"{float(f'{mbit:.2g}'):g} Mbit/s (measured)" if is_measured else f"{mbit:g} Mbit/s"
 
 
 _loss_before_repair: Final = lru_cache(256)(loss_before_repair)

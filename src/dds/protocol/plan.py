@@ -37,6 +37,7 @@ class Wish:
     waits: Waits = NO_WAITS  # before `repair_days` begin
     held_bytes: int = 0  # by each node, beside this content
     link_bytes_per_s: int = LINK_BYTES_PER_S
+    is_link_measured: bool = False  # otherwise it is assumed
 
     def conditions(self, geometry: Geometry) -> Conditions:
         nodes = max(self.waits.network_nodes or NETWORK_NODES_MAX, geometry.n)

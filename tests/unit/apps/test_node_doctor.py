@@ -121,6 +121,13 @@ def test_clock_and_speed_are_compared_with_the_others() -> None:
     assert list(check_speed(SelfTestReply(1, (seen(SHUT),)), Requirements())) == []
 
 
+def test_observers_that_shared_the_uplink_add_up_and_probes_stand_in_for_them() -> None:
+    fifth = seen(AddressSeen("192.0.2.1:4001", "", 20_000, 500_000))
+    assert [check.grade for check in check_speed(SelfTestReply(5, (fifth,) * 5), Requirements())] == ["ok"]
+    assert [check.grade for check in check_speed(SelfTestReply(1, (fifth,)), Requirements())] == ["fail"]
+    assert [check.grade for check in check_speed(SelfTestReply(1, (seen(SHUT),)), Requirements(), 250_000)] == ["fail"]
+
+
 def test_space_bandwidth_and_key_are_held_against_what_is_required(tmp_path: Path) -> None:
     least = Requirements(GIB, MIB)
     small = NodeConfig("n", "net", capacity_bytes=GIB - 1, upload_bytes_per_s=MIB - 1, download_bytes_per_s=MIB)

@@ -31,6 +31,7 @@ from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.regions import is_same_region, standard_region
 from dds.primitives.units import MIB
+from dds.protocol._speeds import SourceLoads, SpeedMeter
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.forwarding import Turns
@@ -131,6 +132,8 @@ class Network:
         """
         self.key, self.name, self.client = key, config.network, client
         self.ranking = NodeRanking(self.is_near)
+        self.speeds = SpeedMeter()  # only a node's prober adds nodes to it
+        self.source_loads = SourceLoads(NodeID(key.public))
         self.turns = Turns()  # of the holders that forward our uploads
         self.edge_choice = EdgeChoice()
         self.connections = Connections(client, self._pings)

@@ -58,8 +58,10 @@ class Downloader:
             RemoteError: the node failed. LinkDown: our own link did.
         """
         parts: list[bytes] = []
-        if transfer.request.size_bytes:
+        if size_bytes := transfer.request.size_bytes:
             await self._download(transfer, root, lo, parts)
+            took_s = asyncio.get_running_loop().time() - transfer.request.started_s
+            self.network.speeds.carried(transfer.request.node, size_bytes, took_s, self.network.now_ms())
         return b"".join(parts)
 
     async def _download(self, transfer: Transfer, root: FragmentRoot, lo: int, parts: list[bytes]) -> None:

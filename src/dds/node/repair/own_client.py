@@ -16,7 +16,9 @@ from pathlib import Path
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import STRIPES_AT_ONCE
 from dds.primitives.errors import NotFoundError, StorageError
+from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
+from dds.protocol._speeds import SourceLoads, SpeedMeter
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import ClientConfig, NodeConfig
@@ -51,6 +53,8 @@ class OwnClient:
         self._stack = AsyncExitStack()
         self._network: Network | None = None
         self._opening = asyncio.Lock()
+        self.speeds = SpeedMeter()
+        self.source_loads = SourceLoads(NodeID(parts.key.public))
         self.stripes = asyncio.Semaphore(max(STRIPES_AT_ONCE, parts.config.repair_workers // 2))  # bounds all repairs' memory
 
     async def stop(self) -> None:
@@ -74,6 +78,8 @@ class OwnClient:
                 await self._stack.enter_async_context(client)
                 known = ClientConfig(config.network, region=config.region, simulated_rtt_ms=config.simulated_rtt_ms)
                 self._network = Network(node.key, known, client, node.dht)
+                self._network.speeds = self.speeds
+                self._network.source_loads = self.source_loads
                 self._stack.push_async_callback(self._network.stop)
         self._network.learn(self._parts.peers())
         return self._network

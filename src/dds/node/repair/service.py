@@ -33,6 +33,7 @@ from dds.node.repair.workers import drain
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.money import MILLION
+from dds.protocol._speeds import slow_nodes
 from dds.protocol.neighbours import row_of
 from dds.protocol.repair.absence import Absences
 from dds.protocol.repair.checker import Checker
@@ -133,7 +134,9 @@ class NodeRepair(Part):
         """
         await self.holders.flush()
         await self.absence.look(await asyncio.to_thread(self.neighbours.nodes))
+        self.checker.slow = slow_nodes(self.client.speeds.speeds())
         found = await asyncio.to_thread(self.checker.select, self.neighbours.rows(), epoch)
+        self.client.source_loads.restart(found.repairs)
         for task in self.checker.enqueue(found, now_ms):
             self._detect.observe(task.missed_epochs * self.absences.params.epoch_ms / 1000)
         self.health_now = {each.text: found.health[each] for each in Urgency}

@@ -9,20 +9,22 @@ reads the ledger nor repairs. Source: docs/spec/repair.md, "Automatic repair".
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from typing import Final, NamedTuple
 
 from dds.ledger.danger import can_await_absent, is_endangered
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.units import N_MAX
 from dds.protocol.neighbours import NOBODY, Row
 from dds.protocol.repair.absence import Absences
-from dds.protocol.repair.health import judge
+from dds.protocol.repair.health import SegmentHealth, judge
 from dds.protocol.repair.policy import Urgency, urgency
-from dds.protocol.repair.queue import RepairQueue
+from dds.protocol.repair.queue import ENTRIES_MAX, RepairQueue
 
 HOPELESS_LISTED_MAX: Final = 4096  # unavailable segments queued for reports; all are counted
+STAND_IN_RISK: Final = (N_MAX, N_MAX)  # after the node's own segments of the same health
 
 
 class Task(NamedTuple):
@@ -40,6 +42,7 @@ class Findings:
 
     health: Counter[Urgency] = field(default_factory=Counter)
     tasks: dict[SegmentID, Task] = field(default_factory=dict)
+    repairs: Counter[NodeID] = field(default_factory=Counter)  # due segments, by the holder that is likely to repair them
 
 
 @dataclass(slots=True)
@@ -51,6 +54,7 @@ class Checker:
     queue: RepairQueue = field(default_factory=RepairQueue)
     findings: Findings = field(default_factory=Findings)  # of the last pass
     _finished: dict[SegmentID, int] = field(default_factory=dict)  # the `occasion` of each finished task
+    slow: frozenset[NodeID] = field(default=frozenset(), kw_only=True)  # by this node's own measurements
 
     def check(self, rows: Iterable[Row], epoch: int, now_ms: int) -> list[Task]:
         """`select` and `enqueue` in one step."""
@@ -59,15 +63,23 @@ class Checker:
     def select(self, rows: Iterable[Row], epoch: int) -> Findings:
         """Changes nothing, so it may run in a thread beside the workers."""
         found, silent, verdict = Findings(), {*self.absences.silent, NOBODY}, cache(self._verdict)
+        delayed: list[tuple[Row, SegmentHealth]] = []
         for row in rows:
             missing = 0 if silent.isdisjoint(row.holders) else len(self._lost(row))
             health, is_due = verdict(row.k, len(row.holders), missing)
             found.health[health] += 1
-            if is_due and (task := self._own_task(row, epoch)) is not None:
-                found.tasks[row.segment_id] = task
+            lack = self._judge(row, epoch) if is_due else None
+            if lack is not None and lack.stand_ins and len(delayed) < ENTRIES_MAX:
+                delayed.append((row, lack))
+            elif lack is not None and lack.repairer is not None:
+                found.repairs[lack.repairer] += 1
+            if lack is not None and lack.repairer == self.node_id:
+                found.tasks[row.segment_id] = self._task(row, lack)
             elif health == Urgency.HOPELESS and found.health[health] <= HOPELESS_LISTED_MAX:
                 spare = len(row.holders) - missing - row.k
                 found.tasks[row.segment_id] = Task(health, (spare, spare))
+        if delayed:
+            self._stand_in(found, delayed)
         return found
 
     def enqueue(self, found: Findings, now_ms: int) -> list[Task]:
@@ -119,14 +131,27 @@ class Checker:
         health = urgency(k, width - k, width - missing)
         return health, self.absences.policy.is_due(health, missing, self.absences.silent_ppm)
 
-    def _own_task(self, row: Row, epoch: int) -> Task | None:
-        """None if it is another node's turn, or if a node's entry has not been read yet; the next check will have it."""
-        members, missed = self.absences.members, self.absences.silent
-        if not members.keys() >= row.named:
-            return None
-        lack = judge(row, members, epoch, self.absences.params.repair_turn_epochs)
-        if lack.repairer != self.node_id:
-            return None
+    def _judge(self, row: Row, epoch: int) -> SegmentHealth | None:
+        """None if a node's entry has not been read yet; the next check will have it."""
+        members, turn_epochs = self.absences.members, self.absences.params.repair_turn_epochs
+        return judge(row, members, epoch, turn_epochs, self.slow) if members.keys() >= row.named else None
+
+    def _task(self, row: Row, lack: SegmentHealth) -> Task:
         lost = tuple(number for number in self._lost(row) if number != NOBODY)
         occasion = hash((row.holders, row.losers, lost, lack.until_epoch))
-        return Task(max(lack.urgency, Urgency.DUE), lack.risk, max((missed[each] for each in lost), default=0), occasion)
+        missed_epochs = max((self.absences.silent[each] for each in lost), default=0)
+        return Task(max(lack.urgency, Urgency.DUE), lack.risk, missed_epochs, occasion)
+
+    def _stand_in(self, found: Findings, delayed: Sequence[tuple[Row, SegmentHealth]]) -> None:
+        """Add this node's part of the segments whose repairer is slow.
+
+        They come last and in reverse order, so that the slow node does as many as it can, and is paid for them. Holders see
+        different loads, so the first stand-in always takes a segment; if it is busy, another will have finished by then.
+        """
+        able = {node for _, lack in delayed for node in lack.stand_ins} | found.repairs.keys()
+        average = (found.repairs.total() + len(delayed)) / len(able)
+        for row, lack in reversed(delayed):
+            likely = next((node for node in lack.stand_ins if found.repairs[node] < average), lack.stand_ins[0])
+            found.repairs[likely] += 1
+            if self.node_id in (likely, lack.stand_ins[0]):
+                found.tasks[row.segment_id] = self._task(row, lack)._replace(risk=STAND_IN_RISK)

@@ -9,7 +9,7 @@ Source: docs/spec/repair.md, "Automatic repair".
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -17,7 +17,7 @@ from dds.ledger.danger import is_endangered
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Standing
 from dds.ledger.versions import Rules
-from dds.placement.turns import whose_turn
+from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.neighbours import NOBODY, Row
 from dds.protocol.repair.policy import Urgency, risk, urgency
@@ -54,9 +54,12 @@ class SegmentHealth:
     risk: tuple[int, int]
     repairer: NodeID | None  # scheduled for this epoch; None if no holder is left
     until_epoch: int  # the start of the next turn
+    stand_ins: tuple[NodeID, ...] = ()  # if the scheduled repairer is slow: those that are not, in the order of their turns
 
 
-def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int) -> SegmentHealth:
+def judge(
+    row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int, slow: Collection[NodeID] = ()
+) -> SegmentHealth:
     """`members` must cover every node in the row. `turn_epochs` is the ledger's `repair_turn_epochs`."""
     holders = [members[number] for number in row.holders if number != NOBODY]
     left = [each for each in holders if not each.is_gone]
@@ -69,6 +72,13 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
     unpaid |= {each.operator for each in holders if is_hurried and each.is_silent}  # they are about to get successors
     paid = [each.node_id for each in left if each.operator not in unpaid]  # as in ledger/turns.py
     places = [place for each in left for place in ((0, each.region), (1, each.operator), (2, each.subnet))]
+    takers = paid or able or [each.node_id for each in left]
+    repairer = whose_turn(row.segment_id, 0, takers, epoch, turn_epochs)
+    stand_ins: tuple[NodeID, ...] = ()
+    if repairer is not None and repairer in slow:
+        order = order_of_turn(row.segment_id, 0, takers)
+        at = order.index(repairer)
+        stand_ins = tuple(node for node in order[at:] + order[:at] if node not in slow)
     return SegmentHealth(
         segment_id=row.segment_id,
         k=row.k,
@@ -76,8 +86,9 @@ def judge(row: Row, members: Mapping[int, Member], epoch: int, turn_epochs: int)
         there=len(left),
         urgency=urgency(row.k, len(row.holders) - row.k, len(left)),
         risk=risk(row.k, len(left), places),
-        repairer=whose_turn(row.segment_id, 0, paid or able or [each.node_id for each in left], epoch, turn_epochs),
+        repairer=repairer,
         until_epoch=(epoch // turn_epochs + 1) * turn_epochs,
+        stand_ins=stand_ins,
     )
 
 

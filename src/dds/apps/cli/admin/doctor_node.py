@@ -23,7 +23,7 @@ from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
 from dds.apps.cli.nodes.node_status import SHOWN_APART
-from dds.apps.cli.nodes.requirements import Requirements, requirements_of
+from dds.apps.cli.nodes.requirements import Requirements, requirements_of, upload_text
 from dds.placement.roles import STORAGE_ROLES
 from dds.platforms._mounts import file_system
 from dds.primitives.errors import ConfigError, DDSError
@@ -41,7 +41,8 @@ if TYPE_CHECKING:
 CLOCK_WARN_MS: Final = 2_000
 OF_PEERS: Final = ("no-peers", "few-peers", "dht-isolated")
 GRADES: Final[tuple[Grade, ...]] = ("ok", "warn", "fail")
-TRANSFER_BYTES: Final = 1 << 20  # fetched by one observer to measure speed
+TRANSFER_BYTES: Final = 1 << 20  # fetched by each observer to measure speed
+OVERLAP_S: Final = 1  # transfers that take longer ran at the same time
 SHORT_CHARS: Final = 12
 
 
@@ -101,7 +102,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
         yield alarm
     yield from check_peers(health or {})
     if runs:
-        yield from check_outside(patient, least)
+        yield from check_outside(patient, least, health)
         yield from _verdict_checks(_health(patient), ledger)  # which the self-test has just updated
     else:
         yield Check(SERVES, "fail" if must_run else "warn", "the node is not running", start_hint(session, files))
@@ -246,7 +247,7 @@ def check_peers(health: dict[str, Any]) -> Iterator[Check]:
         yield Check(PEERS, "ok", found if health["peers"] else "this is the only node so far")
 
 
-def check_outside(patient: ExaminedNode, least: Requirements) -> Iterator[Check]:
+def check_outside(patient: ExaminedNode, least: Requirements, health: dict[str, Any] | None = None) -> Iterator[Check]:
     """Check how other nodes see this one: reachability, clock, speed and rating."""
     from dds.protocol.addresses import is_loopback
 
@@ -268,7 +269,7 @@ def check_outside(patient: ExaminedNode, least: Requirements) -> Iterator[Check]
         yield from rows
         yield from _outside_verdict(reply, rows)
     yield from check_clock_skew([each.clock_skew_ms for each in reply.observations if each.reply is not None])
-    yield from check_speed(reply, least)
+    yield from check_speed(reply, least, (health or {}).get("measured_upload_bytes_per_s", 0))
 
 
 async def _self_test(patient: ExaminedNode, address: str) -> SelfTestReply:
@@ -337,13 +338,15 @@ def check_clock_skew(skews_ms: list[int]) -> Iterator[Check]:
     yield Check("clock", grade, text, "" if grade == "ok" else "set the system clock, for example with NTP")
 
 
-def check_speed(reply: SelfTestReply, least: Requirements) -> Iterator[Check]:
-    """Check the best speed that any observer measured, over one connection and including its round trip."""
+def check_speed(reply: SelfTestReply, least: Requirements, probed_bytes_per_s: int = 0) -> Iterator[Check]:
+    """Check the speed that the observers measured just now or, if they could not, what other nodes' probes have found."""
     rates = [address.bytes_per_s for each in reply.observations if each.reply is not None for address in each.reply.seen]
     best = max(rates, default=0)
+    if best * OVERLAP_S < TRANSFER_BYTES:  # the observers shared the node's uplink
+        best = sum(rates) or probed_bytes_per_s
     if not best:
         return
-    text = f"{human_bytes(best)}/s measured from outside; minimum {human_bytes(least.bandwidth_bytes_per_s_min)}/s"
+    text = upload_text(best, least)
     slow = best < least.bandwidth_bytes_per_s_min
     yield Check("bandwidth", "fail" if slow else "ok", text, "use a faster connection, or reduce other traffic" if slow else "")
 

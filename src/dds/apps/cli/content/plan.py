@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from decimal import Decimal
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.session import Session, command, fields
+from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.primitives.amounts import YEAR_MS, parse_duration_ms, parse_rate
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.units import N_MAX, human_bytes
@@ -64,7 +64,10 @@ def plan(
         int | None,
         typer.Option(min=2, max=N_MAX, help="Number of nodes. [default: the ledger's, or 100 with at most 32 per segment]"),
     ] = None,
-    link: Annotated[str, typer.Option(metavar="RATE", help="A node's upload speed, which limits repairs.")] = "20Mbit/s",
+    link: Annotated[
+        str | None,
+        typer.Option(metavar="RATE", help="A node's upload speed, which limits repairs. [default: as measured, or 20Mbit/s]"),
+    ] = None,
     held: Annotated[
         str | None, typer.Option(metavar="SIZE", help="What each node holds already. [default: as on the ledger, or nothing]")
     ] = None,
@@ -100,11 +103,11 @@ def plan(
     if usual is not None and not isinstance(market, str):
         most = max(most, usual.geometry.n)
     held_bytes = session.size(held) if held is not None else 0 if isinstance(market, str) else market.held_bytes
-    if "b" not in link.lower():
-        raise InputError(f"--link needs a unit of bits or bytes, not {link[:40]!r}", hint="for example 20Mbit/s or 2.5MB/s")
-    if not (link_bytes_per_s := parse_rate(link)):
-        raise InputError("--link must be greater than zero", hint="for example: --link 20Mbit/s")
-    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits, held_bytes, link_bytes_per_s)
+    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits, held_bytes)
+    if link is not None:
+        wish = replace(wish, link_bytes_per_s=_parse_link(link))
+    elif not isinstance(market, str) and (measured := _measured_link(session, market.held_bytes)):
+        wish = replace(wish, link_bytes_per_s=measured, is_link_measured=True)
     found, default = options(wish, _archive(session)), None if usual is None else option(wish, *usual)
     if default is not None and default.class_name in SIZED_CLASSES and _fits(default, wish):
         found.append(default)
@@ -131,6 +134,27 @@ def parse_nines(text: str) -> float:
     if not NINES_MIN <= number <= NINES_MOST:
         raise InputError(f"--nines must be {NINES_HINT}, from {NINES_MIN:g} to {NINES_MOST} nines, not {text[:40]!r}")
     return float(number)
+
+
+def _parse_link(text: str) -> int:
+    if "b" not in text.lower():
+        raise InputError(f"--link needs a unit of bits or bytes, not {text[:40]!r}", hint="for example 20Mbit/s or 2.5MB/s")
+    if not (bytes_per_s := parse_rate(text)):
+        raise InputError("--link must be greater than zero", hint="for example: --link 20Mbit/s")
+    return bytes_per_s
+
+
+def _measured_link(session: Session, held_bytes: int) -> int | None:
+    """None if the nodes have not measured each other, or cannot be reached."""
+    from dds.client.discovery._speeds import measured_repair_speed
+    from dds.protocol._speeds import HELD_BYTES_MIN
+
+    if held_bytes < HELD_BYTES_MIN:
+        return None
+    try:
+        return with_client(session, lambda client: measured_repair_speed(client.network, held_bytes))
+    except DDSError:
+        return None
 
 
 def _span_ms(name: str, text: str, unit: str) -> int:
@@ -298,10 +322,12 @@ def _put(option: Option) -> str:
 
 def _assumptions(wish: Wish) -> str:
     from dds.apps.cli.common.ledger_text import duration_text
+    from dds.protocol.nines import link_text
 
     life, repair = duration_text(round(wish.node_life_years * YEAR_MS)), duration_text(round(wish.repair_days * DAY_MS))
     place = "one region" if wish.regions == 1 else f"{wish.regions} regions"
-    wait, link = duration_text(round(wish.waits.wait_days * DAY_MS)), f"{wish.link_bytes_per_s * 8 / 1e6:g} Mbit/s"
+    wait = duration_text(round(wish.waits.wait_days * DAY_MS))
+    link = link_text(wish.link_bytes_per_s, is_measured=wish.is_link_measured)
     return (
         f"nodes stay {life} on average and fail independently, are replaced in a week and hold {human_bytes(wish.held_bytes)} "
         f"besides; a repair takes {repair}, or what links of {link} need, and begins {wait} after the loss; "

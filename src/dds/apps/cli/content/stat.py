@@ -109,7 +109,7 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         ),
         f"may lose     {_losses(result.losses_survived)}{_exception(result)}",
         *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
-        *([] if result.nines is None else [f"durability   {nines_text(result.nines)}"]),
+        *([] if result.nines is None else [f"durability   {nines_text(result.nines, result.measured_upload_bytes_per_s)}"]),
         *(
             [f"weakest link {printable(result.weakest_link)}; may lose {_losses(result.links_losses_survived or 0)}"]
             if result.weakest_link

@@ -14,6 +14,7 @@ from dds.apps.cli.common.session import Session, command_hint, printable, run_as
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing, tell_missing
+from dds.apps.cli.nodes.requirements import requirements_of, upload_text
 from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
@@ -84,6 +85,10 @@ def status(session: Session) -> None:
         data["paid"] = paid.to_dict()
         if paid.node is not None:
             lines.append(f"{'ledger':<10} {node_text(paid.node)} of operator {short_id(paid.node.operator)}")
+        if speed := data.get("health", {}).get("measured_upload_bytes_per_s"):
+            least = requirements_of(paid.params)
+            slow = ", so reads and repairs are slow" * (speed < least.bandwidth_bytes_per_s_min)
+            lines.append(f"{'upload':<10} {upload_text(speed, least)}{slow}")
         earns = _earning_text(paid, verdict) if process else f"nothing while stopped; otherwise {paid.text()}"
         lines.append(f"{'earns':<10} {earns}")
     lines.append(f"{'verdict':<10} {verdict.text()}")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from dds.primitives.units import GIB, MIB
+from dds.primitives.units import GIB, MIB, human_bytes
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -15,6 +15,10 @@ if TYPE_CHECKING:
 class Requirements:
     capacity_bytes_min: int = GIB  # for a storage node
     bandwidth_bytes_per_s_min: int = MIB  # each way
+
+
+def upload_text(bytes_per_s: int, least: Requirements) -> str:
+    return f"{human_bytes(bytes_per_s)}/s measured from outside; minimum {human_bytes(least.bandwidth_bytes_per_s_min)}/s"
 
 
 def requirements_of(params: Params | None) -> Requirements:

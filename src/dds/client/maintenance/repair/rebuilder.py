@@ -24,6 +24,7 @@ from dds.erasure.reed_solomon import decode
 from dds.primitives.errors import IntegrityError, NotEnoughFragments
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import MIB, SLOT_BYTES_MAX
+from dds.protocol._speeds import slow_nodes
 from dds.protocol.download import StripeRead, Stuck, Wanted
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FRAME_BODY_BYTES_MAX
@@ -151,12 +152,25 @@ class Rebuilder:
 
     def _plan(self, shape: StripeShape, wanted: Sequence[int], have: Collection[int]) -> StripeRead:
         """Copy wanted fragments that still exist, unless decoding needs fewer downloads; prefer the fastest holders."""
-        expected_s = self._network.ranking.expected_s
-        holders = {index: sorted(nodes, key=expected_s) for index, nodes in self._holdings.holders.items() if nodes}
+        step = 1 / len(self._holdings.record.stripes)
+        rank = self._ranks(step).__getitem__
+        holders = {index: sorted(nodes, key=rank) for index, nodes in self._holdings.holders.items() if nodes}
         lacking = frozenset(wanted).difference(have)
         decoded = lacking if len(lacking) > shape.k - len(have) else frozenset()
-        order = sorted(holders, key=lambda index: (expected_s(holders[index][0]), index))
+        order = sorted(holders, key=lambda index: (rank(holders[index][0]), index))
+        if self._network.speeds.samples:
+            first = [holders[index][0] for index in order if index not in have][: max(0, shape.k - len(have))]
+            self._network.source_loads.count(first, step)
         return StripeRead(shape.k, shape.m, [Wanted(i, 0, shape.slot_bytes) for i in sorted(lacking)], holders, decoded, order)
+
+    def _ranks(self, step: float) -> dict[NodeID, tuple[bool, float]]:
+        """The lowest is asked first: by speed and load or, if no speed is known, by latency."""
+        network, nodes = self._network, self._holdings.nodes
+        if not (speeds := network.speeds.speeds()):
+            return {node: (False, network.ranking.expected_s(node)) for node in nodes}
+        slow, now = slow_nodes(speeds), asyncio.get_running_loop().time()
+        times = network.source_loads.finish_times(nodes, speeds, step)
+        return {node: (node in slow or network.ranking.avoided(node, now), times[node]) for node in nodes}
 
 
 def _rebuild(
