@@ -39,7 +39,7 @@ CONNECT_S: Final = 15.0  # including hole punching and relaying
 CONNECT_AGAIN_S: Final = 1.5  # delay before a parallel attempt: the first does not notice that the node is back
 LOOK_S: Final = 0.5  # polling interval per connection: a poll takes 40 us, and there may be NODES_MAX
 SILENCE_S: Final = 1.5  # timeout after sending with no reply, not even a QUIC acknowledgement
-UNANSWERED_MIN: Final = 3  # datagrams sent meanwhile: acknowledgements get no reply, and QUIC resends the rest
+UNANSWERED_MIN: Final = 3  # pings sent meanwhile
 CLOSE_S: Final = 3.0
 PIECE_BYTES: Final = 64 * KIB
 NODES_MAX: Final = 256  # tunnels that a client keeps
@@ -330,14 +330,19 @@ class _ReplayBuffer:
 async def stops_responding(connection: iroh.Connection, silence_s: float, is_wanted: Callable[[], bool]) -> bool:
     """Wait until the connection stops responding. Returns False if it is closed or no longer wanted first."""
     loop = asyncio.get_running_loop()
-    sent = heard = 0
+    sent = heard = pings = 0
     since_s = loop.time()
     while connection.close_reason() is None and is_wanted():
         stats = connection.stats()
         if stats.udp_rx_datagrams != heard or stats.udp_tx_datagrams == sent:
             sent, heard, since_s = stats.udp_tx_datagrams, stats.udp_rx_datagrams, loop.time()
-        elif loop.time() - since_s > silence_s and stats.udp_tx_datagrams - sent >= UNANSWERED_MIN:
+            pings = 0
+        elif loop.time() - since_s > silence_s and pings >= UNANSWERED_MIN:
             return True
+        else:  # acknowledgements and iroh's probes of other addresses get no reply, but QUIC acknowledges a datagram
+            pings += 1
+            with contextlib.suppress(_import_iroh().IrohError):
+                connection.send_datagram(b"?")
         await asyncio.sleep(LOOK_S)
     return False
 

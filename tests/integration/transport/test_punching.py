@@ -37,6 +37,7 @@ KEY = SigningKey(bytes(range(32)))
 NODE = NodeID(KEY.public)
 RELAY = NodeID(bytes(32))
 DATA = os.urandom(MIB)
+LAN_IP = "192.168.1.2"
 CONTROL_BYTES_MAX = 48 * KIB  # handshakes and an introduction
 
 
@@ -250,6 +251,23 @@ async def test_an_uploads_progress_is_what_the_node_has_received() -> None:
         filter_udp("accept")
         await upload
         assert flow.sent_bytes == MIB and not scene.was_relayed
+
+
+@isolated
+async def test_irohs_unanswered_probes_of_other_addresses_do_not_end_a_quiet_path() -> None:
+    subprocess.run("ip link add name lan up type veth peer name far".split(), check=True)
+    subprocess.run("ip link set far up".split(), check=True)
+    subprocess.run(f"ip addr add {LAN_IP}/24 dev lan".split(), check=True)
+    filter_udp(f"ip daddr {LAN_IP} drop")
+    async with scene_at() as scene:
+        await scene.download()
+        path = scene.client._puncher._nodes[NODE].path
+        connection = path._connection
+        for _ in range(2):  # the second is a keep-alive, which takes longer than SILENCE_S
+            await asyncio.sleep(direct.SILENCE_S / 2)
+            heard = connection.stats().udp_rx_datagrams
+            await until(lambda heard=heard: connection.stats().udp_rx_datagrams > heard or not path.is_open)
+        assert path.is_open
 
 
 @isolated
