@@ -292,6 +292,7 @@ class Pathfinder(Part):
         is_offered = False
         if self._polls is None:  # a client of their own, so that waiting requests disturb no measurement of the link
             client = PeerClient(node.key, network=node.config.network, limits=_DIRECT, bandwidth=node.bandwidth)
+            client.on_seen = self._seen  # behind a router, this may be the only sign of a new address
             self._polls = await self._stack.enter_async_context(client)
         for family in sorted(found.keys() & self._reach.families):
             attachment = Attachment(self._polls, member.node_id, found[family][1], self._server().adopt)

@@ -13,7 +13,7 @@ import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.node.part import Part
@@ -24,7 +24,7 @@ from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all, wait_for_event
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.open_files import need_open_files
-from dds.transport.routes import Request, Response, Route, message_response, refusal
+from dds.transport.routes import SEEN_HEADER, Request, Response, Route, message_response, refusal
 from dds.transport.server import PeerServer
 from dds.transport.splicing import read_opening, splice
 from dds.wire.codec import decode
@@ -109,7 +109,8 @@ class Relay(Part):
         if not is_registered:
             self._detach(node)
             return refusal(403, UNREGISTERED, "this node relays only for registered nodes", hint="run: dds node join")
-        return message_response(RelayReply(await self._wait_for_calls(node, asked.wait_s)))
+        reply = RelayReply(await self._wait_for_calls(node, asked.wait_s))
+        return replace(message_response(reply), headers={SEEN_HEADER: request.address})
 
     async def _wait_for_calls(self, node: NodeID, wait_s: int) -> tuple[Call, ...]:
         attached = self._nodes.get(node) or self._attach(node)
