@@ -40,6 +40,7 @@ class Village:
     def machine(self, name: str, **words: str) -> Machine:
         (port,) = free_ports(1)
         addresses = {f"{host}.example.org": f"127.0.0.1:{port}" for host in ("a", "b", "node")}
+        addresses["node --region south"] = f"node --region south --advertise 127.0.0.1:{port}"  # stays on loopback
         made = Machine(self._root / name, EVERYWHERE | addresses | words)
         self._cleanup.callback(made.dds.attempt, "service", "stop")
         return made
