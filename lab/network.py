@@ -222,6 +222,7 @@ class Host:
     def renumber(self) -> None:
         """Move to new public addresses; `dns_name` follows. Behind a router, only an IPv6 host can see the change."""
         self._assign(next(self._lab.subnets))
+        self._lab.core.shell(f"ip neighbour flush dev {self._port}")  # or a router would go on serving its old connections
 
     def traffic(self) -> tuple[int, int]:
         """Bytes that crossed the link so far, (up, down), with headers and without dropped packets."""
@@ -314,13 +315,13 @@ def _received(network: Namespace, device: str) -> int:
     return next(int(row[1]) for row in rows if row[0] == f"{device}:")
 
 
-def wait_for(what: str, condition: Callable[[], T], timeout_s: float = COMMAND_TIMEOUT_S) -> T:
+def wait_for(what: str, condition: Callable[[], T], timeout_s: float = COMMAND_TIMEOUT_S, poll_s: float = POLL_S) -> T:
     """Poll until `condition` returns something true, and return that."""
     deadline_s = time.monotonic() + timeout_s
     while not (found := condition()):
         if time.monotonic() > deadline_s:
             raise LabError(f"timed out after {timeout_s:g} s waiting for {what}")
-        time.sleep(POLL_S)
+        time.sleep(poll_s)
     return found
 
 
