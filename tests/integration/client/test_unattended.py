@@ -191,6 +191,20 @@ async def test_a_restarted_daemon_remembers_what_a_job_has_spent(tmp_path):
             await attempt()
 
 
+@pytest.mark.parametrize(("rise_percent", "is_paid"), [(3, True), (20, False)])
+async def test_a_daemon_spends_a_quote_again_only_at_a_price_that_it_covers(tmp_path, rise_percent, is_paid):
+    source = tmp_path / "source"
+    source.write_bytes(bytes(100_000))
+    async with two_homes(tmp_path) as (_, a, _):
+        offer = (await a.explain(source, PutOptions())).offer
+        quoted = offer.total * 100 // (100 + rise_percent)  # before that rise
+        job = Job("job", SimpleNamespace(put=SimpleNamespace(cost_max=quoted)), spent=quoted)
+        set_limit(a.home, TOKEN)
+        with within_quotes([job], a.catalog.path) as confirm:
+            assert confirm(offer)
+            assert await spendable() == quoted * is_paid
+
+
 async def test_reads_outside_a_quote_and_the_address_of_a_build_key_are_limited(tmp_path):
     async with two_homes(tmp_path) as (_, a, _):
         set_limit(a.home, 0)

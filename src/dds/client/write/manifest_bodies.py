@@ -11,7 +11,7 @@ from typing import Final
 from dds.client.write.packer import PlacedRun
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.units import SECTION_BYTES_MAX
-from dds.wire.manifest import Body, Run, SegmentRow
+from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Run, SegmentRow
 
 RUN_BYTES_MAX: Final = 40  # one encoded run in a section
 SECTION_HEAD_BYTES: Final = 16  # the map, its keys and its list headers
@@ -46,3 +46,13 @@ def split_runs(runs: list[PlacedRun], width: int) -> list[list[PlacedRun]]:
         segments.add(run.segment)
         room -= cost
     return parts
+
+
+def section_sizes_max(runs: list[PlacedRun], width: int, inline_bytes_max: int = INLINE_BODY_BYTES_MAX) -> list[int]:
+    """Return an upper bound on the bytes of each section of a manifest; nothing if the runs certainly fit its root."""
+    row_bytes = ROW_BYTES_MAX + width * ID_BYTES
+    sizes = [
+        SECTION_HEAD_BYTES + RUN_BYTES_MAX * len(part) + row_bytes * len({run.segment for run in part})
+        for part in split_runs(runs, width)
+    ]
+    return sizes if sum(sizes) > inline_bytes_max else []

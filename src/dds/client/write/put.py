@@ -404,10 +404,17 @@ class Put:
             stored, is_replacing = self._segments.stored, self.options.previous is not None
             if may_copy and self._rows:
                 self._await(ahead.reuse.remember())  # segments are priced from the catalog
-            if may_copy and (copies := cheaper_to_copy(stored, self.catalog, packer, is_replacing=is_replacing)):
+            width = self._manifest_width(source)
+            if may_copy and (copies := cheaper_to_copy(stored, self.catalog, packer, is_replacing=is_replacing, width=width)):
                 self._copy(reader, built, copies, ahead)
         packer.finish()
         return built
+
+    def _manifest_width(self, source: Source | KeptPack) -> int | None:
+        """Only the daemon packs directories, whose manifests may need sections. All of the pack's runs then count as one's."""
+        if isinstance(source, KeptPack) and not self.is_unattended:
+            return None
+        return max([self._geometry().n, *(len(row.holders) for row in self._rows.values())])
 
     def _copy(self, reader: SourceReader, built: BuiltTree, copies: Copies, ahead: LookAhead) -> None:
         """Read the source again, and store these reused blocks after all."""

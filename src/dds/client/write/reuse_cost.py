@@ -1,8 +1,9 @@
 """Decides which reused blocks a put stores again, because a copy of its own is cheaper.
 
 Rent is paid for whole stripes, and a contract extends all its stripes of a segment together. So one small file that lies beside
-a large object can cost thousands of times what its own copy does. The choice made here never costs more than storing
-everything. Pure. Source: docs/spec/deduplication.md, "What reuse costs".
+a large object can cost thousands of times what its own copy does. Even a segment that is paid already costs its row in the
+manifest. The choice made here never costs more than storing everything. Pure.
+Source: docs/spec/deduplication.md, "What reuse costs".
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ class Costs:
 
     share: Callable[[Segment, set[int]], int]  # the cost of reusing these stripes
     storing: Callable[[int], int]  # the maximum cost of this many bytes in new segments
-    quote: int
+    quote: int  # what it leaves beside the manifest's sections
+    naming: int = 0  # the part of the sections' cost that a put without any reuse would not have
 
 
 def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, costs: Costs) -> Copies:
@@ -52,12 +54,13 @@ def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, c
     cheapest = dict[SegmentID, Choice]()
     packed: dict[SegmentID, tuple[array[int], array[int]]] = {}  # rows and sizes, of which there may be millions
     for segment, rows in reused:
-        if share_cost := costs.share(segment, stripes_of(segment, rows)):
+        share_cost = costs.share(segment, stripes_of(segment, rows))
+        if share_cost or costs.naming:
             key = segment.segment_id
             sizes = _sizes(segment, rows)
             packed[key] = array("H", sizes), array("I", sizes.values())
             keeping[key] = Choice(share_cost, {})
-            cheapest[key] = _cheapest(segment, rows, keeping[key], costs)
+            cheapest[key] = _cheapest(segment, rows, keeping[key], costs) if share_cost else keeping[key]
 
     def total(plan: dict[SegmentID, Choice]) -> int:
         stored_bytes = new_bytes + sum(each.copied_bytes for each in plan.values())
@@ -66,7 +69,8 @@ def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, c
     best, unchanged = min(keeping, cheapest, key=total), total(keeping)
     if total(best) > costs.quote:
         copying = {key: Choice(0, dict(zip(*each, strict=True))) for key, each in packed.items()}
-        best = min(best, copying, key=total)
+        if total(copying) - costs.naming < total(best):
+            best = copying
     if unchanged <= costs.quote and SAVING_PART_MIN * (unchanged - total(best)) < unchanged:
         return {}
     return {segment_id: each.copied for segment_id, each in best.items() if each.copied}

@@ -7,17 +7,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from itertools import islice
+from dataclasses import replace
+from itertools import groupby, islice
 
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.reusing import Reused
+from dds.client.write.manifest_bodies import section_sizes_max
 from dds.client.write.packer import Packer, PlacedRun
 from dds.client.write.reuse_cost import Choice, Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments
 from dds.erasure.savings import rows_of
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.protocol.quote import packed_bytes_max
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import BATCH_MAX
 from dds.wire.segment import INDEX_ROW_BYTES, StripeShape, decode_index
@@ -42,8 +45,13 @@ async def pay_for_rows(desk: PutPayment, catalog: Catalog, network: str, used: I
         await desk.reuse_all(await asyncio.to_thread(needs, part))
 
 
-def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False) -> Copies:
-    """Return the reused blocks to store again, once the packer has seen all blocks. Blocking; call it in a thread."""
+def cheaper_to_copy(
+    stored: StoredSegments, catalog: Catalog, packer: Packer, *, is_replacing: bool = False, width: int | None = None
+) -> Copies:
+    """Return the reused blocks to store again, once the packer has seen all blocks. Blocking; call it in a thread.
+
+    `width`: the most holders of a segment in the manifest. None: its sections need not be counted.
+    """
     payment = stored.desk
     if payment is None or all(isinstance(run.segment, int) for run in packer.runs):
         return {}
@@ -59,7 +67,27 @@ def cheaper_to_copy(stored: StoredSegments, catalog: Catalog, packer: Packer, *,
 
     new_bytes = packed_bytes(packer) + sum(Choice(0, rows).copied_bytes for rows in planned.values())
     quote = payment.cost_max - (0 if missing is None else missing.reuse_cost)
-    return planned | choose_copies(stored, reused, new_bytes, quote, is_replacing=is_replacing)
+    naming = 0
+    # A quote for the whole source expects only new segments in the manifest. A survey has counted the reused ones too.
+    if missing is None and width is not None and (sections := _sections_cost(payment, packer.runs, width)):
+        quote -= sections
+        naming = max(0, sections - _sections_cost(payment, _without_reuse(packer), packer.geometry.n))
+    return planned | choose_copies(stored, reused, new_bytes, quote, is_replacing=is_replacing, naming=naming)
+
+
+def _sections_cost(payment: PutPayment, runs: list[PlacedRun], width: int) -> int:
+    sizes = section_sizes_max(runs, width)
+    return payment.storing_cost(packed_bytes_max(payment.geometry, sum(sizes), len(sizes))) if sizes else 0
+
+
+def _without_reuse(packer: Packer) -> list[PlacedRun]:
+    """Roughly the runs after copying everything: adjacent reused ones become one, in the last new segment."""
+    last = max(packer.starts, default=0)
+    runs: list[PlacedRun] = []
+    for is_reused, adjacent in groupby(packer.runs, lambda run: isinstance(run.segment, bytes)):
+        part = list(adjacent)
+        runs += [replace(part[0], segment=last)] if is_reused else part
+    return runs
 
 
 def choose_copies(
@@ -69,10 +97,13 @@ def choose_copies(
     quote: int,
     *,
     is_replacing: bool,
+    naming: int = 0,
 ) -> Copies:
-    """`reused` yields segments with the index rows that the put needs, one at a time, because their indexes are large."""
+    """`reused` yields segments with the index rows that the put needs, one at a time, because their indexes are large.
+    `quote` and `naming` are as in `Costs`.
+    """
     assert stored.desk is not None
-    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), stored.desk.storing_cost, quote)
+    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), stored.desk.storing_cost, quote, naming)
     copies = blocks_to_copy(reused(), new_bytes, costs)
     return sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies
 

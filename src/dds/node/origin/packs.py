@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.objects._settling import relying
+from dds.client.payment.offers import Confirm
 from dds.node.home.session import HomeSession
 from dds.node.origin.gathering import Small, close_packs, is_small, terms_of
 from dds.node.origin.jobs import Job
@@ -190,12 +191,12 @@ class OriginPacks:
             return
         network = await self.session.network()
         async with relying(network, await self.session.catalog(), self.session.ledger(network)):
-            with within_quotes(pack.jobs, self.session.home.catalog_file):
-                await self._send(pack, whole)
+            with within_quotes(pack.jobs, self.session.home.catalog_file) as confirm:
+                await self._send(pack, whole, confirm)
 
-    async def _send(self, pack: Pack, whole: Sequence[Job]) -> None:
+    async def _send(self, pack: Pack, whole: Sequence[Job], confirm: Confirm) -> None:
         async with self.senders:
-            packed = await self.sending.pack(pack.id, whole)
+            packed = await self.sending.pack(pack.id, whole, confirm)
         pack.is_stored = True
         network = await self.session.network()
         async with AsyncExitStack() as sending:

@@ -14,7 +14,7 @@ from pathlib import Path
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
 from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.offers import accept
+from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import PutPayment, open_payment
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.pack_publishing import PackObject, PackPut
@@ -53,15 +53,16 @@ class Sending:
         def on_progress(progress: Progress) -> None:
             job.done_bytes = progress.done_bytes
 
-        put = self._new(network, await self._session.catalog(), options)
-        put.on_enough, put.progress = tell, on_progress
-        with within_quotes([job], self._session.home.catalog_file):
+        catalog = await self._session.catalog()
+        with within_quotes([job], self._session.home.catalog_file) as confirm:
+            put = self._new(network, catalog, options, confirm=confirm)
+            put.on_enough, put.progress = tell, on_progress
             return result_message(await put.run(self._source(job), None, _packed_bytes(job)), geometry.m)
 
-    async def pack(self, name: str, jobs: Sequence[Job]) -> Packed:
-        """Store the blocks of several jobs in one segment."""
+    async def pack(self, name: str, jobs: Sequence[Job], confirm: Confirm = accept) -> Packed:
+        """Store the blocks of several jobs in one segment. `confirm`: from `within_quotes`."""
         key = tagged_hash(b"dds/origin-pack/v1", self._session.identity.public, name.encode())
-        pack, objects = await self._pack_of(jobs, await self._session.network())
+        pack, objects = await self._pack_of(jobs, await self._session.network(), confirm)
         return await pack.store(key, objects)
 
     async def publish_pack(self, jobs: Sequence[Job], network: Network, packed: Packed) -> dict[str, OriginResult]:
@@ -83,19 +84,23 @@ class Sending:
             raise job.failure
         return results[job.id]
 
-    async def _pack_of(self, jobs: Sequence[Job], network: Network) -> tuple[PackPut, list[PackObject]]:
+    async def _pack_of(
+        self, jobs: Sequence[Job], network: Network, confirm: Confirm = accept
+    ) -> tuple[PackPut, list[PackObject]]:
         objects = [PackObject(self._source(job), replace(_options(job.saved.put), ack="all")) for job in jobs]
-        return PackPut(partial(self._new, network, await self._session.catalog()), objects[0].options), objects
+        return PackPut(partial(self._new, network, await self._session.catalog(), confirm=confirm), objects[0].options), objects
 
-    def _new(self, network: Network, catalog: Catalog, options: PutOptions) -> Put:
-        spool_dir, payment = self._session.home.spool_dir, self._payment(network, options)
+    def _new(self, network: Network, catalog: Catalog, options: PutOptions, *, confirm: Confirm) -> Put:
+        spool_dir, payment = self._session.home.spool_dir, self._payment(network, options, confirm)
         put = Put(network, catalog, spool_dir, options, lambda progress: None, serve=False, desk=payment, mend=repair_for_put)
         put.is_unattended = True
         return put
 
-    def _payment(self, network: Network, options: PutOptions) -> PutPayment | None:
+    def _payment(self, network: Network, options: PutOptions, confirm: Confirm) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
-        return None if ledger is None else open_payment(ledger, self._session.identity, options, accept, self._claims, standing)
+        return (
+            None if ledger is None else open_payment(ledger, self._session.identity, options, confirm, self._claims, standing)
+        )
 
     def _source(self, job: Job) -> KeptSource:
         assert job.blocks is not None, "copied before it is sent"
@@ -104,20 +109,31 @@ class Sending:
 
 
 @contextmanager
-def within_quotes(jobs: Sequence[Job], catalog: Path | None = None) -> Iterator[None]:
-    """Limit one attempt to the remainder of these puts' accepted quotes. What earlier daemons have spent, or may have, is
-    recorded in `catalog`. Paying that again counts as unattended, because an acknowledged put must still be able to finish.
+def within_quotes(jobs: Sequence[Job], catalog: Path | None = None) -> Iterator[Confirm]:
+    """Limit one attempt to the remainder of these puts' accepted quotes, and yield the confirmation for its own quote.
+
+    An acknowledged put must be able to finish although what earlier attempts paid for has since aged, expired or been released.
+    So an attempt may spend the quotes again, if they still cover the whole work at today's price. What all attempts have spent,
+    or may have, is recorded in `catalog`, and counts as unattended beyond the quotes.
     """
     quotes = [job.saved.put.cost_max for job in jobs]
     if None in quotes:
-        yield
+        yield accept
         return
     total = sum(filter(None, quotes))
-    recording = unattended(catalog, "repeating a put", work=f"put {jobs[0].id}", quoted=total) if catalog else nullcontext()
-    with recording, spending_limit(total - sum(job.spent for job in jobs)) as limit:
+    left = max(0, total - sum(job.spent for job in jobs))  # the catalog forgets a quote after 30 days
+    recording = unattended(catalog, "repeating a put", work=f"put {jobs[0].id}", quoted=left) if catalog else nullcontext()
+    with recording, spending_limit(left) as limit:
         limit.in_escrow = max(0, sum(job.debited - job.spent for job in jobs))
+
+        def confirm(offer: Offer) -> bool:
+            is_covered = offer.total * offer.price <= total * offer.quote.price  # the offer's price allows for a further rise
+            if catalog and is_covered and not offer.keeps_ms and not offer.is_extension:
+                limit.amount = total
+            return True
+
         try:
-            yield
+            yield confirm
         except OverLimit as error:
             error.hint = "it costs more now than when it was put: put it again for a new quote"
             raise

@@ -5,7 +5,9 @@ from __future__ import annotations
 from typing import Any, Final
 
 from dds.client.maintenance.compaction import repack, usage
-from dds.client.write import missing, publishing
+from dds.client.write import missing, publishing, reuse_paid
+from dds.client.write.manifest_bodies import section_sizes_max
+from dds.client.write.packer import PlacedRun
 from dds.erasure.geometry import Geometry
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.harness.sim.tester.history import History
@@ -64,6 +66,11 @@ def use_small_segments(history: History) -> None:
     patch(quote, SEGMENT_UNUSED_BYTES_MAX=UNUSED_BYTES, MANIFEST_ROW_BYTES=INLINE_BODY_BYTES_MAX // 2)
     for planner in missing, usage:
         patch(planner, INLINE_BODY_BYTES_MAX=0)
+    patch(reuse_paid, section_sizes_max=_section_sizes)
+
+
+def _section_sizes(runs: list[PlacedRun], width: int) -> list[int]:
+    return section_sizes_max(runs, width, _inline_bytes(len({run.segment for run in runs})))
 
 
 def _inline_bytes(segments: int) -> int:
