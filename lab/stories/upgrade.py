@@ -20,7 +20,7 @@ from lab.checks import Stored, doctor_failures, expect, health, read_back, store
 from lab.network import Host, Lab, Link, in_parallel, wait_for
 from lab.release import checkout
 
-RELEASE = "8901c386"
+RELEASE = "b24e41f2"
 EPOCH_S = 10
 ON_ALL_FOUR = ("--class", "custom", "-k", 3, "-m", 1, "--term", "1h")
 SETTLE_S = 150
