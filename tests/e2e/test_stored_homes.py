@@ -20,7 +20,8 @@ pytestmark = [pytest.mark.e2e]
 SERVED = Path(__file__).parents[1] / "homes" / "fd212e7.tar.xz"  # needs an earlier clock: test_rules_change.py
 SHARED = SERVED.with_name("decc4303.tar.xz")  # likewise: test_shared_home.py
 ERASING = SERVED.with_name("8901c386.tar.xz")  # likewise: test_upgraded_home.py
-ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED, SHARED, ERASING})
+REPLACED = SERVED.with_name("b24e41f2.tar.xz")  # likewise: test_working_key_home.py
+ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED, SHARED, ERASING, REPLACED})
 PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+|(?<=port = )[1-9]\d*")
 
 

@@ -100,11 +100,11 @@ async def running_at(home: Path, time_s: float, hang_s: float = HANG_S) -> Async
             await dds(home, "devnet", "down")
 
 
-async def wait_for_vote(home: Path) -> float:
+async def wait_for_vote(home: Path, rules: int = 9) -> float:
     """Returns the seconds until the newest rules hold at the latest."""
     async with open_client(Home.open(home)) as client:
         ledger = client.network.configured_ledger()
-        assert (await ledger.find(UPGRADE, b"")).version == 9
+        assert (await ledger.find(UPGRADE, b"")).version == rules
         while NEWEST not in ((upgrade := await ledger.find(UPGRADE, b"")).version, upgrade.next_version):
             await asyncio.sleep(POLL_S)
         params = await ledger.find(PARAMS, b"")

@@ -8,6 +8,7 @@ import os
 import sys
 import tempfile
 import time
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -50,7 +51,7 @@ async def listed(home: Path, key: str, *command: str) -> dict[str, list[dict[str
     return {name: (await dds(home / name, *command))[key] for name in (".", BUILDER)}
 
 
-async def main(archive: Path) -> None:
+async def main(archive: Path, fill: Callable[[Path, Path], Awaitable[dict[str, Any]]] = fill) -> None:
     with tempfile.TemporaryDirectory() as directory, guard(home := Path(directory, "home")):
         scratch = Path(directory)
         await dds(home, "devnet", "up", *SHAPE)

@@ -63,7 +63,8 @@ async def gateway(home: Path) -> AsyncIterator[aiohttp.ClientSession]:
         await process.wait()
 
 
-async def fill(home: Path, scratch: Path) -> dict[str, Any]:
+async def fill(home: Path, scratch: Path, *as_root: object) -> dict[str, Any]:
+    """`as_root`: the options by which a home with a working key opens its backup."""
     links, paths = {}, {name: write(scratch / name, files) for name, files in FILES.items()}
 
     async def put(*names: str, **options: Any) -> None:
@@ -95,7 +96,7 @@ async def fill(home: Path, scratch: Path) -> dict[str, Any]:
     await put("diary", segment=True, private=True, term="1y")
     for name, publisher in (("version-1", home), ("version-2", home), ("version-3", home / BUILDER)):
         if publisher != home:
-            await dds(home, "site", "key", "blog", "--budget", "5", "--out", publisher)
+            await dds(home, "site", "key", "blog", "--budget", "5", "--out", publisher, *as_root)
         site = await dds(publisher, "publish", paths[name], "--name", "blog", "--term", "1y", "--yes")
         links[name] = site["content"]
     await post("logged", 1, LOGGED, DELETED)
