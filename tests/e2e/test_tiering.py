@@ -118,7 +118,7 @@ def has_sealed(dds: Program) -> bool:
     return all(("format 2" in file.read_text()) == file.parts[-3].startswith("asn") for file in formats)
 
 
-async def test_a_node_that_passes_audits_and_refuses_readers_loses_standing_and_a_slow_one_does_not(
+async def test_a_node_that_answers_audits_and_refuses_readers_loses_standing_and_a_slow_one_does_not(
     dds: Program, tmp_path: Path
 ) -> None:
     dds.run("put", *CUSTOM, write_random(tmp_path / "file", 100_000, seed=2))
@@ -137,12 +137,12 @@ async def test_a_node_that_passes_audits_and_refuses_readers_loses_standing_and_
         keys = [(STANDINGS, number_key(each.number)) for each in numbers]
         seen: list[list[Any]] = []
 
-        async def is_found_while_it_passes_audits() -> bool:
+        async def is_found_while_it_answers_audits() -> bool:
             seen.append(await ledger.find_many(keys))
             before, (refusing, slow) = seen[max(0, len(seen) - 2)], seen[-1]
             has_fallen = None not in (*before, refusing, slow) and refusing.refusing_ppm > before[0].refusing_ppm
-            return has_fallen and refusing.passed > before[0].passed and slow.refusing_ppm <= before[1].refusing_ppm
+            return has_fallen and refusing.unreadable > 0 and slow.refusing_ppm <= before[1].refusing_ppm
 
-        await until(is_found_while_it_passes_audits)
+        await until(is_found_while_it_answers_audits)
     said = dds.json("explain", REFUSING, "--limit", "1000")
     assert "could not read" in said["serving"] and "not-serving" in {each["name"] for each in said["events"]}

@@ -106,6 +106,7 @@ NAMES: Final[dict[str, str]] = {
     "unseated": "the witness did not report and is excluded from committees",
     "reseated": "the witness can be in committees again",
     "witness-report": "a witness reported its audit results",
+    "unreadable": "the node ran, but most witnesses could not read from it, so it counts as offline",
     "not-serving": "the node refused readers, and is selected less often",
     "epoch-unknown": "too few witnesses reported: no payments and no penalties",
     # retrieval

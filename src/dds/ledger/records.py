@@ -100,6 +100,7 @@ class Standing(Message, frozen=True):
     is_paused: bool = False  # rules 9: it has asked for no new shares
     absence: Absence | None = None  # rules 9: the announced one, until the node is back or overdue
     past_absences: tuple[tuple[int, int], ...] = ()  # the first and the end epochs of those in the year before it
+    unreadable: int = 0  # rules 11: judged epochs in a row in which it ran, but most witnesses could not read from it
 
 
 class Absence(Message, frozen=True):
@@ -246,6 +247,8 @@ class EpochRecord(Message, frozen=True):
     audited: bytes = b""  # bitmap of the node numbers that had something to prove
     weights: tuple[int, ...] = ()  # rules 10: by committee position, its operator's earned votes
     panel_weight: int = 0  # rules 10: those of all drawn operators, seated or not
+    abstained: int = 0  # rules 11, bit i: committee[i] has reported that the nodes could not reach it
+    unread: tuple[tuple[int, int], ...] = ()  # rules 11: node number, the positions that could not read from it; ascending
 
 
 class LossVotes(Message, frozen=True):
@@ -471,14 +474,12 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode(segment_fields(record))
     if type(record) is Ended and not record.segment.lapses:  # it has no pins
         return _encoder.encode((astuple(record.segment)[:-2], *astuple(record)[1:]))
-    if type(record) is Standing and not (record.steady or record.is_paused or record.absence or record.past_absences):
-        return _encoder.encode(astuple(record)[: -4 if record.refusing_ppm else -5 if record.silent else -6])
-    if type(record) is Standing and record.absence and not record.absence.rebuild_limit:
-        return _encoder.encode((*astuple(record)[:-2], astuple(record.absence)[:-1], record.past_absences))
+    if type(record) is Standing and not record.unreadable:
+        return _encoder.encode(_earlier_fields(record))
     if type(record) is Reservation and not record.role:
         return _encoder.encode(astuple(record)[: -1 if record.relaxed else -2 if record.asks else -3])
-    if type(record) is EpochRecord and not record.panel_weight:
-        return _encoder.encode(astuple(record)[:-2])
+    if type(record) is EpochRecord and not (record.abstained or record.unread):
+        return _encoder.encode(astuple(record)[: -2 if record.panel_weight else -4])
     if type(record) is Voters and not record.signers:
         return _encoder.encode((record.bonds,))
     if type(record) is Ballot:
@@ -493,6 +494,16 @@ def encoded(record: Message) -> bytes:
     if type(record) is Contract and not (record.widest_m or record.leaving_bytes):
         return _encoder.encode(astuple(record)[: _FIRST_CONTRACT_FIELDS + record.renews])
     return _encoder.encode(record)
+
+
+def _earlier_fields(standing: Standing) -> tuple[Any, ...]:
+    """A standing as the rules up to 10 encode it."""
+    fields = astuple(standing)[:-1]
+    if not (standing.steady or standing.is_paused or standing.absence or standing.past_absences):
+        return fields[: -4 if standing.refusing_ppm else -5 if standing.silent else -6]
+    if standing.absence and not standing.absence.rebuild_limit:
+        return (*fields[:-2], astuple(standing.absence)[:-1], standing.past_absences)
+    return fields
 
 
 _encoder: Final = msgspec.msgpack.Encoder()

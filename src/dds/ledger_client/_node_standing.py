@@ -24,6 +24,7 @@ OBSERVED_WITHIN_EPOCHS: Final = 2  # of its registration, if witnesses reach it
 MISSED_PROBLEM: Final = 3  # audits in a row; a reboot costs fewer
 FINDINGS: Final = {  # by check: its code and aspect in the verdict. The other checks describe what is ordinary
     "ledger": ("registration", EARN),
+    "readable": ("unreadable", REACH),
     "online": ("offline", AUDITS),
     "absence": ("away", EARN),
     "score": ("missed-audits", AUDITS),
@@ -38,7 +39,7 @@ FINDINGS: Final = {  # by check: its code and aspect in the verdict. The other c
     "roles": ("roles", STORE),
 }
 OF_STORAGE: Final = frozenset({"pool", "ask"})
-STOPPING: Final = frozenset({"ledger", "witnesses"})  # checks whose failure stops all pay, whatever the node holds
+STOPPING: Final = frozenset({"ledger", "witnesses", "readable"})  # checks whose failure stops all pay, whatever the node holds
 
 
 @dataclass(frozen=True, slots=True)

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from dds.ledger.records import Node, Operator, Seat, Standing
 
 REFUSING_SHOWN_PPM = 10_000  # a lower rate is a fading remnant, and not worth a warning
+CLEARED_EPOCHS_MAX = 3  # until a probe has succeeded and its epoch has closed
 TIB = GIB << 10
 HAND_OVER = "the node hands over its shares while it runs; to start now, run in its home: dds node leave"
 
@@ -66,9 +67,10 @@ def standing_checks(
 ) -> list[Check]:
     """Check a node's standing on the ledger. `offered_bytes` is the total of its operator's storage nodes."""
     if is_leaving(node):  # it takes no new data, so it needs no bond, pool or price
-        return [_status(node), _score(standing, params)]
+        return [_status(node), *_unreadable(standing, params), _score(standing, params)]
     return [
         _status(node),
+        *_unreadable(standing, params),
         *_offline(standing, params, epoch),
         _vetting(node, standing, params, epoch),
         _score(standing, params),
@@ -100,6 +102,26 @@ def _status(node: Node) -> Check:
             return Check("ledger", "fail", f"{text}; faulted: {node.fault_reason}", todo)
 
 
+def _unreadable(standing: Standing | None, params: Params) -> list[Check]:
+    if standing is None or not is_found_unreadable(standing):
+        return []
+    text = (
+        f"most witnesses could not read from the node for {span_text(standing.unreadable, params)}, so it counts as offline: "
+        f"it is not paid, and its shares can be reassigned after {span_text(params.down_epochs, params)}"
+    )
+    todo = (
+        "let readers reach it: open its TCP port or set use_relays = true, check its advertised address, and keep "
+        f"read_debt_bytes_max above 0; this clears within {span_text(CLEARED_EPOCHS_MAX, params)} after that"
+    )
+    return [Check("readable", "fail", text, todo)]
+
+
+def is_found_unreadable(standing: Standing | None) -> bool:
+    from dds.ledger.rules.standing import is_unreadable
+
+    return standing is not None and is_unreadable(standing)
+
+
 def _offline(standing: Standing | None, params: Params, epoch: int) -> list[Check]:
     from dds.ledger.rules.standing import is_offline
 
@@ -113,7 +135,7 @@ def _offline(standing: Standing | None, params: Params, epoch: int) -> list[Chec
         until_ms = params.genesis_ms + standing.absence.end_epoch * params.epoch_ms
         text = f"an absence is announced until {date_text(until_ms)}; the node gets no new data until it is back"
         return [Check("absence", "warn", text, "if you are back early, run: dds node away --end", {"until_ms": until_ms})]
-    if standing is None or not is_offline(standing, params):
+    if standing is None or not is_offline(standing, params) or is_found_unreadable(standing):
         return []
     text = f"the ledger marked the node offline after {span_text(standing.silent, params)} without a heartbeat or passed audit"
     return [Check("online", "fail", text, "keep it running: it is selected again after its next heartbeat or passed audit")]
@@ -164,7 +186,7 @@ def serving_text(standing: Standing | None) -> str:
 
 
 def _serving(standing: Standing | None) -> list[Check]:
-    if standing is None or standing.refusing_ppm < REFUSING_SHOWN_PPM:
+    if standing is None or standing.refusing_ppm < REFUSING_SHOWN_PPM or is_found_unreadable(standing):
         return []
     todo = "check that readers can reach it, and that read_debt_bytes_max is not 0; the score recovers within days"
     return [Check("serving", "warn", serving_text(standing), todo)]

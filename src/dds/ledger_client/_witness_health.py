@@ -33,6 +33,7 @@ class WitnessHealth:
     votes_percent: int | None = None  # of the earned votes, in the best of the last epochs; None: before rules 10
     lacks_votes: bool = False  # so waiting does not help
     missing: tuple[int, ...] = ()  # the present witnesses that reported on none of the last epochs
+    abstaining: int = 0  # the most in any of the last epochs
 
     def text(self) -> str:
         if not self.seats:
@@ -47,6 +48,8 @@ class WitnessHealth:
         found = f"{self.reports} of {self.seats} witnesses report"
         if self.reports < self.quorum:
             found += f", but {self.quorum} are needed"
+        if self.abstaining:
+            found += f"; {self.abstaining} of them abstain, because the nodes cannot reach them"
         if self.lacks_votes and self.reports:
             found += f"; they have {self.votes_percent} % of the earned votes, and need over half"
         found += f": for at least {STALLED_EPOCHS} epochs no node was paid and no failure was detected"
@@ -135,6 +138,7 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
         votes_percent=max(percents, default=0) if has_panel else None,
         lacks_votes=has_panel and not unseating,
         missing=tuple(sorted(set(committee).difference(*map(reporters_of, reported)))),
+        abstaining=max((each.abstained.bit_count() for each in reported), default=0),
     )
 
 

@@ -17,7 +17,7 @@ Source: docs/spec/proofs.md, "Witnesses".
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final, assert_never
@@ -38,6 +38,7 @@ WAITING_MAX: Final = 64  # messages, from all nodes, that wait for their challen
 RECHECKED_NODES_MAX: Final = 256  # per epoch; every witness picks the same ones
 RECHECKED_LEAVES_MAX: Final = 8  # per node
 ACCUSATIONS_MAX: Final = 16  # per epoch
+HEARD_WHILE_CUT_OFF_MAX: Final = 1  # nodes of other operators; one may be behind the same router
 
 
 class LeafOutcome(Enum):
@@ -266,6 +267,21 @@ class AuditRound:
         for node_id in self._nodes:
             counts[self.outcome(node_id)] += 1
         return counts
+
+    def is_cut_off(self, own: Collection[int]) -> bool:
+        """Whether this witness reached nodes that had their leaves, but nearly nobody reached it.
+
+        `own`: the numbers of its operator's nodes, which may share its router. The limit is a count and not a share, so that
+        no crowd of silent nodes can make a witness abstain that honest nodes reach.
+        """
+        others = [node for node in self._nodes.values() if node.number not in own]
+        heard = sum(node.heard for node in others)
+        unheard = sum(not node.heard and LeafOutcome.HELD in node.looked.values() for node in others)
+        return heard <= HEARD_WHILE_CUT_OFF_MAX and unheard > heard
+
+    def has_unheard(self) -> bool:
+        """Whether some node had its leaves in the recheck, but sent no answer."""
+        return any(not node.heard and LeafOutcome.HELD in node.looked.values() for node in self._nodes.values())
 
     # -- answers
 

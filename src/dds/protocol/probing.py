@@ -1,7 +1,8 @@
 """Which nodes a witness probes as a reader, and which it reports. No I/O; node/audit/probing.py does the reads.
 
 Every node is probed occasionally, at unpredictable times. A node that any witness has reported is probed in every epoch for a
-while, so that a majority can confirm the report in one epoch, and serving briefly does not clear the node.
+while, so that a majority can confirm the report in one epoch, and serving briefly does not clear the node. A node that the
+witness has failed to connect to is probed once.
 Source: docs/spec/retrieval.md, "Probes".
 """
 
@@ -58,16 +59,22 @@ class Suspects:
         else:
             self._refusing.discard(number)
 
-    def due(self, audited: Sequence[int], epoch: int, period_epochs: int | None, secret: bytes) -> list[int]:
+    def numbers(self) -> set[int]:
+        return self._refusing | self._named.keys()
+
+    def due(
+        self, audited: Sequence[int], epoch: int, period_epochs: int | None, secret: bytes, doubted: Iterable[int] = ()
+    ) -> list[int]:
         """The audited nodes to probe in `epoch`. A finding is forgotten unless its node is probed again.
 
-        `secret` must be new in each epoch. If `period_epochs` is None, only suspects are probed.
+        `secret` must be new in each epoch. If `period_epochs` is None, only suspects and the `doubted` are probed.
         """
         self._refusing.intersection_update(audited)
         self._named = {number: at for number, at in self._named.items() if epoch < at + SUSPECT_EPOCHS}
         named = sorted(self._named.keys() & audited, key=lambda number: (-self._named[number], number))
         routine = [] if period_epochs is None else zip(audited, xof_integers(secret, period_epochs), strict=False)
-        return list(dict.fromkeys([*self.report(), *named[:REFUSING_MAX], *(number for number, lot in routine if not lot)]))
+        suspects = [*self.report(), *named[:REFUSING_MAX], *sorted(set(doubted).intersection(audited))]
+        return list(dict.fromkeys([*suspects, *(number for number, lot in routine if not lot)]))
 
     def report(self) -> list[int]:
         """The refusing nodes, in ascending order."""

@@ -38,12 +38,14 @@ class Reserves:
     _day: int = -1
     _spent: Counter[tuple[Purpose, bytes | None]] = field(default_factory=Counter)  # by reader; None: by all
 
-    def admits(self, purpose: Purpose, reader: bytes, cap_bytes: int, now_ms: int) -> bool:
+    def admits(self, purpose: Purpose, reader: bytes | None, cap_bytes: int, now_ms: int) -> bool:
+        """A `reader` of None stands for one that has read nothing today."""
         if now_ms // DAY_MS != self._day:
             self._day = now_ms // DAY_MS
             self._spent.clear()
         reserve_bytes = max(RESERVE_BYTES_MIN[purpose], cap_bytes // RESERVE_PART)
-        return self._spent[purpose, None] < reserve_bytes and READER_PART * self._spent[purpose, reader] < reserve_bytes
+        own_bytes = 0 if reader is None else self._spent[purpose, reader]
+        return self._spent[purpose, None] < reserve_bytes and READER_PART * own_bytes < reserve_bytes
 
     def spend(self, purpose: Purpose, reader: bytes, size_bytes: int) -> None:
         for each in reader, None:

@@ -116,6 +116,8 @@ class PeerClient:
         self._bandwidth = bandwidth or Bandwidth()
         self._distance, self._payer = distance, payer
         self._book = AddressBook(self._limits)
+        self._book.on_unreachable = self._tell_unreachable
+        self._watchers: dict[object, Callable[[NodeID], None]] = {}
         self._network = network
         self._key = key
         self.bytes_per_s_max = 0  # see `limit_rate`
@@ -154,9 +156,13 @@ class PeerClient:
         """Whether a request to the node would need no handshake."""
         return self._lines.has_idle(node_id)
 
-    def watch_unreachable(self, callback: Callable[[NodeID], None]) -> None:
-        """Call back when dialling a node fails or is overdue: its addresses may be stale."""
-        self._book.on_unreachable = callback
+    def watch_unreachable(self, callback: Callable[[NodeID], None], *, owner: object = None) -> None:
+        """Call back when dialling a node fails or is overdue: its addresses may be stale. Replaces the `owner`'s callback."""
+        self._watchers[owner] = callback
+
+    def _tell_unreachable(self, node_id: NodeID) -> None:
+        for callback in self._watchers.values():
+            callback(node_id)
 
     def find_addresses_with(self, find: Callable[[NodeID], Awaitable[None]]) -> None:
         """Await `find` before a request to a node without an address. The request's timeout begins afterwards."""

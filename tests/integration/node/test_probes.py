@@ -11,8 +11,9 @@ from pathlib import Path
 import pytest
 
 from dds.client.results import PutOptions
+from dds.ledger.versions import Rules
 from dds.node.audit import probing
-from dds.primitives.errors import ContentRefused, PaymentRequired
+from dds.primitives.errors import ContentRefused, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.protocol.probing import SUSPECT_EPOCHS, Outcome, Read, Suspects, is_refusing
@@ -20,6 +21,7 @@ from dds.runtime.metrics import Registry
 from dds.storage.homes.home import parse_host_port
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response, ranged_response
+from dds.wire.ledger import PauseIntake
 from tests.support.ledger.ledger_desk import NETWORK
 from tests.support.network.node_sites import Site
 from tests.support.network.paid_network import WITNESS, paid_network
@@ -59,6 +61,9 @@ async def test_only_a_node_that_fails_three_reads_is_found_refusing(tmp_path: Pa
     async def denies(request: Request) -> Response:
         raise ContentRefused("on the denylist")
 
+    async def is_capped(request: Request) -> Response:
+        raise UnavailableError("this node has reached its monthly traffic cap")
+
     async def lies(request: Request) -> Response:
         return await ranged_response(request, site.store.find(bytes.fromhex(request.params["root"]))[0], zeros)
 
@@ -74,6 +79,7 @@ async def test_only_a_node_that_fails_three_reads_is_found_refusing(tmp_path: Pa
         site = paid.nodes[0]
         reach = Reach(site)
         prober = probing.Prober(WITNESS, NETWORK, paid.ledger, reach, 1, Registry())
+        prober.rules = Rules.V11
         assert not await prober.probe(site.number)
         for handler, is_found in [(refuses, True), (lies, True), (refuses_once, False), (denies, False)]:
             site.lies[READ] = handler
@@ -83,9 +89,15 @@ async def test_only_a_node_that_fails_three_reads_is_found_refusing(tmp_path: Pa
         site.lies[READ] = starves
         assert await prober.probe(site.number)
         monkeypatch.setattr(probing, "REQUEST_S_MAX", HANG_S)
+        site.lies[READ] = is_capped
+        assert await prober.probe(site.number), "it has declared nothing"
+        await paid.ledger.submit(site.key, PauseIntake(site.number, True))
+        assert not await prober.probe(site.number)
         await site.stop()
-        assert await prober.probe(site.number)
+        assert await prober.probe(site.number), "a pause is no excuse for a closed port"
         reach.has_iroh = True
+        assert await prober.probe(site.number), "most readers have no iroh either"
+        prober.rules = Rules.V10
         assert not await prober.probe(site.number)
 
 
@@ -103,3 +115,9 @@ def test_a_named_node_is_probed_for_a_while_but_reported_only_on_own_findings() 
     assert suspects.due(nodes, 10 + SUSPECT_EPOCHS, None, b"") == suspects.report() == []
     routine = [number for epoch in range(240) for number in suspects.due(nodes, 50, 24, bytes([epoch]))]
     assert set(routine) == set(nodes) and 900 < len(routine) < 1100
+
+
+def test_a_node_that_could_not_be_dialled_is_probed_once() -> None:
+    suspects = Suspects()
+    assert suspects.due([1, 2, 3], 5, None, b"", [2, 8]) == [2]
+    assert suspects.due([1, 2, 3], 6, None, b"") == []

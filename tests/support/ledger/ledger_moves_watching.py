@@ -17,7 +17,7 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
-from dds.ledger.rules.witnesses import beacon_commitment
+from dds.ledger.rules.witnesses import abstention, beacon_commitment
 from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256, tagged_hash
 from dds.wire import ledger as wire
@@ -27,6 +27,8 @@ from dds.wire.evidence import ConflictingStatements, InvalidAnswer, WitnessEquiv
 from dds.wire.ledger import WitnessReport
 from tests.support.ledger.ledger_moves_money import Attempt, node_of, nodes_of
 from tests.support.ledger.ledger_world import World
+
+ABSTAINING_EVERY = 13  # epochs
 
 # -- witnesses --------------------------------------------------------------------------------------------------------------
 
@@ -62,6 +64,8 @@ def report_of(w: World, rng: Random, number: int, epoch: int, absent: frozenset[
     reveal = secret_of(node_id, w.epoch - 2) if _may_reveal(w, number) and rng.random() < 0.9 else b""
     if not (passed or commit or not reveal):
         passed = b"\x00"
+    if w.state.rules >= Rules.V11 and (epoch + number) % ABSTAINING_EVERY == 0:
+        passed = abstention(record)
     return w.keys[node_id], WitnessReport(epoch, passed, [], commit, reveal)
 
 

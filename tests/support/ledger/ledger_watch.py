@@ -22,6 +22,7 @@ from dds.ledger.records import (
     CONTRACTS,
     EPOCHS,
     NODES,
+    PARAMS,
     SEGMENTS,
     TRAFFIC,
     Account,
@@ -57,8 +58,10 @@ class Watch:
         self.born = 0
         self.votes: dict[int, Counter[int]] = defaultdict(Counter)  # epoch -> node -> votes
         self.backing: dict[tuple[int, int], Fraction] = defaultdict(Fraction)  # by epoch and node: the votes that passed it
-        self.reports: Counter[int] = Counter()
-        self.open: dict[int, tuple[int, bytes]] = {}  # not closed yet: quorum, and the bitmap of who had something to prove
+        self.reports: dict[int, list[Fraction]] = defaultdict(list)  # by epoch: each witness's part of the votes
+        self.abstentions: dict[int, list[Fraction]] = defaultdict(list)
+        self.refusals: dict[tuple[int, int], list[Fraction]] = defaultdict(list)  # by epoch and node
+        self.open: dict[int, tuple[int, bytes]] = {}  # not closed yet: seats, and the bitmap of who had something to prove
         self.lost: dict[int, set[int]] = defaultdict(set)  # by epoch: whose loss a quorum found
         self.passed: dict[int, set[int]] = defaultdict(set)
         self.last_epoch = 0
@@ -86,23 +89,40 @@ class Watch:
         self._segments(events, changed)
         self._epochs_only_grow()
 
-    def vote(self, epoch: int, passed: bytes, needed: int, audited: bytes, part: Fraction) -> None:
+    def vote(self, epoch: int, passed: bytes, seats: int, audited: bytes, part: Fraction) -> None:
         """`part`: the witness's part of the earned votes; all before rules 10."""
         for number in _numbers(passed):
             self.backing[epoch, number] += part
-        self.reports[epoch] += 1
-        self.open[epoch] = needed, audited
+        self.reports[epoch].append(part)
+        self.open[epoch] = seats, audited
         self.votes[epoch].update(_numbers(passed))
 
+    def abstain(self, epoch: int, part: Fraction) -> None:
+        self.abstentions[epoch].append(part)
+
+    def refuse(self, epoch: int, nodes: Iterable[int], part: Fraction) -> None:
+        for number in nodes:
+            self.refusals[epoch, number].append(part)
+
     def _close(self, changed: Changed) -> None:
-        """Verdicts, counted anew: a quorum of passes, no quorum on a loss, and not caught before."""
+        """Verdicts, counted anew: a quorum of passes, no quorum on a loss, readable, and not caught before."""
         now = self.tables[CHAIN.prefix][b""].epoch
         for epoch in sorted(epoch for epoch in self.open if epoch <= now - 2):
-            needed, audited = self.open.pop(epoch)
-            if self.reports[epoch] >= needed:
+            seats, audited = self.open.pop(epoch)
+            reports, abstentions = self.reports[epoch], self.abstentions[epoch]
+            if len(reports) >= self._quorum(seats) and 2 * sum(reports) > 1:
+                needed = max(1, self._quorum(seats - len(abstentions)))
                 fit = {number for number in _numbers(audited) if self.votes[epoch][number] >= needed}
-                fit = {number for number in fit if 2 * self.backing[epoch, number] > 1}
+                fit = {number for number in fit if 2 * self.backing[epoch, number] > 1 - sum(abstentions)}
+                fit = {number for number in fit if not self._was_unread(number, epoch, seats)}
                 self.passed[epoch] = {each for each in fit - self.lost[epoch] if not self._was_caught(each, epoch, changed)}
+
+    def _quorum(self, seats: int) -> int:
+        return -(-seats * int(self.tables[PARAMS.prefix][b""].quorum_ppm) // 10**6)
+
+    def _was_unread(self, number: int, epoch: int, seats: int) -> bool:
+        named = self.refusals[epoch, number]
+        return len(named) > max(1, seats // 2) and 2 * sum(named) > 1
 
     def _was_caught(self, number: int, epoch: int, changed: Changed) -> bool:
         key = number_key(number)

@@ -27,12 +27,12 @@ from dds.ledger.machine import Context, TxResult, apply_block, apply_raw, begin_
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, BY_PREFIX, CHAIN, EPOCHS, Account, Chain, EpochRecord, Table, V, number_key
 from dds.ledger.rules.holding import touch
-from dds.ledger.rules.witnesses import quorum
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
+from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
-from dds.wire.ledger import AnyBody, WitnessReport, sign_tx
+from dds.wire.ledger import AnyBody, ReportRefusals, WitnessReport, sign_tx
 from tests.support.ledger.ledger_watch import Watch
 
 NETWORK = "world"
@@ -195,6 +195,8 @@ class World:
             self.done[type(body).__name__] += 1
             if isinstance(body, WitnessReport):
                 self._note_votes(key.public, body)
+            elif isinstance(body, ReportRefusals) and self.state.rules >= Rules.V11:
+                self.watch.refuse(body.epoch, body.nodes, self._part(key.public, body.epoch))
         else:
             self.refused[result.code] += 1
         return result
@@ -203,9 +205,16 @@ class World:
         record = self.epoch_record(body.epoch)
         assert record is not None
         if body.is_vote:
-            weights = dict(zip(record.committee, record.weights, strict=False))
-            part = Fraction(weights[self.state.node_number(witness)], record.panel_weight) if weights else Fraction(1)
-            self.watch.vote(body.epoch, body.passed, quorum(self.params, len(record.committee)), record.audited, part)
+            part = self._part(witness, body.epoch)
+            if int.from_bytes(body.passed, "little") == 1 << record.node_count:
+                self.watch.abstain(body.epoch, part)
+            self.watch.vote(body.epoch, body.passed, len(record.committee), record.audited, part)
+
+    def _part(self, witness: bytes, epoch: int) -> Fraction:
+        record = self.epoch_record(epoch)
+        assert record is not None
+        weights = dict(zip(record.committee, record.weights, strict=False))
+        return Fraction(weights[self.state.node_number(witness)], record.panel_weight) if weights else Fraction(1)
 
     def end_block(self, epochs: int = 0) -> None:
         """Make the open block durable; everything must be sound then. The next one begins so many epochs later."""

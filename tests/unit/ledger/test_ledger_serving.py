@@ -1,4 +1,4 @@
-"""A node that a majority of the witnesses cannot read from is selected less often, and loses no money."""
+"""Before rules 11, a node that a majority of the witnesses cannot read from is selected less often, and loses no money."""
 
 from __future__ import annotations
 

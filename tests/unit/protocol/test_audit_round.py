@@ -267,3 +267,19 @@ def test_a_witness_that_came_late_votes_only_where_it_can_harm_nobody() -> None:
     alone.step(Derived(HOLDER.public, ASKED))
     alone.step(came(WHOLE))
     assert vote(alone) == Vote(b"\x08", ())
+
+
+@pytest.mark.parametrize(
+    ("heard", "reached", "own", "abstains"),
+    [(0, 1, (), True), (1, 2, (), True), (1, 1, (), False), (0, 0, (), False), (2, 7, (), False), (3, 1, (0, 1, 2), True)],
+)
+def test_a_witness_abstains_only_if_it_reaches_nodes_and_nearly_none_reaches_it(
+    heard: int, reached: int, own: tuple[int, ...], abstains: bool
+) -> None:
+    machine = AuditRound(EPOCH, BEACON, {bytes([number]): number for number in range(10)})
+    for number in range(heard):
+        machine.restore(number, 3, 0b111)
+    for number in range(heard, 10):
+        found = LeafOutcome.HELD if number < heard + reached else LeafOutcome.OFFLINE
+        machine.step(Rechecked(bytes([number]), ((TARGETS[0], found),)))
+    assert machine.is_cut_off(own) == abstains

@@ -80,6 +80,8 @@ async def segment_survival(network: Network, segment: SegmentID, k: int = 1, rem
 
 def by_audits(standing: Standing, params: Params, epoch: int, *, is_audited: bool) -> Presence:
     """What the ledger says about the share of a holder that does not answer. `is_audited`: its audits cover that share."""
+    if standing.unreadable:  # it runs, and may well have the share
+        return Presence.UNKNOWN
     if standing.absence is None and max(standing.missed_in_row, standing.silent) * params.epoch_ms >= WRITTEN_OFF_MS:
         return Presence.ABSENT
     has_passed = any(run.first + run.count + RECENT_EPOCHS > epoch for run in standing.runs)

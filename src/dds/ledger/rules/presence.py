@@ -79,5 +79,5 @@ def _hear(state: State, number: int) -> None:
         state.emit("node-back", node=number)
     if standing.silent:
         state.put(STANDINGS, number_key(number), replace(standing, silent=0))
-    if is_offline(standing, state.params):
+    if is_offline(standing, state.params) and not is_offline(replace(standing, silent=0), state.params):
         state.emit("node-online", node=number)

@@ -1,7 +1,8 @@
-"""Whether a node serves readers (rules 7): the witnesses' reports of refusals, and their effect on its weight.
+"""Whether a node serves readers (rules 7): the witnesses' reports of refusals, and what follows from them.
 
 Witnesses read as ordinary readers do (node/audit/probing.py). A refusal counts only if a majority of the committee reports it
-in one epoch, and the node cannot contest it. It lowers the node's weight in selections, and never costs money.
+in one epoch, and the node cannot contest it. It lowers the node's weight in selections. From rules 11 on, if that majority
+also has most of the earned votes, the node misses the epoch as if it were off.
 Source: docs/spec/ledger.md, "Serving readers".
 """
 
@@ -11,8 +12,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.ledger import quorums
+from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.quorums import are_majority, seat_majority, unreadable_in
 from dds.ledger.records import EPOCHS, REFUSALS, STANDINGS, EpochRecord, Refusals, Standing, number_key
+from dds.ledger.rules.standing import is_gone, is_unreadable
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, mul_div_ceil
@@ -20,7 +25,7 @@ from dds.wire.ledger import ReportRefusals, Tx
 
 FALL_PART: Final = 8  # a refusal takes an eighth of the serving score: half of it in 5 epochs
 RISE_PART: Final = 64  # any other judged epoch restores 1/64 of the deficit: half of it in 44 epochs
-WITNESSES_MIN: Final = 2  # however small the committee, one witness is never enough
+WITNESSES_MIN: Final = quorums.WITNESSES_MIN  # released name
 
 
 def serving_ppm(standing: Standing) -> int:
@@ -43,6 +48,35 @@ def report_refusals(state: State, tx: Tx, body: ReportRefusals) -> None:
     votes = dict(before.votes)
     votes |= {node: votes.get(node, 0) + 1 for node in body.nodes}
     state.put(REFUSALS, key, Refusals(before.reported | bit, tuple(sorted(votes.items()))))
+    if state.rules >= Rules.V11:
+        unread = dict(record.unread)
+        unread |= {node: unread.get(node, 0) | bit for node in body.nodes}
+        state.put(EPOCHS, key, replace(record, unread=tuple(sorted(unread.items()))))
+
+
+def judge_reading(state: State, epoch: int, record: EpochRecord) -> tuple[set[int], set[int]]:
+    """Rules 11: count a judged epoch. Returns the nodes that were unreadable, and those whose recovery is disputed.
+
+    It takes a majority to end a finding, too. Otherwise one witness's restart could reset the wait for a replacement.
+    """
+    if state.rules < Rules.V11:
+        return set(), set()
+    named, found, doubted = dict(record.unread), unreadable_in(record), set()
+    for node, _, standing in [each for each in state.members() if each[2].unreadable or each[0].number in found]:
+        number, count = node.number, 0
+        if number in found:
+            is_known = is_unreadable(standing) or (standing.unreadable > 0 and not was_audited(record, number))
+            is_running = was_audited(record, number) and not standing.silent
+            if is_running or (is_known and not is_gone(standing, state.params)):  # or else it is just off
+                count = standing.unreadable + 1
+                detail = f"epoch {epoch}: {named[number].bit_count()} of {len(record.committee)} witnesses, {count} in a row"
+                state.emit("unreadable", node=number, detail=detail)
+        elif is_unreadable(standing) and number in named and not are_majority(record, record.reported & ~named[number]):
+            count = standing.unreadable
+            doubted.add(number)
+        if count != standing.unreadable:
+            state.put(STANDINGS, number_key(number), replace(standing, unreadable=count))
+    return found, doubted
 
 
 def close_refusals(state: State, epoch: int, record: EpochRecord, *, is_judged: bool) -> None:
@@ -52,11 +86,12 @@ def close_refusals(state: State, epoch: int, record: EpochRecord, *, is_judged: 
         state.delete(REFUSALS, number_key(epoch))
     if not is_judged:
         return
-    needed = max(WITNESSES_MIN, len(record.committee) // 2 + 1)
+    needed = seat_majority(record)
     refusing = {node: count for node, count in (said.votes if said else ()) if count >= needed}
     changing = [(node.number, each) for node, _, each in state.members() if each.refusing_ppm or node.number in refusing]
     for number, standing in changing:
-        is_down = state.rules >= Rules.V9 and (standing.missed_in_row > 0 or standing.absence is not None)
+        is_off = standing.missed_in_row > 0 and not standing.unreadable
+        is_down = state.rules >= Rules.V9 and (is_off or standing.absence is not None)
         if number in refusing and not is_down:
             after = standing.refusing_ppm + serving_ppm(standing) // FALL_PART
             detail = f"epoch {epoch}: {refusing[number]} of {len(record.committee)} witnesses could not read from it"

@@ -21,6 +21,7 @@ from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 
 VERDICT: Final = 10**6  # added to a counter per verdict
+UNREADABLE_EPOCHS_MIN: Final = 3  # in a row; a node that stops and starts again has signs of life in two
 
 # -- reading ----------------------------------------------------------------------------------------------------------------
 
@@ -61,8 +62,13 @@ def is_suspended(standing: Standing, params: Params, epoch: int) -> bool:
 
 
 def is_offline(standing: Standing, params: Params) -> bool:
-    """Rules 7: whether it has given no sign of life for too long (presence.py)."""
-    return standing.silent >= params.offline_epochs
+    """Whether for too long it has given no sign of life (rules 7, presence.py), or could not be read (rules 11)."""
+    return standing.silent >= params.offline_epochs or standing.unreadable >= params.offline_epochs
+
+
+def is_unreadable(standing: Standing) -> bool:
+    """Rules 11: whether the node runs, but readers cannot use it (serving.py)."""
+    return standing.unreadable >= UNREADABLE_EPOCHS_MIN
 
 
 def is_unavailable(standing: Standing, params: Params) -> bool:
@@ -163,6 +169,7 @@ def _judged(standing: Standing, params: Params, epoch: int, runs: tuple[Run, ...
         standing.is_paused,
         standing.absence,
         standing.past_absences,
+        standing.unreadable,
     )
 
 

@@ -23,7 +23,8 @@ from dds.ledger._outages import after_verdict
 from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require
 from dds.ledger.inventory import all_leaves
-from dds.ledger.quorums import are_quorum, has_most_votes, is_judged, quorum
+from dds.ledger.params import Params
+from dds.ledger.quorums import are_quorum, can_pass, has_most_votes, is_judged, passes_needed, quorum, voters_of
 from dds.ledger.records import (
     EPOCHS,
     EXCUSED,
@@ -45,7 +46,7 @@ from dds.ledger.rules.holding import end_due, release, release_unrebuilt
 from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import note_pause, tick
 from dds.ledger.rules.seats import cancel_lapse, count_absence, pay, reporters_of
-from dds.ledger.rules.serving import close_refusals
+from dds.ledger.rules.serving import close_refusals, judge_reading
 from dds.ledger.rules.slashing import Cause, take_bond
 from dds.ledger.rules.standing import is_rebuilding, record_miss, record_passes, standing_of
 from dds.ledger.state import State
@@ -89,6 +90,11 @@ def beacon_commitment(witness: bytes, secret: bytes) -> bytes:
     return tagged_hash(_COMMIT_TAG, witness, secret)
 
 
+def abstention(record: EpochRecord) -> bytes:
+    """Rules 11: the `passed` of a witness that the nodes could not reach. It is the bit after the epoch's last node."""
+    return (1 << record.node_count).to_bytes(record.node_count // 8 + 1, "little")
+
+
 def _record(state: State, epoch: int) -> EpochRecord | None:
     return state.find(EPOCHS, number_key(epoch)) if epoch >= 0 else None
 
@@ -127,7 +133,9 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
     require(number in record.committee, "not-a-witness", f"node {number} is not in the committee of epoch {body.epoch}")
     place = record.committee.index(number)
     require(not record.reported >> place & 1, "already-reported", f"node {number} has already reported on epoch {body.epoch}")
-    said = int.from_bytes(body.passed, "little")
+    abstains = state.rules >= Rules.V11 and body.passed == abstention(record)
+    passed = b"" if abstains else body.passed
+    said = int.from_bytes(passed, "little")
     require(
         said >> record.node_count == 0,
         "no-such-node",
@@ -141,15 +149,17 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
     after = replace(
         record,
         reported=record.reported | 1 << place,
-        passes=_with_votes(record.passes, body.passed, record.node_count),
+        abstained=record.abstained | abstains << place,
+        passes=_with_votes(record.passes, passed, record.node_count),
         losses=losses,
         commits=commits,
     )
     state.put(EPOCHS, number_key(body.epoch), after)
-    if record.panel_weight:
-        state.put(PASSED, _report_key(body.epoch, place), Page(body.passed.rstrip(b"\0")))
+    if record.panel_weight and not abstains:
+        state.put(PASSED, _report_key(body.epoch, place), Page(passed.rstrip(b"\0")))
     cancel_lapse(state, number)
-    detail = f"epoch {body.epoch}: {said.bit_count()} passed, {len(body.losses)} losses"
+    vote = "abstained" if abstains else f"{said.bit_count()} passed"
+    detail = f"epoch {body.epoch}: {vote}, {len(body.losses)} losses"
     state.emit("witness-report", node=number, detail=detail)
     for votes in found:
         if not is_rebuilding(standing_of(state, votes.node)):  # it has said so itself, and goes without the epoch's pay
@@ -240,12 +250,13 @@ def _mix(state: State, epoch: int) -> None:
     record = _record(state, epoch)
     if record is None or not record.revealed:
         return
-    told = [secret for at, secret in enumerate(record.commits) if record.revealed >> at & 1]
+    counted = _counted_reveals(state, epoch, record)
+    told = [secret for at, secret in enumerate(record.commits) if counted >> at & 1]
     state.set_chain(beacon_mix=tagged_hash(_MIX_TAG, state.chain.beacon_mix, number_key(epoch), *told))
     silent = [witness for at, witness in enumerate(record.committee) if record.commits[at] and not record.revealed >> at & 1]
     if not has_most_votes(record, record.revealed):
         return
-    if len(silent) <= len(told):
+    if len(silent) <= record.revealed.bit_count():
         ppm = state.params.no_reveal_bond_ppm
         reason = f"beacon secret of round {epoch} not revealed"
         for number in silent:
@@ -257,22 +268,43 @@ def _mix(state: State, epoch: int) -> None:
                 take_bond(state, state.node(number).operator, ppm, (), reason=reason, evidence=b"", node=number)
 
 
+def _counted_reveals(state: State, epoch: int, record: EpochRecord) -> int:
+    """Rules 11: a witness without an excuse left could withhold its secret for free, so that secret does not count.
+
+    That holds only while the others have most of the votes. Otherwise a few of them alone could choose the beacon.
+    """
+    if state.rules < Rules.V11:
+        return record.revealed
+    steady = sum(
+        1 << at
+        for at, number in enumerate(record.committee)
+        if record.revealed >> at & 1 and _earned_back(state, number, epoch) is not None
+    )
+    return steady if has_most_votes(record, steady) else record.revealed
+
+
 def _excuse(state: State, number: int, epoch: int) -> bool:
     """Rules 7: whether an unrevealed secret is forgiven as an outage; never if the witness reported while it was due.
 
     An operator earns one excuse per `excused_epochs` and can save `EXCUSES_SAVED_MAX`, because honest outages come in clusters.
+    From rules 11 on, an outage is forgiven without one too.
     """
     if state.rules < Rules.V7:
         return False
-    operator, following = state.node(number).operator, _record(state, epoch + 1)
+    following = _record(state, epoch + 1)
     if following is not None and number in reporters_of(following):
         return False
-    earned, period = state.find(EXCUSED, operator) or NumberOf(0), state.params.excused_epochs
-    earned_back = max(epoch, earned.number) + period
-    if earned_back > epoch + EXCUSES_SAVED_MAX * period:
-        return False
-    state.put(EXCUSED, operator, NumberOf(earned_back))
+    if (earned_back := _earned_back(state, number, epoch)) is None:
+        return state.rules >= Rules.V11
+    state.put(EXCUSED, state.node(number).operator, NumberOf(earned_back))
     return True
+
+
+def _earned_back(state: State, number: int, epoch: int) -> int | None:
+    """When the witness's operator would have all its excuses again if it used one now; None if it has none left."""
+    earned, period = state.find(EXCUSED, state.node(number).operator) or NumberOf(0), state.params.excused_epochs
+    earned_back = max(epoch, earned.number) + period
+    return None if earned_back > epoch + EXCUSES_SAVED_MAX * period else earned_back
 
 
 # -- epoch steps ------------------------------------------------------------------------------------------------------------
@@ -309,8 +341,11 @@ def _close(state: State, epoch: int) -> None:
         state.emit("epoch-unknown", detail=detail)
     elif not has_most_votes(record, record.reported):
         state.emit("epoch-unknown", detail=f"epoch {epoch} is unknown: its reports have at most half of the earned votes")
+    elif not is_judged(record, state.params):
+        detail = f"epoch {epoch} is unknown: {record.abstained.bit_count()} witnesses abstained, and too few others reported"
+        state.emit("epoch-unknown", detail=detail)
     else:
-        _judge(state, epoch, record, needed, _outweighed(record, bitmaps, needed))
+        _judge(state, epoch, record, _outweighed(record, bitmaps, state.params))
         if state.rules >= Rules.V9 and (verdicts := state.find(VERDICTS)) is not None:
             state.put(VERDICTS, b"", after_verdict(verdicts, epoch))
         if state.rules >= Rules.V10:
@@ -319,7 +354,7 @@ def _close(state: State, epoch: int) -> None:
             end_due(state, tick(state))
     if state.rules >= Rules.V7:
         count_absence(state, record)
-    state.put(EPOCHS, number_key(epoch), replace(record, passes=b"", losses=()))
+    state.put(EPOCHS, number_key(epoch), replace(record, passes=b"", losses=(), unread=()))
 
 
 def _take_bitmaps(state: State, epoch: int, record: EpochRecord) -> dict[bytes, int]:
@@ -332,31 +367,37 @@ def _take_bitmaps(state: State, epoch: int, record: EpochRecord) -> dict[bytes, 
     return bitmaps
 
 
-def _outweighed(record: EpochRecord, bitmaps: dict[bytes, int], needed: int) -> set[int]:
+def _outweighed(record: EpochRecord, bitmaps: dict[bytes, int], params: Params) -> set[int]:
     """Rules 10: the nodes whose verdict by seats, pass or miss, lacks most of the earned votes."""
 
     @cache
     def is_backed(said: tuple[int, ...]) -> bool:
         passing = sum(compress(bitmaps.values(), said))
-        return has_most_votes(record, passing if passing.bit_count() >= needed else record.reported & ~passing)
+        if passing.bit_count() >= passes_needed(record, params):
+            return can_pass(record, passing, params)
+        return has_most_votes(record, voters_of(record) & ~passing)
 
     by_node = zip_longest(*(_bits(each, record.node_count) for each in bitmaps), fillvalue=0)
     return {number for number, said in enumerate(by_node) if not is_backed(said)}
 
 
-def _judge(state: State, epoch: int, record: EpochRecord, needed: int, outweighed: set[int]) -> None:
+def _judge(state: State, epoch: int, record: EpochRecord, outweighed: set[int]) -> None:
     """Record a pass or miss for every audited node, except those that have been faulted meanwhile."""
     scale_ppm = state.chain.subsidy_scale_ppm
     lost = {votes.node for votes in record.losses if are_quorum(record, votes.votes, state.params)}
-    unpaid = lost | outweighed
+    unreadable, doubted = judge_reading(state, epoch, record)
+    failed = lost | unreadable
+    unpaid = failed | outweighed | doubted
+    needed = passes_needed(record, state.params)
     passes: list[int] = []
     missed: list[int] = []
     for node, had_leaves, votes in zip(state.nodes(), _bits(record.audited, record.node_count), record.passes, strict=False):
         if had_leaves and node.status != NodeStatus.FAULTED:
             (passes if votes >= needed and node.number not in unpaid else missed).append(node.number)
     record_passes(state, passes, epoch, scale_ppm)
-    disputed = _disputed(state, record, [number for number in missed if number not in lost], needed)
-    disputed |= outweighed.intersection(missed) - lost
+    full_quorum = quorum(state.params, len(record.committee))  # abstentions never make a miss easier
+    disputed = _disputed(state, record, [number for number in missed if number not in failed], full_quorum)
+    disputed |= outweighed.intersection(missed) - failed
     for number in missed:
         if number in disputed:
             detail = f"audit of epoch {epoch} disputed: {record.passes[number]} of {len(record.committee)} witnesses passed it"
@@ -379,7 +420,9 @@ def _disputed(state: State, record: EpochRecord, numbers: list[int], needed: int
     """
     if state.rules < Rules.V7:
         return set()
-    reports, majority = record.reported.bit_count(), min(needed, len(record.committee) // 2 + 1)
+    if not has_most_votes(record, voters_of(record)):
+        return set(numbers)
+    reports, majority = voters_of(record).bit_count(), min(needed, len(record.committee) // 2 + 1)
     return {number for number in numbers if reports - record.passes[number] < majority}
 
 

@@ -115,6 +115,9 @@ class Capping:
             raise _refusal()
         response = await route.handler(request)
         self._reserves.spend(purpose, reader, len(response.body))
+        now_ms = self.now_ms()
+        if purpose is not Purpose.OWN_UPKEEP and not self._reserves.admits(purpose, None, self.traffic.cap_bytes, now_ms):
+            self.traffic.note_spent_reserve(now_ms)
         return response
 
     async def _ticket(self, route: Route, request: Request) -> Response:

@@ -283,7 +283,8 @@ class Monitor(Part):
     def is_paused(self) -> bool:
         """Whether it could not or should not take a share, so that being selected would only delay a put or a repair."""
         is_full = self._has_problem("disk") or not self.offered_bytes
-        return self._node.stores and (is_full or bool(self.traffic.reached()) or self._is_shrinking)
+        is_capped = bool(self.traffic.reached()) or self.traffic.refuses_probes()
+        return self._node.stores and (is_full or is_capped or self._is_shrinking)
 
     def _must_tell_pause(self) -> bool:
         if (found := self._standing) is None:

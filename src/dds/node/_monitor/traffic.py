@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import date
 from typing import Final
 
 from dds.node.context import NodeContext
@@ -24,6 +25,7 @@ class Traffic:
         self._history = history
         self._free_bytes = 0  # read by strangers this month, as the history has it
         self._new_free_bytes = 0
+        self._spent_day: date | None = None
         self._sent = self._received = 0  # of the gates' counts, what the history has
         self.cap_bytes = self._earlier_bytes = self._until_ms = 0
 
@@ -50,7 +52,16 @@ class Traffic:
     def refuses_strangers(self) -> bool:
         return are_free_reads_spent(self._free_bytes + self._new_free_bytes, self.cap_bytes)
 
+    def note_spent_reserve(self, now_ms: int) -> None:
+        self._spent_day = day_of(now_ms)
+
+    def refuses_probes(self) -> bool:
+        """Whether strangers have also used up today's reserve. Witnesses excuse that only if the node pauses its intake."""
+        return self._spent_day is not None and self.refuses_strangers()
+
     def record(self, config: NodeConfig, now_ms: int) -> None:
+        if self._spent_day != day_of(now_ms):
+            self._spent_day = None
         self._history.add(now_ms, free_read_bytes=self._new_free_bytes)
         self._new_free_bytes = 0
         self._free_bytes = self._history.free_read_bytes(now_ms, config.traffic_reset_day)

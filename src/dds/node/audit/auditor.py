@@ -21,7 +21,8 @@ from itertools import groupby
 from typing import Final
 
 from dds.ledger.facts import Reader, each, was_audited
-from dds.ledger.records import EPOCHS, NODES, NUMBERS, number_key
+from dds.ledger.quorums import unreadable_in
+from dds.ledger.records import EPOCHS, NODES, NUMBERS, STANDINGS, number_key
 from dds.ledger.scans import challenge_of
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
@@ -40,6 +41,7 @@ from dds.runtime.workers import Worker
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.audit import STATEMENTS_MAX, AuditReply, LeafStatement, sign_answer
 from dds.wire.codec import decode, encode
+from dds.wire.ledger import Heartbeat
 from dds.wire.scan import SCAN_VERSION, ScanMessage, ScanReply
 from dds.wire.segment import EncodingRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
@@ -47,6 +49,7 @@ from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 SPREAD_PART: Final = 0.25  # of the epoch; answers start within it
 ANSWERS_UNTIL_PART: Final = 1.04  # no attempt begins later: witnesses close their round at 1.05
 HEALED_BY_PART: Final = 0.4  # of the epoch; how long a scan waits for damaged data to be rebuilt
+PUNCTUAL_PART: Final = 0.1  # of the epoch; a node that runs by then was there for the witnesses' probes
 ATTEMPTS_MAX: Final = 5
 FIRST_PAUSE_PART: Final = 0.02  # of the epoch, before retrying a witness; doubled each time
 WITNESSES_AT_ONCE: Final = 8
@@ -78,6 +81,7 @@ class Auditor:
         self._ledger, self._send, self._clock = ledger, send, EpochClock(ledger)
         self._send_scan = send_scan
         self.committee = Committee()
+        self._punctual_epoch: int | None = None  # the last
         self._scans = metrics.counter("dds_scans_total", "Scan openings sent to witnesses, by outcome.", "outcome")
         self._leaves = metrics.counter("dds_audit_leaves_total", "Challenged leaves, proven or omitted.", "what")
         self._pushed = metrics.counter("dds_audit_answers_total", "Answers to witnesses.", "outcome")
@@ -95,12 +99,28 @@ class Auditor:
         found = await look_up(self._ledger, lambda reader: _own_part(reader, self._key.public, epoch))
         if found is None:
             return
-        asked, witnesses = found
+        asked, witnesses, is_silent = found
+        ran_before = self._punctual_epoch == epoch - 1
+        if self._clock.seconds_until(epoch, PUNCTUAL_PART) > 0:
+            self._punctual_epoch = epoch
         self.committee.seat(witnesses)
         async with asyncio.TaskGroup() as group:
             group.create_task(self._answer(asked, witnesses))
             if asked.scan:
                 group.create_task(self._scan(asked, witnesses))
+            if is_silent and ran_before:
+                group.create_task(self._show_life(asked))
+
+    async def _show_life(self, asked: Asked) -> None:
+        """Rules 11: if witnesses could not read from this node although it ran, tell the ledger that it is not off."""
+        await self._clock.until(asked.epoch, SPREAD_PART)  # by then late reports have arrived
+        try:
+            (record,) = await self._ledger.find_many([(EPOCHS, number_key(asked.epoch - 1))])
+            if record is not None and asked.number in unreadable_in(record):
+                event(_log, logging.WARNING, "most witnesses cannot read from this node", epoch=asked.epoch - 1)
+                await self._ledger.submit(self._key, Heartbeat())
+        except DDSError as error:
+            event(_log, logging.WARNING, "a heartbeat was not sent", error=error)
 
     async def _answer(self, asked: Asked, witnesses: Sequence[NodeID]) -> None:
         await self._clock.until(asked.epoch, spread(asked.beacon, self._key.public) * SPREAD_PART)
@@ -208,14 +228,16 @@ def spread(beacon: bytes, node_id: bytes) -> float:
     return int.from_bytes(tagged_hash(b"dds/audit-spread/v1", beacon, node_id)[:4], "big") / (1 << 32)
 
 
-def _own_part(reader: Reader, node_id: bytes, epoch: int) -> tuple[Asked, list[NodeID]] | None:
-    """Return this node's challenge and the witnesses, or None if either is missing."""
+def _own_part(reader: Reader, node_id: bytes, epoch: int) -> tuple[Asked, list[NodeID], bool] | None:
+    """Return this node's challenge, the witnesses, and whether the ledger counts it as silent. None: it has no challenge."""
     mine, record = each(lambda: reader.find(NUMBERS, node_id), lambda: reader.find(EPOCHS, number_key(epoch)))
     if mine is None or record is None or not was_audited(record, mine.number):
         return None
     looks = [_node_look(reader, number) for number in record.committee]
-    asked, *members = each(lambda: challenge_of(reader, mine.number, epoch), *looks)
-    return None if asked is None else (asked, [NodeID(node.node_id) for node in members if node is not None])
+    own = partial(reader.find, STANDINGS, number_key(mine.number))
+    asked, standing, *members = each(lambda: challenge_of(reader, mine.number, epoch), own, *looks)
+    witnesses = [NodeID(node.node_id) for node in members if node is not None]
+    return None if asked is None else (asked, witnesses, standing is not None and standing.silent > 0)
 
 
 def _node_look(reader: Reader, number: int) -> Callable[[], object]:

@@ -100,7 +100,11 @@ class NodeAudits(Part):
     def probing(self, reach: Reach, period_s: int) -> Prober | None:
         """Return the prober, or None unless the node is a witness."""
         p = self._parts
-        return None if self.witness is None else Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics, p.learn)
+        if self.witness is None:
+            return None
+        prober = Prober(p.key, p.network, p.ledger, reach, period_s, p.metrics, p.learn)
+        p.client.watch_unreachable(prober.doubt, owner=prober)
+        return prober
 
     def locating(self, directory: Path, called_from: CalledFrom = lambda node: None) -> Locator | None:
         """Return the observer of locations, or None unless the node is a witness. `directory` may have an address database."""

@@ -20,7 +20,7 @@ from typing import Final, Protocol
 from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
-from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, UPGRADE, number_key
+from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, STANDINGS, UPGRADE, EpochRecord, number_key
 from dds.ledger.versions import Rules
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
@@ -36,10 +36,10 @@ from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.tasks import cancel_all
 from dds.runtime.workers import Worker
-from dds.transport.client import PeerClient
+from dds.transport.client import PROBE_PATH, PeerClient
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply
 from dds.wire.codec import decode
-from dds.wire.ledger import ReportRefusals
+from dds.wire.ledger import REFUSING_MAX, ReportRefusals
 from dds.wire.segment import FRAGMENT_RECORD_BYTES, FragmentRecord
 
 LEAVES_MAX: Final = 8  # per read
@@ -48,8 +48,10 @@ RECORD_BYTES_PER_S_MIN: Final = 1024  # an encoding record may be larger than th
 PROBES_AT_ONCE: Final = 16
 SPREAD_PART: Final = 0.6  # of the epoch; probes start within it
 REPORT_PART: Final = 0.8
+LATE_PART: Final = 0.15  # of the epoch; how much longer a report waits for probes that are still running
 WARM_UP_PART: Final = 24  # the first 1/N of a period, in which a witness still learns addresses
 DENIED_STATUS: Final = 451
+CAPPED_STATUS: Final = 503
 
 _log: Final = logging.getLogger("dds.probes")
 
@@ -77,6 +79,9 @@ class Prober(Part):
         self._clock, self._suspects, self._learn = EpochClock(ledger), Suspects(), learn
         self._probes: dict[int, asyncio.Task[None]] = {}
         self._first_epoch: int | None = None
+        self.rules = 0  # the ledger's, in the last epoch that it watched
+        self._is_warm = False
+        self._undialled: set[NodeID] = set()
         self._room = asyncio.Semaphore(PROBES_AT_ONCE)
         self._reads = metrics.counter("dds_probe_reads_total", "Reads from other nodes as an ordinary reader.", "outcome")
 
@@ -86,10 +91,16 @@ class Prober(Part):
     async def stop(self) -> None:
         await cancel_all(self._probes.values())
 
+    def doubt(self, node: NodeID) -> None:
+        """Record a failure to connect to a node, which is then probed in the next epoch."""
+        if len(self._undialled) < REFUSING_MAX:
+            self._undialled.add(node)
+
     async def _step(self, epoch: int) -> None:
         if self._first_epoch is None:
             self._first_epoch = epoch
         period = max(1, round(self._period_s / self._clock.epoch_s))
+        self._is_warm = epoch > self._first_epoch
         await self._watch(epoch, period if epoch >= self._first_epoch + period // WARM_UP_PART else None)
 
     async def _watch(self, epoch: int, period_epochs: int | None) -> None:
@@ -97,17 +108,35 @@ class Prober(Part):
         record, said, own, upgrade = await self._ledger.find_many([*keys, (UPGRADE, b"")])
         if upgrade is None or upgrade.version < Rules.V7 or record is None or own is None:
             return
+        self.rules = upgrade.version
         self._suspects.hear([] if said is None else [number for number, _ in said.votes], epoch)
         numbers = range(record.node_count) if own.number in record.committee else ()
-        audited = [number for number in numbers if number != own.number and was_audited(record, number)]
+        watched = [number for number in numbers if number != own.number and was_audited(record, number)]
+        doubted: list[int] = []
+        if numbers and self.rules >= Rules.V11:
+            doubted = await self._doubted()
+            watched += [number for number in await self._still_unreadable(record) if number != own.number]
         self._probes = {number: task for number, task in self._probes.items() if not task.done()}
-        for number in self._suspects.due(audited, epoch, period_epochs, secrets.token_bytes(32)):
+        for number in self._suspects.due(watched, epoch, period_epochs, secrets.token_bytes(32), doubted):
             if number not in self._probes:
                 self._probes[number] = asyncio.create_task(self._probe_within(epoch, number))
         if self._probes:
             await self._clock.until(epoch, REPORT_PART)
-        if refusing := [number for number in self._suspects.report() if number in audited]:
+            await asyncio.wait(self._probes.values(), timeout=LATE_PART * self._clock.epoch_s)
+        if refusing := [number for number in self._suspects.report() if number in watched]:
             await self._ledger.submit(self._key, ReportRefusals(epoch, refusing))
+
+    async def _doubted(self) -> list[int]:
+        wanted = [(NUMBERS, node) for node in sorted(self._undialled)]
+        self._undialled.clear()
+        found = await self._ledger.find_many(wanted) if wanted else []
+        return [each.number for each in found if each is not None]
+
+    async def _still_unreadable(self, record: EpochRecord) -> list[int]:
+        """The suspects that have lost their shares. They get no new ones until they can be reached."""
+        idle = sorted(each for each in self._suspects.numbers() if each < record.node_count and not was_audited(record, each))
+        found = await self._ledger.find_many([(STANDINGS, number_key(each)) for each in idle]) if idle else []
+        return [number for number, standing in zip(idle, found, strict=True) if standing is not None and standing.unreadable]
 
     async def _probe_within(self, epoch: int, number: int) -> None:
         await self._clock.until(epoch, secrets.SystemRandom().uniform(0, SPREAD_PART))
@@ -128,21 +157,46 @@ class Prober(Part):
             if entry is None:  # the ledger was restored to before it joined
                 return Read(Outcome.UNKNOWN)
             found = await self._choose(number)
-            await locate(self._learn, entry.node_id)
-            clients = [self._reach.stranger(entry.node_id) for _ in range(3)]
         except DDSError:
             return Read(Outcome.UNKNOWN)
-        if found is None:
+        if found is None and self.rules < Rules.V11:
             return Read(Outcome.UNKNOWN)
-        node, (target, facts) = NodeID(entry.node_id), found
+        node = NodeID(entry.node_id)
         try:
-            return Read(await self._read_target(node, target, facts, clients))
+            await locate(self._learn, node)
+            clients = [self._reach.stranger(node) for _ in range(3)]
+        except DDSError as error:  # no reader finds its address either, unless this witness has only just started
+            is_lost = isinstance(error, PeerUnreachable) and self.rules >= Rules.V11 and self._is_warm
+            return Read(Outcome.FAILED if is_lost else Outcome.UNKNOWN)
+        try:
+            return Read(await (self._greet(node, clients[0]) if found is None else self._read_target(node, *found, clients)))
         except (DDSError, TimeoutError) as error:
-            if isinstance(error, LocalError) or (isinstance(error, PeerUnreachable) and self._reach.lacks_way_to(node)):
+            if await self._is_excused(number, node, error):
                 return Read(Outcome.UNKNOWN)
             event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             is_denied = isinstance(error, PeerRefused) and error.status == DENIED_STATUS
-            return Read(Outcome.DENIED if is_denied else Outcome.FAILED, target.segment_id)
+            return Read(Outcome.DENIED, found[0].segment_id) if is_denied and found else Read(Outcome.FAILED)
+
+    async def _is_excused(self, number: int, node: NodeID, error: Exception) -> bool:
+        """Whether a failure says nothing against the node. A node declares its traffic cap by pausing its intake."""
+        if isinstance(error, LocalError):
+            return True
+        if self.rules < Rules.V11:
+            return isinstance(error, PeerUnreachable) and self._reach.lacks_way_to(node)
+        if not (isinstance(error, PeerRefused) and error.status == CAPPED_STATUS):
+            return False
+        try:
+            (standing,) = await self._ledger.find_many([(STANDINGS, number_key(number))])
+        except DDSError:
+            return True
+        return standing is not None and standing.is_paused
+
+    async def _greet(self, node: NodeID, client: PeerClient) -> Outcome:
+        """A node without fragments only has to answer."""
+        with suppress(PeerRefused):
+            async with asyncio.timeout(REQUEST_S_MAX), client:
+                await client.get(node, PROBE_PATH, max_bytes=SEGMENT_REPLY_BYTES_MAX, timeout_s=REQUEST_S_MAX)
+        return Outcome.SERVED
 
     async def _choose(self, number: int) -> Found | None:
         look = partial(target_at, number=number, point=secrets.randbits(128))

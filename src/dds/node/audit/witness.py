@@ -18,13 +18,14 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, assert_never
 
 from dds.ledger.facts import Reader, each, was_audited
-from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, EpochRecord, number_key
-from dds.ledger.rules.witnesses import REVEAL_DELAY, beacon_commitment
+from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, OPERATORS, UPGRADE, EpochRecord, number_key
+from dds.ledger.rules.witnesses import REVEAL_DELAY, abstention, beacon_commitment
+from dds.ledger.versions import Rules
 from dds.ledger_client.watch import EpochClock, LedgerPort, NodeKeys, look_up
 from dds.node.audit.auditor import spread
 from dds.node.audit.challenges import Challenges
@@ -196,7 +197,25 @@ class Witness:
         finally:
             self._watches.pop(epoch, None)
             await cancel_all(() if watch is None else watch.tasks)
-        await self._report(epoch, watch.vote if watch is not None else None)
+        await self._report(epoch, None if watch is None else await self._vote(watch))
+
+    async def _vote(self, watch: _Watch) -> Vote | None:
+        """A witness that the nodes cannot reach knows nothing of their proofs. The losses that it found itself still count."""
+        if watch.vote is None or not watch.machine.has_unheard():
+            return watch.vote
+        while True:  # a retry of the whole watch would be too late to vote
+            try:
+                passed = await look_up(self._ledger, partial(_abstention, node_id=self._key.public, machine=watch.machine))
+                break
+            except DDSError as error:
+                event(_log, logging.WARNING, "a vote cannot be completed", epoch=watch.machine.epoch, error=error)
+            if self._clock.seconds_until(watch.machine.epoch + 1, REPORT_UNTIL_PART) <= 0:
+                return None
+            await self._clock.pause()
+        if passed is None:
+            return watch.vote
+        event(_log, logging.WARNING, "other nodes cannot reach this witness, so it abstains", epoch=watch.machine.epoch)
+        return replace(watch.vote, passed=passed)
 
     async def _open(self, epoch: int) -> _Watch | None:
         """Returns None if this node is not on the epoch's committee."""
@@ -371,6 +390,18 @@ def _seat_in(reader: Reader, *, node_id: bytes, epoch: int) -> EpochRecord | Non
     """Return the epoch's record if the node is on its committee."""
     mine, record = each(lambda: reader.find(NUMBERS, node_id), lambda: reader.find(EPOCHS, number_key(epoch)))
     return record if mine is not None and record is not None and mine.number in record.committee else None
+
+
+def _abstention(reader: Reader, *, node_id: bytes, machine: AuditRound) -> bytes | None:
+    """Return the bitmap with which the witness abstains, or None if it votes."""
+    upgrade, mine = each(lambda: reader.find(UPGRADE), lambda: reader.find(NUMBERS, node_id))
+    if upgrade is None or upgrade.version < Rules.V11 or mine is None:
+        return None
+    node, record = each(lambda: reader.find(NODES, number_key(mine.number)), partial(_epoch_record, reader, machine.epoch))
+    operator = None if node is None else reader.find(OPERATORS, node.operator)
+    if record is None or operator is None or not machine.is_cut_off(operator.nodes):
+        return None
+    return abstention(record)
 
 
 def _report_state(reader: Reader, *, node_id: bytes, epoch: int, secret_of: Callable[[int], bytes]) -> tuple[bool, bytes]:

@@ -19,7 +19,7 @@ from typing import Final
 
 from dds.ledger.danger import is_awaited
 from dds.ledger.params import Params
-from dds.ledger.quorums import are_quorum, quorum
+from dds.ledger.quorums import is_judged, passes_needed, unreadable_in
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
 from dds.ledger.versions import Rules
 from dds.protocol.repair.health import Member, member_of
@@ -53,13 +53,14 @@ class Absences:
         """Take in one epoch's votes. `record` is None if the epoch was already closed, which discards its votes."""
         if len(self.members) > MEMBERS_MAX:
             self.members = {}
-        if record is None or not are_quorum(record, record.reported, params):
+        if record is None or not is_judged(record, params):
             self._deaf_epochs, self._passed = self._deaf_epochs + 1, set()
             self._wants_all |= self._deaf_epochs % max(1, params.down_epochs) == 0
             return
-        needed = quorum(params, len(record.committee))
+        needed = passes_needed(record, params)
         audited = {8 * at + bit for at, byte in enumerate(record.audited) if byte for bit in range(8) if byte >> bit & 1}
         passed = {number for number, votes in enumerate(record.passes) if votes >= needed} & audited
+        passed -= unreadable_in(record)
         self._wants_all, self._deaf_epochs = False, 0
         self._suspects = set(range(record.node_count)) - passed
         self._long_gone &= audited - passed

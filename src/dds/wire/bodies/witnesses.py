@@ -32,7 +32,7 @@ class WitnessReport(Body, frozen=True, tag=80):
     """A witness's one report per epoch: the results of the audits of `epoch`, and its contribution to the beacon."""
 
     epoch: Epoch  # the audited epoch
-    passed: Bitmap  # the nodes that proved every challenged leaf
+    passed: Bitmap  # the nodes that proved every challenged leaf; rules 11: only the bit after the last node abstains
     losses: Annotated[list[LossFound], Meta(max_length=BATCH_MAX)]  # strictly ascending; each was rechecked
     commit: Annotated[bytes, Meta(max_length=32)]  # SHA-256 commitment of the secret for the present epoch's round; or empty
     reveal: Annotated[bytes, Meta(max_length=32)]  # the secret of the last round; or empty
