@@ -15,9 +15,10 @@ from dds.harness import simulate
 from dds.harness.sim import tester
 from dds.harness.sim.tester._outcomes import check_refusal, rarely_successful
 from dds.harness.sim.tester.history import Violation
+from dds.harness.sim.tester.lines import LINE_FAULTS, drawn_lines
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.run import ERRAND_SEEDS, prelude_of
+from dds.harness.sim.tester.run import ERRAND_SEEDS, THEMES, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -109,6 +110,18 @@ def test_any_200_consecutive_seeds_play_each_prelude_twice():
     for first in range(ERRAND_SEEDS):
         played = Counter(prelude.name for seed in range(first, first + 200) if (prelude := prelude_of(seed)))
         assert min(played[name] for name in PRELUDES) >= 2
+
+
+def test_200_seeds_draw_each_fault_of_home_lines():
+    seeds = [seed for seed in range(200) if not (THEMES[seed % len(THEMES)] or prelude_of(seed))]
+    drawn = Counter(kind for seed in seeds for kind in drawn_lines(seed, is_theme=True).kinds)
+    assert min(drawn[kind] for kind in LINE_FAULTS) >= 2
+
+
+def test_nodes_on_home_lines_are_read_or_else_replaced():
+    faults = [f"--fault={each}" for each in LINE_FAULTS]
+    done = sim("--seed", "1", "--nodes", "5", "--steps", "1", "--feature", "objects", *faults)
+    assert done.returncode == exits.OK and "unreadable holders replaced" in done.stdout, done.stdout + done.stderr
 
 
 def test_servers_that_read_their_index_on_demand_keep_every_promise():

@@ -24,6 +24,7 @@ from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.changes import NODES_MAX
 from dds.harness.sim.tester.errands import ERRANDS
 from dds.harness.sim.tester.forwarding import FORWARDED_PUT
+from dds.harness.sim.tester.lines import LINE_FAULTS
 from dds.harness.sim.tester.long_work import LONG_WORK
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
@@ -89,7 +90,11 @@ def main(argv: Sequence[str] | None = None) -> int:
         help="use these features in every run",
     )
     parser.add_argument(
-        "--fault", action="append", choices=[*FAULTS, *MORE_FAULTS], default=[], help="use these kinds of fault in every run"
+        "--fault",
+        action="append",
+        choices=[*FAULTS, *MORE_FAULTS, *LINE_FAULTS],
+        default=[],
+        help="use these kinds of fault in every run",
     )
     parser.add_argument(
         "--check", action="append", choices=("renewals", "quotes"), help=argparse.SUPPRESS

@@ -59,7 +59,7 @@ class Faults:
     def is_healthy(self) -> bool:
         """Whether no operation has an excuse to fail."""
         is_whole = not (self.damaged or self.rollbacks or self.has_changed) and all(each.is_up for each in self._world.nodes)
-        return self.is_over and is_whole and self._world.scheduler.now_s > self._settled_s
+        return self.is_over and is_whole and not self.out and self._world.scheduler.now_s > self._settled_s
 
     def later(self, undo: Undo) -> None:
         self._pending.append((self._step + self._random.randint(1, STEPS_MAX), undo))
@@ -86,13 +86,18 @@ class Faults:
             self._note(f"{_names(hosts)}: back to normal")
 
         self.out.update(hosts)
-        self._blame(hosts)
+        self.blame(hosts)
         self.later(back)
 
-    def blame_all(self) -> None:
-        self._blame(self._world.nodes)
+    def lose_sight_of(self, hosts: list[Host]) -> None:
+        """They count as out until the caller has seen a reader fetch from them."""
+        self.out.update(hosts)
+        self.blame(hosts)
 
-    def _blame(self, hosts: list[Host]) -> None:
+    def blame_all(self) -> None:
+        self.blame(self._world.nodes)
+
+    def blame(self, hosts: list[Host]) -> None:
         for host in hosts:
             self.ever_struck.setdefault(host, self._world.scheduler.now_s)
 
@@ -104,7 +109,7 @@ class Faults:
 
         self._note(what)
         self.disturbances += 1
-        self._blame(self._world.nodes)
+        self.blame(self._world.nodes)
         self.later(over)
 
     def sound_nodes(self) -> list[Host]:
@@ -254,7 +259,7 @@ class Faults:
 
     def damage(self, hosts: list[Host]) -> None:
         self.damaged.update(hosts)
-        self._blame(hosts)
+        self.blame(hosts)
 
     def _any(self, hosts: list[Host]) -> list[Host]:
         return self._random.sample(hosts, min(1, len(hosts)))

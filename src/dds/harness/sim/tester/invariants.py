@@ -52,6 +52,11 @@ class Invariants:
 
         setattr(EmbeddedEngine, "_commit", checked)  # noqa: B010 - mypy refuses the assignment
 
+    @property
+    def replica(self) -> Replica:
+        """The host's state. The ledger must be running."""
+        return self._replica
+
     def segments(self) -> list[Segment]:
         """The paid segments. The ledger must be running."""
         found = (decode(value, Segment) for key, value in self._replica.store.entries() if key.startswith(SEGMENTS.prefix))

@@ -37,6 +37,7 @@ from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
 from dds.harness.sim.tester.lifetimes import Lifetimes
+from dds.harness.sim.tester.lines import LINE_FAULTS, LINE_NODES, SHORT_WAITS, Lines, drawn_lines, named_lines
 from dds.harness.sim.tester.long_work import LONG_REBUILD, LONG_WORK, long_rebuild, put_jobs
 from dds.harness.sim.tester.mishaps import Mishaps
 from dds.harness.sim.tester.objects import Objects
@@ -194,6 +195,11 @@ class Run:
         self._prelude = prelude_of(seed) if self._is_unguided else PRELUDES.get(options.story)
         if options.story in ERRANDS:
             self._errand = options.story
+        self._lines = named_lines(seed, options.faults)
+        if self._is_unguided:
+            self._lines = drawn_lines(seed, is_theme=not (self._theme or self._prelude))
+        if self._lines.is_certain and self._is_unguided:
+            self._errand = None
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -241,7 +247,7 @@ class Run:
             and random.random() < LONG_CHANCE
         )
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
-        if (self._is_watched or self._prelude) and not (is_long or self._options.steps):
+        if (self._is_watched or self._prelude or self._lines.is_certain) and not (is_long or self._options.steps):
             steps //= 2
         steps -= THEME_STEPS * bool(self._theme)
         if world.archives:  # the other steps take every node for a storage node
@@ -280,7 +286,9 @@ class Run:
             await self._reading.check(user, must_succeed=True)
         if self._reading.is_all_sound and self._rules >= Rules.V8 and all(each.is_up for each in world.nodes):
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
-            if "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
+            if self._lines.is_certain:
+                await self._home_lines(invariants, operations)
+            elif "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
             elif story == THEFT or self._draws_theft():
                 theft = Theft(users, self._faults, invariants, self._reading, buckets, uploads)
@@ -291,6 +299,8 @@ class Run:
                 await disasters.stated_losses()
             elif story == FORWARDED_PUT or (self._is_unguided and users.stream(FORWARDED_PUT).random() < FORWARDED_PUT_CHANCE):
                 await forwarded_put(users)
+            elif self._lines.kinds and len(world.nodes) <= AUDITED_DAY_NODES_MAX and not world.archives:
+                await self._home_lines(invariants, operations)
             elif story in LONG_WORK or (self._is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
                 await self._long_work(story or users.stream("long work").choice(LONG_WORK), invariants)
         invariants.check_sums()
@@ -299,6 +309,10 @@ class Run:
         is_plain = self._rules >= Rules.V10 and self._prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
         is_possible = self._is_unguided and is_plain and self._users.all[0].is_backed_up and not self._changes.has_new_prices
         return is_possible and self._users.stream(THEFT).random() < THEFT_CHANCE
+
+    async def _home_lines(self, invariants: Invariants, operations: Sequence[Step]) -> None:
+        lines = Lines(self._lines, self._users, self._faults, invariants, self._payments, is_strict=self._rules == NEWEST)
+        await lines.play(partial(self._round, THEME_STEPS, operations, []), self._reading)
 
     async def _long_work(self, story: str, invariants: Invariants) -> None:
         has_plain_disks = not (self._has_chores or self._prelude or "lost-disks" in self._kinds)
@@ -321,6 +335,9 @@ class Run:
             self._features = [each for each in self._features if each != self._prelude.excludes]
         self._chosen_chore = next((each for each in (options.story, self._theme) if each in CHORES["objects"]), "")
         by_chance = not (options.story or options.steps or options.features) and self._users.aside(CHORES_CHANCE)
+        if self._lines.is_certain:
+            self._kinds = [each for each in options.faults if each not in LINE_FAULTS]
+            by_chance = False
         self._has_chores = bool(self._chosen_chore) or "chores" in self._kinds or by_chance
         if "small-segments" in self._features:
             use_small_segments(self._world.history)
@@ -361,7 +378,7 @@ class Run:
             await self._begin(step)
         await world.drain()
         await self._faults.end()
-        world.history.note("all faults are over")
+        world.history.note("the steps are over" if self._faults.out else "all faults are over")
         await self._quiet_point(with_audit=True)
 
     async def _chore(self, invariants: Invariants, meanwhile: Step) -> None:
@@ -398,6 +415,10 @@ class Run:
             rules = self._rules = NEWEST
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         params: dict[str, int] = {}
+        if self._lines.is_audited:
+            nodes = world.witnesses = self._options.nodes or LINE_NODES
+            world.operators = 0
+            params |= {} if self._kinds else SHORT_WAITS  # the other faults assume production's periods
         if (prelude := self._prelude) is not None:
             nodes = prelude.nodes + prelude.archives
             world.archives = prelude.archives
@@ -408,6 +429,7 @@ class Run:
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
         may_watch = users.variety is not None and nodes <= WATCHED_NODES_MAX and "expiry" not in self._kinds
+        may_watch &= not self._lines.is_certain
         is_wanted = self._options.watches_dates or (may_watch and users.stream("dates").random() < WATCHED_CHANCE)
         self._is_watched = is_wanted and rules == NEWEST and prelude is None
         if self._has_chores or self._is_watched:

@@ -155,6 +155,7 @@ class World:
         self.nodes: list[Host] = []  # in the order of their creation
         self.founding_nodes = 0
         self.operators = 0  # that share the founding nodes; 0: each has its own
+        self.witnesses = 0  # so many of the first nodes; 0: WITNESSES
         self.archives = 0  # of the founding nodes, the last so many are archive nodes
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
         self.steps_begun = self.steps_running = 0
@@ -208,7 +209,7 @@ class World:
         self.nodes.append(host)
         private_directory(host.home.root)
         key = load_or_create_key(private_directory(host.home.node.root) / host.home.node.key_file.name)
-        roles: tuple[Role, ...] = ("ssn", "witness") if number < WITNESSES else ("ssn",)
+        roles: tuple[Role, ...] = ("ssn", "witness") if number < (self.witnesses or WITNESSES) else ("ssn",)
         if self.founding_nodes - self.archives <= number < self.founding_nodes:
             roles = ("asn",)
         labels = host.machine.region, self.operator_of(number), f"subnet-{number}"
@@ -393,11 +394,13 @@ class World:
         for listener in self.on_leap:
             listener()
 
-    async def pass_epochs(self, count: int) -> None:
-        """Pass epochs, including their audits."""
+    async def pass_epochs(self, count: int, *, awake_s: float = 0.0) -> None:
+        """Pass epochs, including their audits. `awake_s`: further run time at each stop."""
         for _ in range(count):
             for part in EPOCH_STOPS:
                 await self.leap((part * HOUR_S - self.scheduler.now_s) % HOUR_S)
+                if awake_s:
+                    await asyncio.sleep(awake_s)
 
     async def _until_quiet(self) -> None:
         for _ in range(QUIET_TRIES_MAX):
