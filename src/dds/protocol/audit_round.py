@@ -39,6 +39,7 @@ RECHECKED_NODES_MAX: Final = 256  # per epoch; every witness picks the same ones
 RECHECKED_LEAVES_MAX: Final = 8  # per node
 ACCUSATIONS_MAX: Final = 16  # per epoch
 HEARD_WHILE_CUT_OFF_MAX: Final = 1  # nodes of other operators; one may be behind the same router
+NO_LEAF: Final = Target(b"", 0, 0, 0)  # the recheck of a challenge with only rooms or scans; any reply counts as HELD
 
 
 class LeafOutcome(Enum):
@@ -407,6 +408,8 @@ class AuditRound:
     def _recheck(self, node: _Node) -> Iterator[Effect]:
         if node.asked is not None and (missing := node.missing()):
             yield Recheck(node.asked, missing[:RECHECKED_LEAVES_MAX])
+        elif node.asked is not None and not node.heard:  # or a witness that is cut off from such nodes would never know it
+            yield Recheck(node.asked, (NO_LEAF,))
 
     def _looked_again(self, event: Rechecked) -> Iterator[Effect]:
         if not self._closed:

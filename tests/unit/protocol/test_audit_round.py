@@ -11,6 +11,7 @@ from dds.proofs.challenge import Target
 from dds.proofs.evidence import INVALID_ANSWER
 from dds.protocol.audit_round import (
     MESSAGES_PER_NODE_MAX,
+    NO_LEAF,
     RECHECKED_LEAVES_MAX,
     RECHECKED_NODES_MAX,
     WAITING_MAX,
@@ -283,3 +284,11 @@ def test_a_witness_abstains_only_if_it_reaches_nodes_and_nearly_none_reaches_it(
         found = LeafOutcome.HELD if number < heard + reached else LeafOutcome.OFFLINE
         machine.step(Rechecked(bytes([number]), ((TARGETS[0], found),)))
     assert machine.is_cut_off(own) == abstains
+
+
+def test_a_witness_learns_that_it_is_cut_off_also_from_a_challenge_without_leaves() -> None:
+    machine = a_round(derived=False)
+    machine.step(Derived(HOLDER.public, asked := ONE.asked(())))
+    assert Recheck(asked, (NO_LEAF,)) in machine.step(RecheckDue())
+    machine.step(looked(LeafOutcome.HELD, NO_LEAF))
+    assert machine.is_cut_off(())

@@ -18,10 +18,11 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import RECORD_BYTES_MAX
 from dds.proofs.audit import Asked, statement_holds, statement_of
 from dds.proofs.challenge import SegmentFacts, Target, spot_of
-from dds.protocol.audit_round import LeafOutcome
-from dds.transport.client import PeerClient
+from dds.protocol.audit_round import NO_LEAF, LeafOutcome
+from dds.transport.client import PROBE_PATH, PeerClient
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, LeavesReply, SegmentReply
 from dds.wire.codec import decode
+from dds.wire.discovery import SIGNED_RECORD_BYTES_MAX
 from dds.wire.segment import EncodingRecord, FragmentRecord, decode_encoding
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed
 
@@ -37,6 +38,8 @@ class Rechecker:
 
     async def look_at(self, asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, LeafOutcome], ...]:
         """Check each target once. Skips the rest if the node is offline."""
+        if targets == (NO_LEAF,):
+            return ((NO_LEAF, await self._greet(NodeID(asked.node_id))),)
         found: list[tuple[Target, LeafOutcome]] = []
         for target in targets:
             held = await self.look(NodeID(asked.node_id), target, asked.segments[target.segment_id])
@@ -44,6 +47,14 @@ class Rechecker:
             if held is LeafOutcome.OFFLINE:
                 break
         return tuple(found)
+
+    async def _greet(self, node: NodeID) -> LeafOutcome:
+        try:
+            await locate(self._learn, node)
+            await self._client.get(node, PROBE_PATH, max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=TIMEOUT_S)
+        except DDSError:
+            return LeafOutcome.UNKNOWN
+        return LeafOutcome.HELD
 
     async def seek(
         self, node: NodeID, segment_id: bytes, index: int, stripes: Sequence[int], facts: SegmentFacts
