@@ -64,7 +64,7 @@ async def a_node_dies(world, slow_bytes_per_s, result):
     measured = (await v.dds(v.home, "stat", content))["measured_upload_bytes_per_s"]
     plan = await v.dds(v.home, "plan")
     assert HOME_BYTES_PER_S / 2 < measured <= HOME_BYTES_PER_S
-    assert plan["link_bytes_per_s"] == measured
+    assert HOME_BYTES_PER_S / 2 < plan["link_bytes_per_s"] < HOME_BYTES_PER_S  # the nodes keep measuring between commands
     assert "Mbit/s (measured)" in plan["assumptions"]
     assert "Mbit/s (measured)" in await text_of(world, v.home, "stat", content)
 
