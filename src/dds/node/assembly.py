@@ -24,11 +24,11 @@ from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
 from dds.node.keep.upkeep import StoreKeeper, pace_for
 from dds.node.part import Part
+from dds.node.pathfinder import Pathfinder
 from dds.node.peers.announcements import HoldingsAnnouncer
 from dds.node.peers.callers import Callers
 from dds.node.peers.dialback import DialbackHost
 from dds.node.peers.lan_peers import LanDiscovery
-from dds.node.peers.pathfinder import Pathfinder
 from dds.node.peers.provider_lists import ListSender
 from dds.node.peers.punching import PunchHost
 from dds.node.peers.reach import NodeReach

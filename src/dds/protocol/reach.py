@@ -1,6 +1,6 @@
 """How a node is reached: which address it adopts, whether it needs relays, whom it asks, and what its record lists.
 
-No I/O; node/peers/pathfinder.py asks the members. A family is an IP version, 4 or 6. Source: docs/spec/nat.md.
+No I/O; node/pathfinder.py asks the members. A family is an IP version, 4 or 6. Source: docs/spec/nat.md.
 """
 
 from __future__ import annotations

@@ -255,8 +255,8 @@ async def test_an_uploads_progress_is_what_the_node_has_received() -> None:
 
 @isolated
 async def test_irohs_unanswered_probes_of_other_addresses_do_not_end_a_quiet_path() -> None:
-    subprocess.run("ip link add name lan up type veth peer name far".split(), check=True)
-    subprocess.run("ip link set far up".split(), check=True)
+    subprocess.run(["ip", "link", "add", "name", "lan", "up", "type", "veth", "peer", "name", "far"], check=True)
+    subprocess.run(["ip", "link", "set", "far", "up"], check=True)
     subprocess.run(f"ip addr add {LAN_IP}/24 dev lan".split(), check=True)
     filter_udp(f"ip daddr {LAN_IP} drop")
     async with scene_at() as scene:

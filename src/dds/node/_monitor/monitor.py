@@ -30,8 +30,8 @@ from dds.node._monitor.outside import Outside
 from dds.node._monitor.traffic import Traffic
 from dds.node.context import NodeContext
 from dds.node.part import Part
+from dds.node.pathfinder import Pathfinder
 from dds.node.peers.dialback import DialbackHost
-from dds.node.peers.pathfinder import Pathfinder
 from dds.primitives.errors import DDSError, DiskFullError, LedgerRefused, UnavailableError
 from dds.primitives.text import counted
 from dds.primitives.units import MIB, human_bytes

@@ -12,8 +12,8 @@ import msgspec
 
 from dds.client._own_node import HEALTH_BYTES_MAX
 from dds.node.context import NodeContext
+from dds.node.pathfinder import Pathfinder
 from dds.node.peers.dialback import DialbackHost
-from dds.node.peers.pathfinder import Pathfinder
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.protocol._verdict import Finding, clock_findings

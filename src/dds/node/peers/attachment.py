@@ -1,6 +1,6 @@
 """A node's connection to one relay: it waits there for calls, and takes each on a new connection.
 
-pathfinder.py chooses the relays, and relay.py is the other side. Source: docs/spec/nat.md, "Relays".
+node/pathfinder.py chooses the relays, and relay.py is the other side. Source: docs/spec/nat.md, "Relays".
 """
 
 from __future__ import annotations

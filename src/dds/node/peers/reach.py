@@ -1,6 +1,6 @@
 """A node's addresses: configured, of its interfaces, mapped at the router, observed by members, and of its relays.
 
-Keeps the addresses of the node's record, and notices changes. pathfinder.py finds the observed ones and the relays,
+Keeps the addresses of the node's record, and notices changes. node/pathfinder.py finds the observed ones and the relays,
 port_keeper.py maps ports, and transport/iroh_link.py runs iroh.
 
 Source: docs/spec/discovery.md, "Addresses"; docs/spec/nat.md.

@@ -14,10 +14,11 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from ipaddress import ip_address
 from typing import Final
 
 from dds.node.part import Part
-from dds.node.reads.meter import address_block
+from dds.placement.subnet import subnet_label
 from dds.primitives.errors import LimitError, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import MIB
@@ -75,8 +76,8 @@ class Relay(Part):
         self._parts = parts
         self._nodes: dict[NodeID, _Attached] = {}
         self._tickets: dict[bytes, asyncio.Future[socket.socket]] = {}
-        self._calls: dict[asyncio.Task[None], tuple[NodeID, bytes]] = {}  # with the node and the caller's subnet
-        self._counts: Counter[bytes] = Counter()  # of calls, for both
+        self._calls: dict[asyncio.Task[None], tuple[NodeID, str]] = {}  # with the node and the caller's subnet
+        self._counts: Counter[NodeID | str] = Counter()  # of calls, for both
         self._is_stopped = False
         self.carried_bytes = 0
 
@@ -163,7 +164,7 @@ class Relay(Part):
             return True
         if opening.wanted is None or opening.wanted not in self._nodes:
             return False
-        node, subnet = opening.wanted, address_block(address)
+        node, subnet = opening.wanted, subnet_label(ip_address(address))
         if len(self._calls) >= ALL_CALLS_MAX or self._counts[node] >= CALLS_MAX or self._counts[subnet] >= CALLS_PER_SUBNET_MAX:
             connected.close()
             return True

@@ -1,7 +1,7 @@
 """Finds a way in for a node: an open port at the address that members observe, a port mapping, or relays.
 
 It asks members only when there is a doubt, so a node with an open port and a fixed address sends nothing. protocol/reach.py
-decides, and reach.py has the resulting addresses. Source: docs/spec/nat.md.
+decides, and peers/reach.py has the resulting addresses. Source: docs/spec/nat.md.
 """
 
 from __future__ import annotations
