@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import FormatError, IntegrityError, UnsupportedVersion
-from dds.wire import api, dialback, origin, retrieval
+from dds.wire import api, dialback, origin, punching, retrieval
 from dds.wire.codec import Message, decode, encode
 from dds.wire.dagcbor import decode_dag_cbor, encode_dag_cbor
 from dds.wire.manifest import Body, Manifest, Run, Section, SegmentRow, decode_manifest, decode_section, open_manifest
@@ -50,6 +50,7 @@ PARSERS: dict[str, Callable[[bytes], object]] = {
             *(retrieval.EdgeReadRequest, retrieval.ReadingTerms, retrieval.VoucherRequest),
             *(retrieval.PopularityRequest, retrieval.PopularityReply),
             *(dialback.DialbackRequest, dialback.DialbackReply, dialback.SelfTestRequest, dialback.SelfTestReply),
+            *(punching.PunchRequest, punching.PunchReply),
         )
     },
 }
