@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from tempfile import TemporaryDirectory
 
 import pytest
 
@@ -20,6 +21,7 @@ from dds.transport.limits import ClientLimits
 from dds.wire.discovery import NODE, SIGNED_RECORD_BYTES_MAX, open_record
 from tests.e2e.devnet_cli import wait_until
 from tests.e2e.node_process import NETWORK, NodeProcess
+from tests.support.isolated import isolated
 from tests.support.network.namespaces import HOME, WAN, Home, home_behind_router, missing
 from tests.support.patience import HANG_S
 
@@ -87,8 +89,9 @@ def test_a_router_that_was_restarted_maps_the_ports_again(home: Home) -> None:
             keeper.kill()
 
 
-async def test_a_node_that_cannot_be_dialled_is_reached_over_iroh_under_its_own_key(tmp_path: Path) -> None:
-    with NodeProcess(tmp_path / "node", iroh=True) as node:
+@isolated
+async def test_a_node_that_cannot_be_dialled_is_reached_over_iroh_under_its_own_key() -> None:
+    with TemporaryDirectory() as root, NodeProcess(Path(root, "node"), iroh=True) as node:
         node_id = NodeID(parse_id(node.state.id))
         async with node_client() as dialling:
             dialling.learn(node_id, [("127.0.0.1", int(node.state.address.rpartition(":")[2]))])
@@ -107,10 +110,11 @@ async def test_a_node_that_cannot_be_dialled_is_reached_over_iroh_under_its_own_
                 await link.stop()
 
 
-async def test_a_node_that_was_killed_and_is_back_is_reached_over_iroh_at_once(tmp_path: Path) -> None:
+@isolated
+async def test_a_node_that_was_killed_and_is_back_is_reached_over_iroh_at_once() -> None:
     (port,) = free_ports(1)
     quic_gives_up_s = 30.0
-    with NodeProcess(tmp_path / "node", iroh=True, iroh_port=port) as node:
+    with TemporaryDirectory() as root, NodeProcess(Path(root, "node"), iroh=True, iroh_port=port) as node:
         node_id = node.id
         async with node_client(ClientLimits(connect_timeout_s=0.6 * quic_gives_up_s)) as client:
             link = IrohLink(READER, lambda _: (f"127.0.0.1:{port}",))
