@@ -26,6 +26,7 @@ from dds.primitives.errors import ConfigError, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
+from dds.protocol.addresses import is_loopback
 from dds.transport.extras import install_hint
 from dds.transport.race import first_of
 
@@ -47,7 +48,8 @@ STREAMS_PER_CONNECTION_MAX: Final = 32
 CONNECTIONS_MAX: Final = 256  # concurrent incoming connections
 CONNECTIONS_PER_KEY_MAX: Final = 8  # the same, per key
 
-UNKNOWN_ADDRESS: Final = "0.0.0.0"  # noqa: S104 - of all callers that come through an iroh relay
+ANY_IPV4: Final = "0.0.0.0"  # noqa: S104 - as iroh binds by default
+UNKNOWN_ADDRESS: Final = ANY_IPV4  # of all callers that come through an iroh relay
 
 Address = tuple[str, int]
 Adopt = Callable[[socket.socket, str], None]  # as `PeerServer.adopt`
@@ -87,18 +89,27 @@ class IrohLink:
         Raises:
             ConfigError: the address or a relay cannot be used.
         """
-        iroh = self._iroh
-        builder = iroh.EndpointBuilder()
+        # iroh also binds the other IP version, and callers may switch to it. On a random port they would miss a restarted node.
+        other = ("127.0.0.1" if is_loopback(host) else ANY_IPV4) if ":" in host else "::1" if is_loopback(host) else "::"
+        with contextlib.suppress(self._iroh.IrohError):  # the machine may lack that version
+            self._endpoint = await self._bind([host, other], port)
+        try:
+            self._endpoint = self._endpoint or await self._bind([host], port)
+        except self._iroh.IrohError as error:
+            raise ConfigError(f"iroh cannot use {host}:{port} with {len(self._relays)} relays: {error}") from None
+
+    async def _bind(self, hosts: Sequence[str], port: int) -> iroh.Endpoint:
+        library = self._iroh
+        builder = library.EndpointBuilder()
         builder.apply_minimal()
         builder.secret_key(self._key.seed)
         builder.alpns([ALPN])
-        try:
-            mode = iroh.RelayMode.custom_from_urls(list(self._relays)) if self._relays else iroh.RelayMode.disabled()
-            builder.relay_mode(mode)
+        mode = library.RelayMode.custom_from_urls(list(self._relays)) if self._relays else library.RelayMode.disabled()
+        builder.relay_mode(mode)
+        for host in hosts:
             builder.bind_addr(f"[{host}]:{port}" if ":" in host else f"{host}:{port}")
-            self._endpoint = await builder.bind()
-        except iroh.IrohError as error:
-            raise ConfigError(f"iroh cannot use {host}:{port} with {len(self._relays)} relays: {error}") from None
+        endpoint: iroh.Endpoint = await builder.bind()
+        return endpoint
 
     @property
     def addresses(self) -> list[str]:
