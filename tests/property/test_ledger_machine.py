@@ -17,7 +17,7 @@ from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
 
-from dds.ledger import inventory
+from dds.ledger import inventory, quorums
 from dds.ledger.machine import RULES
 from dds.ledger.params import Params
 from dds.ledger.rules import (
@@ -31,7 +31,6 @@ from dds.ledger.rules import (
     settlement,
     sponsors,
     succession,
-    witnesses,
 )
 from dds.ledger.rules.funding import Paid
 from dds.primitives.errors import FormatError
@@ -197,7 +196,7 @@ PLANTED: list[tuple[Any, str, Any]] = [
     (emission, "released", _whole_budget),
     (retrieval, "_take", _nothing_taken),
     (inventory, "end_segment", _nothing_taken),
-    (witnesses, "quorum", lambda params, members: 1),
+    (quorums, "quorum", lambda params, members: 1),
     (rates, "_change_rate", _nothing_taken),
     (rates, "_owe", _nothing_taken),
     (rates, "subsidy", lambda params, pay, rules: pay),

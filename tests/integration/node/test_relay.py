@@ -6,6 +6,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 
+from dds.node.peers import attachment as attachment_module
 from dds.node.peers import relay as relay_module
 from dds.node.peers.attachment import Attachment
 from dds.node.peers.relay import Relay, RelayParts
@@ -138,7 +139,7 @@ async def test_a_client_hello_may_arrive_in_pieces():
         writer.close()
 
 
-async def test_a_relay_reaches_nothing_but_its_nodes(monkeypatch):
+async def test_a_relay_reaches_nothing_but_its_nodes():
     """No caller can make it open a connection: not to a registered member that has not asked, nor to any named address."""
     dialled = []
     async with relayed() as (relay, node, other), await asyncio.start_server(lambda *_: dialled.append(1), HOST) as service:
@@ -230,6 +231,18 @@ async def test_a_waiting_node_is_no_work_for_its_relay_and_is_dropped_when_it_ha
         assert relay.server.counters.requests_now == 0
         node.attached.cancel()
         await until(lambda: not relay.counts["nodes"])
+
+
+async def test_a_node_leaves_a_relay_at_which_it_cannot_take_calls(monkeypatch):
+    async def refuse(family, address):
+        raise ConnectionRefusedError
+
+    async with relayed() as (relay, node, _):
+        monkeypatch.setattr(attachment_module, "connect", refuse)
+        while not node.attached.done():
+            with pytest.raises(PeerUnreachable):
+                await read(node, relay.address, connect_timeout_s=0.1)
+        await node.attached
 
 
 async def test_a_relay_that_stops_ends_its_attachments():

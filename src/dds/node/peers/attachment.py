@@ -22,6 +22,7 @@ from dds.wire.relay import CALLS_MAX, RELAY_PATH, REPLY_BYTES_MAX, WAIT_S_MAX, C
 
 REPLY_S: Final = 8.0  # beyond the wait for a call
 CONNECT_S: Final = 5.0
+MISSED_CALLS_MAX: Final = 3  # in a row
 EMPTY_GAP_S: Final = 1.0  # between requests that bring no call, in case a relay does not let them wait
 
 Adopt = Callable[[socket.socket, str, NodeID], None]  # as `PeerServer.adopt`
@@ -37,6 +38,7 @@ class Attachment:
         self._relay = relay
         self._address = address
         self._adopt = adopt
+        self._missed = 0
         self._taking: set[asyncio.Task[None]] = set()
 
     async def open(self) -> None:
@@ -52,6 +54,8 @@ class Attachment:
         loop = asyncio.get_running_loop()
         try:
             while True:
+                if self._missed >= MISSED_CALLS_MAX:  # the relay has moved, and only the old connection still leads there
+                    raise PeerUnreachable("new connections to it fail", peer=id_text(self._relay))
                 next_s = loop.time() + EMPTY_GAP_S
                 try:
                     if not await self._poll(WAIT_S_MAX):
@@ -88,7 +92,9 @@ class Attachment:
                 connected = await connect(socket.AF_INET6 if ":" in self._address[0] else socket.AF_INET, self._address)
         except OSError as error:
             _log.debug("cannot take a call at %s: %s", id_text(self._relay), error)
+            self._missed += 1
             return
+        self._missed = 0
         try:
             await present_ticket(connected, call.ticket)
         except BaseException as error:
