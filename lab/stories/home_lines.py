@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from dds.placement.subnet import subnet_of
-from lab.checks import expect, health, read_back, store
+from lab.checks import doctor_failures, expect, health, read_back, store
 from lab.community import NETWORK, Community, found
 from lab.directories import checkout_copy
 from lab.directories import read_back as read_directory
@@ -93,6 +93,7 @@ def run_small(lab: Lab) -> None:
     early_invitation = community.invitation
     community.grow(closed := _closed_lines(lab, plain=1))
     _await_relays(closed, [founder])
+    _await_each([founder, closed[0]], "pass doctor", lambda host: not doctor_failures(host))
     stored = store(founder, "--class", "custom", "-k", 3, "-m", 1)
     _renumber(community, founder, closed[0])
     closed[1].power_off()

@@ -149,10 +149,13 @@ async def without_the_ledger(w):
     content = await stored(w, home)
     for node in w.nodes[:2]:  # the only open one is tested by those that it relays for
         assert any(not address.problem for each in await self_test(w, node) for address in each.reply.seen)
+    assert "one-relay" in [each["code"] for each in (await health(w, w.nodes[1]))["warnings"]]
     w.power_off(w.ledger)
     await w.nodes[0].daemon.stop()
+    await asyncio.sleep(10 * MINUTE_S)
+    assert any("no member relays" in each["found"] for each in (await health(w, w.nodes[1]))["problems"])
     await w.start(w.nodes[0]).started()
-    await asyncio.sleep(5 * MINUTE_S)
+    await asyncio.sleep(MINUTE_S / 2)
     w.connect(reader := w.new_host("reader"))
     assert (await health(w, w.nodes[0]))["relay"]["nodes"] == 3
     await ok(w, reader, "get", content, "-o", w.root / "copy")
@@ -161,9 +164,10 @@ async def without_the_ledger(w):
 async def nobody_relays(w):
     await village(w, 4)
     await w.put_behind_nat(w.nodes[3], is_forwarded=False, use_relays=False)
-    await asyncio.sleep(25 * MINUTE_S)
+    await asyncio.sleep(MINUTE_S / 2)
     found = await health(w, w.nodes[3])
-    assert found["reach"]["way"] == "closed" and "unreachable" in [each["code"] for each in found["problems"]], found
+    (problem,) = found["problems"]
+    assert (found["reach"]["way"], problem["code"]) == ("closed", "unreachable") and "use_relays" in problem["todo"]
 
 
 async def mute_relays(w):

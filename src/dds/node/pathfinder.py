@@ -48,6 +48,7 @@ SURVEY_GAP_S: Final = 15.0  # between surveys, which observers limit
 SURVEY_AGAIN_S: Final = 3600.0  # while a port is closed, in case it was opened
 RETRY_S_MIN: Final = 2.0  # while a relay is missing; doubled each time
 RETRY_S_MAX: Final = 300.0
+CUT_OFF_RETRY_S_MAX: Final = 15.0  # while it has no relay at all
 ASK_TIMEOUT_S: Final = 5.0
 MAPPING_WAIT_S: Final = 15.0  # of a self-test, for the router
 MEMBERS_TRIED_MAX: Final = 8  # in one search for observers or relays
@@ -114,11 +115,25 @@ class Pathfinder(Part):
         """The families in which some members cannot reach this node at all."""
         return self._missing() - {family for link in self._links.values() for family in link.by_family}
 
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether members have found every address of this node closed, and it has no relay nor the offer of one."""
+        reach = self._reach
+        is_tested = bool(reach.lines) and (reach.is_advertised_tested or not reach.advertised)
+        is_closed = is_tested and not any(each.open_at for each in reach.lines.values())
+        return is_closed and bool(self._missing()) and not self._links and not self._is_offered
+
+    @property
+    def relay_count(self) -> int:
+        return len(self._links)
+
     def _way(self) -> str:
         if self._links:
             return "relayed"
         if self._missing() and self._is_offered:
             return RELAY_OFFERED
+        if self.is_cut_off:
+            return "closed"
         if self._reach.is_mapped:
             return "mapped"
         if any(each.open_at for each in self._reach.lines.values()) or self._was_dialled():
@@ -160,7 +175,8 @@ class Pathfinder(Part):
             self._retry_s = RETRY_S_MIN
             return self._wait(max(SURVEY_AGAIN_S - self._since_survey_s(), RETRY_S_MIN) if self._reach.lines else None)
         pause_s = self._retry_s
-        self._retry_s = min(2 * pause_s, RETRY_S_MAX)
+        is_urgent = self.is_cut_off and self._node.config.use_relays
+        self._retry_s = min(2 * pause_s, CUT_OFF_RETRY_S_MAX if is_urgent else RETRY_S_MAX)
         return self._wait(pause_s)
 
     def _follow_peers(self) -> None:

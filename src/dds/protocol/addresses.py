@@ -10,7 +10,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
-from dds.wire.discovery import NodeRecord, parse_address
+from dds.wire.discovery import NodeRecord, parse_address, relays_of
 
 Address = tuple[str, int]
 
@@ -49,9 +49,9 @@ def dht_addresses(record: NodeRecord) -> list[Address]:
     """The addresses at which to try a node's DHT port.
 
     The record holds one DHT address, and older releases publish the bound one, often a wildcard. So the port is also tried on
-    every host at which the node is dialled.
+    every host at which the node is dialled. A relayed node has none: no relay carries UDP.
     """
-    if not record.dht:
+    if not record.dht or relays_of(record):
         return []
     named, port = parse_address(record.dht)
     hosts = dict.fromkeys([named, *(host for host, _ in dial_addresses(record))])

@@ -27,7 +27,7 @@ class Connectivity:
     def problems(self) -> list[Problem]:
         found = []
         if self.has_bootstrap and self.failing == self.peers:
-            todo = "check this machine's connection, and that `bootstrap` in node.toml names a running node"
+            todo = "unless the others are down, check this machine's connection and `bootstrap` in node.toml"
             found.append(Problem("no-peers", f"none of its {self.peers} peers answers", todo))
         elif knows_too_few(self.registered_known, self.registered):
             text = f"it is in contact with {self.registered_known} of {self.registered} other registered nodes"

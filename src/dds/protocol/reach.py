@@ -118,6 +118,11 @@ def needed_families(records: Iterable[NodeRecord]) -> frozenset[int]:
     return frozenset(6 if IPV6_ONLY_FEATURE in each.software else 4 for each in records)
 
 
+def sole_relays(records: Iterable[NodeRecord]) -> Counter[NodeID]:
+    """For each member, how many nodes have no other relay, and so fail with it."""
+    return Counter(relays[0] for relays in map(relays_of, records) if len(relays) == 1)
+
+
 def published(
     confirmed: Sequence[str], relayed: Sequence[Mapping[int, str]], missing: Collection[int], own: Sequence[str]
 ) -> list[str]:

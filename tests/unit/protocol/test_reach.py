@@ -2,6 +2,9 @@
 
 from msgspec.structs import replace
 
+from dds.apps.cli.admin.doctor_network import check_relays
+from dds.primitives.ids import short_id
+from dds.protocol.addresses import dht_addresses
 from dds.protocol.peers import FROM_DHT, PeerTable
 from dds.protocol.reach import (
     Line,
@@ -78,6 +81,18 @@ def test_a_record_lists_both_relays_in_every_missing_family_before_anything_unco
     assert published([], relays, {4, 6}, ["lan"]) == ["a4", "b4", "a6", "b6"]
     assert published(["own6"], relays, {4}, ["own6"]) == ["own6", "a4", "b4"]
     assert published(["line"], [], (), ["stale", "lan"]) == ["line", "stale", "lan"]
+
+
+def test_a_relayed_node_is_no_way_into_the_dht():
+    assert dht_addresses(record(1, OPEN, dht=OPEN)) == [(HERE, 4001)]
+    assert dht_addresses(record(1, OPEN, "192.168.1.2:4001", dht="192.168.1.2:4001", relays=[2])) == []
+
+
+def test_doctor_names_a_relay_on_which_nodes_depend_alone():
+    records = [record(1, OPEN), record(2, OPEN, relays=[1]), record(3, OPEN, relays=[1]), record(4, OPEN, relays=[1, 5])]
+    (check,) = check_relays(records)
+    assert check.grade == "warn" and f"2 nodes can be reached only through node {short_id(node_id(1))}" in check.found
+    assert check_relays(records[3:]) == []
 
 
 def test_relays_and_iroh_routes_share_a_field_that_older_releases_accept():

@@ -60,6 +60,7 @@ if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
     from dds.ledger_client.client import LedgerClient
     from dds.placement.selection import Candidate
     from dds.transport.iroh_link import IrohLink
+    from dds.wire.discovery import NodeRecord
 
 log = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
@@ -338,6 +339,9 @@ class Network:
 
     def software(self) -> dict[NodeID, str]:
         return {node: record.software for node, record in self._nodes.items()}
+
+    def records(self) -> list[NodeRecord]:
+        return list(self._nodes.values())
 
     def labels(self, node: NodeID) -> tuple[str, str]:
         """Return the node's declared (region, operator). An unknown node counts as its own region and operator."""

@@ -25,6 +25,7 @@ from dds.wire.discovery import READY_PATH
 
 OBSERVERS: Final = 3  # once the first has found something wrong
 TIME_TIMEOUT_S: Final = 5.0
+ADVERTISE: Final = "correct its address: dds node set --advertise HOST:PORT"
 
 
 class Outside:
@@ -35,6 +36,18 @@ class Outside:
         self.findings: dict[str, list[Finding]] = {}
         self.pathfinder: Pathfinder | None = None  # None: nobody needs to reach this node
         dialback.on_self_test = lambda seen: self.findings.update(self._judged(seen))
+
+    def present(self) -> dict[str, list[Finding]]:
+        """`findings`, corrected by what the pathfinder knows now."""
+        reach, pathfinder = self.findings.get("reach", []), self.pathfinder
+        if pathfinder is not None and pathfinder.is_cut_off:
+            reach = [self._unreachable()]
+        elif pathfinder is not None and not _fails(self.findings):
+            reach = list(map(self._family_closed, sorted(pathfinder.closed))) if "reach" in self.findings else []
+            if pathfinder.relay_count == 1:
+                text = "only one member relays for this node, which is unreachable while that one is down"
+                reach.append(Finding("one-relay", text, f"{self._open_port()}, or ask another member to", is_problem=False))
+        return self.findings | {"reach": reach}
 
     async def check(self) -> None:
         found = self._judged(await self._dialback.observe(1))
@@ -56,17 +69,27 @@ class Outside:
             return {}
         found = {"clock": clock_findings([skew_ms for skew_ms, _ in replies])}
         problems = [address.problem for _, reply in replies for address in reply.seen]
-        where, advertise = ", ".join(self._node.addresses()), "correct its address: dds node set --advertise HOST:PORT"
-        if self.pathfinder is None:
+        where = ", ".join(self._node.addresses())
+        if self.pathfinder is None or not all(problems):
             return found | {"reach": []}
-        if not all(problems):
-            return found | {"reach": list(map(self._family_closed, sorted(self.pathfinder.closed)))}
         if not all(each.startswith(NOT_TRIED) for each in problems):
-            todo = f"open TCP port {self._node.port()} in the firewall and forward it in the router, or {advertise}"
-            text = f"other nodes cannot connect to this one at {where}, and no member relays for it"
-            return found | {"reach": [Finding("unreachable", text, todo)]}
+            return found | {"reach": [self._unreachable()]}
         text = f"the node advertises {where}, but its connections come from another address and no peer has dialled it lately"
-        return found | {"reach": [] if self._node.peers.health()["reachable"] else [Finding("unreachable", text, advertise)]}
+        return found | {"reach": [] if self._node.peers.health()["reachable"] else [Finding("unreachable", text, ADVERTISE)]}
+
+    def _open_port(self) -> str:
+        return f"open TCP port {self._node.port()} in the firewall and forward it in the router"
+
+    def _unreachable(self) -> Finding:
+        config = self._node.config
+        text = f"other nodes cannot connect to this one at {', '.join(self._node.addresses())}"
+        todo = f"{self._open_port()}, or {ADVERTISE}" if config.advertised else self._open_port()
+        if config.ledger and config.use_relays:
+            text += ", and no member relays for it"
+            todo = f"ask the members with an open port whether their nodes run and have traffic left; or {todo}"
+        elif config.ledger:
+            todo = f"remove `use_relays = false` from node.toml and restart the node; or {todo}"
+        return Finding("unreachable", text, todo)
 
     def _family_closed(self, family: int) -> Finding:
         text = f"members with only IPv{family} cannot connect to this node, and no member relays for it over IPv{family}"

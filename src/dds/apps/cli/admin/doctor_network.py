@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import time
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -17,14 +18,16 @@ from dds.ledger_client._witness_health import read_witness_health
 from dds.ledger_client.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, short_id
 from dds.primitives.keys import SEED_BYTES, SigningKey
+from dds.primitives.text import counted
 from dds.protocol.connectivity import knows_too_few
+from dds.protocol.reach import sole_relays
 from dds.storage.homes.home import ClientConfig, Home
 from dds.storage.homes.known_nodes import load_known_nodes
 from dds.transport.dht import KEY_BYTES, ValueType, is_installed
 from dds.wire.api import PEERS_MAX
-from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX
+from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX, NodeRecord
 
 DHT_TIMEOUT_S: Final = 8.0
 
@@ -36,6 +39,7 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
         async with open_network(key, config, remembered=remembered) as network:
             if network.known_nodes():
                 checks = [await check_nodes(network, config), await check_dht(network), *check_software(network.software())]
+                checks += check_relays(network.records())
                 if network.answered and (
                     network.is_small or home.catalog_file.exists()
                 ):  # a large network always has some nodes down
@@ -83,6 +87,16 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
         todo = f"a put needs {NODES_MIN} nodes; invite more: dds network invite --gift 200"
         return Check("nodes", "warn", found, todo)
     return Check("nodes", "ok", found)
+
+
+def check_relays(records: Sequence[NodeRecord]) -> list[Check]:
+    """A class counts nodes as failing one by one, which those behind a single relay do not."""
+    todo = "open port 4001 for TCP and UDP on another member's machine"
+    found = "{} can be reached only through node {}; while that one is down, their data cannot be read or repaired"
+    sole = sole_relays(records)
+    return [
+        Check("relays", "warn", found.format(counted(sole[relay], "node"), short_id(relay)), todo) for relay in sorted(sole)
+    ]
 
 
 async def check_responding(network: Network, config: ClientConfig) -> list[Check]:

@@ -318,7 +318,7 @@ def _outside_verdict(reply: SelfTestReply, rows: list[Check]) -> Iterator[Check]
             OUTSIDE,
             "warn",
             "the node knows no peer that could test it",
-            "check bootstrap in node.toml, then wait and try again",
+            "on a new network, invite members; otherwise check bootstrap in node.toml, then wait and try again",
         )
     looked = [each.reply for each in reply.observations if each.reply is not None]
     if rows and not looked:

@@ -82,6 +82,7 @@ def create(
     planned = plan_node(session, home, name, NodeOptions(advertise, port, capacity, region, operator))
     run_ledger(session, home, planned, ledger_port, units, common)
     node = run_node(session, home, planned, yes=True)
+    session.say(f"members must reach this machine: open or forward TCP {ledger_port}, and TCP and UDP {node['port']}")
     session.say(
         "storing requires at least three nodes; to invite more, run: "
         f"{command_hint('network invite --gift 200 --count 2', session)}"

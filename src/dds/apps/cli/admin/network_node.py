@@ -247,11 +247,14 @@ def _require_way_in(session: Session, config: NodeConfig, reach: _Reach) -> None
     if reach.is_confirmed or reach.way == RELAY_OFFERED:
         return
     if failed := [each for each in reach.seen if config.subnet == NO_SUBNET or not each.problem.startswith(NOT_TRIED)]:
+        relays = (
+            "have a member with an open port run this release" if config.use_relays else "remove `use_relays` from node.toml"
+        )
         raise UnavailableError(
             f"other nodes cannot reach this one at {failed[0].address} ({failed[0].problem}), and no member relays for it;"
-            " nothing was staked",
-            hint=f"open or forward TCP and UDP port {config.port}, or have a member with an open port run this release, then"
-            " repeat the command; 'dds node join' stakes without this check",
+            " this command staked nothing",
+            hint=f"open or forward TCP and UDP port {config.port}, or {relays}, then repeat the command;"
+            " 'dds node join' stakes without this check",
         )
 
 

@@ -200,7 +200,8 @@ def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
     if "uptime_s" in health:
         found.append(("uptime", duration_text(int(health["uptime_s"]) * 1000)))
     if addresses := health.get("addresses"):
-        found.append(("advertised", _text(addresses)))
+        has_relays = bool(health.get("reach", {}).get("relays"))
+        found.append(("advertised", _text(addresses) + " (including its relays')" * has_relays))
     if reach := health.get("reach"):
         found.append(("reached", way_text(reach)))
     if (relay := health.get("relay")) and relay["carried_bytes"]:
