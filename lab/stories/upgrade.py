@@ -14,8 +14,8 @@ from contextlib import contextmanager
 from functools import partial
 from threading import Event
 
-from dds import __version__
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
 from lab.checks import Stored, doctor_failures, expect, health, read_back, store
 from lab.network import Host, Lab, Link, in_parallel, wait_for
 from lab.release import checkout
@@ -35,9 +35,10 @@ def run(lab: Lab, release: str = RELEASE) -> None:
     for host in lab.hosts.values():
         host.env["PYTHONPATH"] = str(source)
     running = _found(bank, nodes, [old, new, reader])
-    expect(health(nodes[0])["version"] != __version__, "the old release to be running")
+    expect("reach" not in health(nodes[0]), "the old release, which does not report its way in, to be running")
     stored = [store(old, *ON_ALL_FOUR), store(new, *ON_ALL_FOUR)]
     del new.env["PYTHONPATH"]
+    first_rules = _rules(new)
     stored += _swap(old, new)
     lab.say(f"an old and an upgraded client use a network of {release}")
 
@@ -78,8 +79,9 @@ def run(lab: Lab, release: str = RELEASE) -> None:
     for host in (nodes[0], old, new):
         failures = doctor_failures(host)
         expect(not failures, f"doctor to pass on {host.name}, not {failures}")
-    expect("has a term of" in _upgrade_warnings(new), "doctor to find the term that the puts left in their contract")
-    new.dds("contract", "set", "custom-3-1", "--term", "30d")
+    if first_rules < Rules.V10:  # only then does a put leave its term in the contract
+        expect("has a term of" in _upgrade_warnings(new), "doctor to find the term that the puts left in their contract")
+        new.dds("contract", "set", "custom-3-1", "--term", "30d")
     left = _upgrade_warnings(new)
     expect(not left, f"doctor to find the upgrade complete, not: {left}")
     bank.dds("ledger", "verify", "--all")
