@@ -22,7 +22,7 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
 from dds.runtime.tasks import cancel_all
 from dds.transport import direct, punching
-from dds.transport.client import PeerClient
+from dds.transport.client import PROBE_PATH, PeerClient
 from dds.transport.flow import Flow
 from dds.transport.iroh_link import STREAMS_PER_CONNECTION_MAX
 from dds.transport.routes import Request, Response, Route
@@ -52,6 +52,7 @@ class Scene:
         routes = [
             Route("GET", "/data/{size}", self._get, max_reply_bytes=MIB),
             Route("PUT", "/data", self._put, max_body_bytes=MIB),
+            Route("GET", PROBE_PATH, self._probed),  # or a slow run's probe would count as an introduction
             *(() if is_released else self.host.routes()),
         ]
         self.server = PeerServer(KEY, network=NETWORK, routes=routes)
@@ -59,6 +60,9 @@ class Scene:
     async def _get(self, request: Request) -> Response:
         self.requests.append(request)
         return Response(body=DATA[: int(request.params["size"])])
+
+    async def _probed(self, request: Request) -> Response:
+        return Response()
 
     async def _put(self, request: Request) -> Response:
         self.requests.append(request)
@@ -243,7 +247,7 @@ async def test_an_uploads_progress_is_what_the_node_has_received() -> None:
     vars(direct).update(SILENCE_S=HANG_S)
     async with scene_at() as scene:
         await scene.download()
-        filter_udp(f"quota over {300 * KIB} bytes drop")
+        filter_udp(f"udp length > {KIB} quota over {300 * KIB} bytes drop")  # the node's receipts are short, and still pass
         flow = Flow()
         upload = asyncio.create_task(scene.upload(flow))
         await until(lambda: flow.update() > 16 * KIB)
