@@ -146,7 +146,8 @@ def test_nobody_is_charged_for_an_epoch_in_which_no_node_could_pass(abstaining, 
 
 
 @pytest.mark.parametrize(
-    ("days", "abstaining"), [((), (0, 1, 2)), ((30, 30, 90, 90, 90), (2, 3)), ((90, 90, 30, 30, 30), (0, 1))]
+    ("days", "abstaining"),
+    [((), (0, 1, 2)), ((30, 30, 90, 90, 90), (2, 3)), ((90, 90, 30, 30, 30), (0, 1)), ((90, 90, 30, 30, 30), (2, 3, 4))],
 )
 def test_abstentions_give_no_minority_the_power_to_fail_a_node(days, abstaining):
     arena, name, node = holding(5, days=days)
