@@ -143,15 +143,20 @@ class StripeRead:
         self._log.setdefault(attempt.fetch.index, []).append((attempt.fetch.node, why))
         return self._decide(now)
 
-    def tick(self, now: float, hedge_s: float, on_time: Collection[int] = ()) -> list[Effect]:
-        """Hedge requests that have been lagging for `hedge_s`. `on_time`: tickets that are not lagging (scheduling.py)."""
+    def tick(self, now: float, hedge_s: float, on_time: Collection[int] = (), queued: Collection[int] = ()) -> list[Effect]:
+        """Hedge requests that have been lagging for `hedge_s`. `on_time`: tickets that are not lagging (scheduling.py).
+
+        A `queued` request lags only with its node's running ones, and keeps its one recovery. Otherwise two short stalls would
+        have a whole read window fetched from every holder.
+        """
         if self.over:
             return []
         for ticket in on_time:
             self._tries[ticket].started = now
         recovered = [t for t in self._tries if t.state == "slow" and t.fetch.ticket in on_time and not t.recovered]
         for attempt in recovered:
-            attempt.state, attempt.recovered = "flying", True
+            attempt.state = "flying"
+            attempt.recovered = attempt.fetch.ticket not in queued
         slow = [t for t in self._tries if t.state == "flying" and now - t.started > hedge_s]
         for attempt in slow:
             attempt.state, attempt.late = "slow", True

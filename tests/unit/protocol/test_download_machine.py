@@ -192,6 +192,15 @@ def test_hedges_are_cancelled_when_the_request_recovers_but_only_once() -> None:
     assert read.tick(66.0, 1.0, on_time=range(6)) == []
 
 
+def test_a_request_that_was_only_queued_keeps_its_recovery() -> None:
+    read = StripeRead(2, 2, [Wanted(0, 0, 9), Wanted(1, 0, 9)], {index: [bytes([index]) * 32] for index in range(4)})
+    read.start(0.0)
+    assert len(read.tick(2.0, 1.0, on_time=[1], queued=[0])) == 2
+    assert read.tick(3.0, 1.0, on_time=range(4), queued=[0]) == [Cancel(3), Cancel(2)]
+    assert len(read.tick(5.0, 1.0, on_time=[1])) == 2
+    assert read.tick(6.0, 1.0, on_time=range(6)) == [Cancel(5), Cancel(4)]
+
+
 def test_known_bytes_shorten_a_request_and_split_it_only_if_they_are_many():
     far = 100 + SPLIT_BYTES_MIN
     assert unknown_ranges(10, 90, [(0, 5), (95, 99)]) == [(10, 90)]

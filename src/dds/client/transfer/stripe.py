@@ -91,7 +91,8 @@ class StripeDownload:
             hedge_s = self._downloader.hedge_s()
             before = self._machine.slow_nodes()
             on_time = {ticket for ticket, parts in self._transfers.items() if not any(each.is_lagging for each in parts)}
-            effects = self._machine.tick(self._now(), hedge_s, on_time)
+            queued = {ticket for ticket, parts in self._transfers.items() if not any(each.admitted.is_set() for each in parts)}
+            effects = self._machine.tick(self._now(), hedge_s, on_time, queued)
             for node in self._machine.slow_nodes() - before:
                 self._ranking.struck(node, self._now(), max(hedge_s, self._waited_s(node)))
             self._perform(effects)
