@@ -7,6 +7,7 @@ once in a thousand seeds.
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -15,7 +16,7 @@ from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOpe
 from dds.ledger.params import Params
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.state import State
-from dds.placement.selection import Candidate, SpreadLimits, draw
+from dds.placement.selection import Candidate, SpreadLimits, draw, with_heaviest_first
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID
 from dds.primitives.money import TOKEN
@@ -140,3 +141,36 @@ def test_a_bond_shared_by_more_capacity_weighs_no_more() -> None:
     state.keep()
     after, _, _ = played(state)
     assert after <= before + 1e-6
+
+
+# -- rules 11: nodes that every segment needs ---------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    ("weights", "n", "first"),
+    [
+        ([16, 8, 4, 2, 2, 2, 2], 6, [16, 8, 4]),
+        ([5] * 7, 6, []),
+        ([6, 5, 5, 5, 5, 5, 5], 6, [6]),
+        ([99, 1], 1, []),
+        ([9, *[1] * 200], 16, []),
+    ],
+)
+def test_a_node_is_first_if_its_weight_amounts_to_a_fragment(weights: list[int], n: int, first: list[int]) -> None:
+    assert [c.weight for c in with_heaviest_first(apart(weights), n) if c.is_first] == first
+
+
+def test_the_heaviest_are_in_every_segment_although_they_share_a_region() -> None:
+    nodes = [replace(c, region="large" if c.weight > 10 else f"r{at % 5}") for at, c in enumerate(apart([100] * 5 + [10] * 60))]
+    large, pool = {c.node_id for c in nodes[:5]}, with_heaviest_first(nodes, 16)
+    assert not any(large <= set(draw(nodes, 16, STANDARD, b"%d" % at).chosen) for at in range(20))
+    assert all(large <= set(draw(pool, 16, STANDARD, b"%d" % at).chosen) for at in range(20))
+
+
+@pytest.mark.parametrize(("label", "most"), [("subnet", 1), ("operator", 2), ("region", 5)])
+def test_false_capacities_break_no_spread_rule(label: str, most: int) -> None:
+    honest, liars = apart([1] * 40)[8:], [replace(c, **{label: "theirs"}) for c in apart([1 << 30] * 8)]
+    pool = with_heaviest_first([*honest, *liars], 16)
+    for at in range(20):
+        found = draw(pool, 16, STANDARD, b"%d" % at)
+        assert not found.bends and sum(c.node_id in found.chosen for c in liars) == most

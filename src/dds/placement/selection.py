@@ -10,6 +10,7 @@ NodeID, and each random word, SHA-256(seed || counter) reduced without bias, pic
 would break a rule is rejected. Picking one by one may reach a dead end although a solution exists (with three rules the problem
 is NP-hard: 3-dimensional matching). So the selection first tries to exchange one pick, then restarts with the next words, and
 only then relaxes a rule. Dead ends examine only a few candidates per label, so invented labels cannot slow it down.
+Candidates that are marked `is_first` are sampled before the others.
 Source: docs/spec/placement.md.
 """
 
@@ -19,7 +20,7 @@ import re
 from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import accumulate, chain, combinations
 from operator import attrgetter
 from typing import Final, NamedTuple
@@ -48,6 +49,7 @@ class Candidate:
     operator: str
     subnet: str
     weight: int  # clamped to 1..WEIGHT_MAX by the selection
+    is_first: bool = False  # picked before the others, as far as the spread rules allow; see `with_heaviest_first`
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,6 +142,8 @@ def draw(
     limits = {rule: least_limit(pool, held, rule, cap, n) for rule, cap in rules.by_rule().items()}
     regions = regions or regions_of((c.region, c.operator, weight) for c, weight in zip(pool, urn.weights, strict=True))
     aim = _even_aim(urn.everyone, regions, held, limits, n)
+    if urn.first:
+        aim = min(limits["region"], max(aim, *_label_counts([*held, *urn.first], "region").values()))
     hand = _evenly(n, limits, aim, held, urn) or _arrange(n, limits, held, urn)
     region_limit = hand.limits["region"]
     hand.limit("region", max(region_limit, limits["region"]))  # spares need not be even
@@ -152,6 +156,21 @@ def draw(
             hand.taken.add(spare.node_id)
             rest.append(spare.node_id)
     return Draw(tuple(c.node_id for c in chosen), tuple(rest), bends_of([*held, *chosen], rules), aim, region_limit)
+
+
+def with_heaviest_first(pool: Sequence[Candidate], n: int) -> tuple[Candidate, ...]:
+    """Mark the candidates whose part of the weight amounts to a whole one of the `n` fragments, or more.
+
+    Sampling would sometimes omit them. Since a node takes one fragment of a segment at most, it could never catch up, and its
+    space would be left over when the others are full.
+    """
+    weights = _weights(pool)
+    left, level = sum(weights), WEIGHT_MAX + 1
+    for seats, weight in zip(range(n, 0, -1), sorted(weights, reverse=True), strict=False):
+        if weight * seats < left:
+            break
+        left, level = left - weight, weight
+    return tuple(replace(c, is_first=True) if weight >= level else c for c, weight in zip(pool, weights, strict=True))
 
 
 def spares_for(n: int) -> int:
@@ -169,8 +188,8 @@ def _canonical(candidates: Sequence[Candidate], held: Set[NodeID]) -> list[Candi
     return sorted(by_id.values(), key=attrgetter("node_id"))
 
 
-def _details(c: Candidate) -> tuple[str, str, str, int]:
-    return c.region, c.operator, c.subnet, c.weight
+def _details(c: Candidate) -> tuple[str, str, str, int, bool]:
+    return c.region, c.operator, c.subnet, c.weight, c.is_first
 
 
 def least_limit(pool: Sequence[Candidate], held: Sequence[Candidate], rule: str, cap: int, n: int) -> int:
@@ -271,6 +290,7 @@ class _Urn:
     def __init__(self, everyone: Sequence[Candidate], words: _Words) -> None:
         self.everyone, self._words = everyone, words
         self.weights = _weights(everyone)
+        self.first = [c for c in everyone if c.is_first]
         self._left, self._sums = self._all = everyone, list(accumulate(self.weights))
         self._core: list[Candidate] = []
 
@@ -423,6 +443,9 @@ def _attempts(most: int, looks: int, urn: _Urn) -> int:
 
 def _fill(hand: _Hand, n: int, urn: _Urn) -> bool:
     """Pick until there are `n`; False at a dead end that no exchange resolves."""
+    urn.hold(urn.first)
+    while len(hand.picked) < n and (candidate := urn.pick(hand.allows, hand.allowed)):
+        hand.take(candidate)
     urn.refill()
     return _go_on(hand, n, urn)
 

@@ -24,7 +24,7 @@ from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing, LeftOut, Reason, count_left_out
 from dds.placement.observed import draw_observed
-from dds.placement.selection import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for
+from dds.placement.selection import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for, with_heaviest_first
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
@@ -92,6 +92,8 @@ class Draws:
     def _among_all(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing:
         screened = self._everybody()
         pool, role = self._cheapest_first(screened.candidates, count, seed), self._wanted.role
+        if self._state.rules >= Rules.V11:
+            pool = with_heaviest_first(pool, count)
         try:
             found = self._select(
                 pool, count, SpreadLimits.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
