@@ -43,7 +43,7 @@ def remains(segment: Segment) -> Segment:
         for each in segment.assignments
     )
     bare = replace(segment, assignments=holders, sponsors=(), successors=(), lost=(), drawn=(), seals=(), asks=(), tiering=None)
-    return replace(bare, pins=())
+    return replace(bare, pins=(), draft_of=b"")
 
 
 def forget_ended(state: State, clock: int) -> None:

@@ -106,6 +106,7 @@ from dds.wire.ledger import (
     OpposeHosts,
     PauseIntake,
     Pay,
+    PinDrafts,
     PinSegments,
     ProposeHosts,
     ProposePayout,
@@ -114,6 +115,7 @@ from dds.wire.ledger import (
     Redraw,
     Reencode,
     RefundReads,
+    RegisterDrafts,
     RegisterHeld,
     RegisterNode,
     RegisterSegments,
@@ -125,6 +127,7 @@ from dds.wire.ledger import (
     ReportRollback,
     RequestWithdrawal,
     Reserve,
+    ReserveUpkeep,
     RestoreEncoding,
     RetireNode,
     ReviveSegment,
@@ -200,6 +203,7 @@ RULES: Final[dict[type, Rule]] = {
     Sponsor: sponsors.sponsor,
     Unsponsor: sponsors.unsponsor,
     PinSegments: sponsors.pin_segments,
+    PinDrafts: sponsors.pin_segments,
     ReleaseSegments: sponsors.release_segments,
     SetNotice: notices.set_notice,
     EraseSegments: notices.erase_segments,
@@ -276,6 +280,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     Pay: Rules.V10,
     **dict.fromkeys((DeclareRebuild, SetNotice, EraseSegments), Rules.V10),
     **dict.fromkeys((MarkRestorePoint, AddKey, RevokeKey, MoveSegments, RestoreEncoding), Rules.V10),
+    PinDrafts: Rules.V11,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
@@ -405,6 +410,8 @@ def _is_known(state: State, tx: Tx) -> bool:
 
 
 def _known_since(tx: Tx) -> int:
+    if isinstance(tx.body, Pay) and isinstance(tx.body.purchase, ReserveUpkeep | RegisterDrafts):
+        return Rules.V11
     return max(BODIES_SINCE.get(type(tx.body), Rules.V1), Rules.V1 if tx.fee_rate_max is None else Rules.V10)
 
 

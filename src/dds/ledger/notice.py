@@ -19,6 +19,7 @@ from dds.ledger.records import Ended, Lapse, Notice, Segment, SponsorEntry
 
 NOTICE_MS: Final = 14 * 24 * HOUR_MS  # with the default `grace_ms`
 EXPIRED_MS: Final = 60 * 24 * HOUR_MS  # likewise
+DRAFT_NOTICE_MS: Final = 6 * HOUR_MS  # likewise; a failed put that is repeated by then uploads nothing again
 NOTICE_MS_MAX: Final = 366 * 24 * HOUR_MS  # a mistyped period binds the account for as long
 LAPSES_MAX: Final = 64  # per segment
 ALL_STRIPES: Final = -1
@@ -27,6 +28,11 @@ ALL_STRIPES: Final = -1
 def default_notice_epochs(params: Params) -> int:
     """The period of an account that has chosen none, and the longest for erased data."""
     return _scaled_epochs(params, NOTICE_MS)
+
+
+def draft_notice_epochs(params: Params) -> int:
+    """Rules 11: the longest period for what no finished put has needed."""
+    return _scaled_epochs(params, DRAFT_NOTICE_MS)
 
 
 def notice_epochs_max(params: Params) -> int:

@@ -241,6 +241,7 @@ class Segment(Message, frozen=True):
     room: RoomEntry | None = None  # rules 8
     pins: tuple[Pins, ...] = ()  # rules 9
     lapses: tuple[Lapse, ...] = ()  # rules 10
+    draft_of: bytes = b""  # rules 11: the publisher that registered it, until a put that needs it has finished
 
 
 class Ended(Message, frozen=True):

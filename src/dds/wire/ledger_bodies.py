@@ -65,6 +65,7 @@ AnyBody = (
     | RegisterHeld
     | ReviveSegment
     | PinSegments
+    | PinDrafts
     | ReleaseSegments
     | SetNotice
     | EraseSegments

@@ -198,6 +198,7 @@ FOLLOWING: Final = {  # what takes several transactions before an epoch or a lea
 SWING_STEPS: Final = 60
 MAY_BE_REFUSED: Final = {  # the draw is not foreseen, nor what of an escrow came from an endowment
     "Reserve": {"not-enough-nodes"},
+    "ReserveUpkeep": {"not-enough-nodes"},
     "Redraw": {"not-enough-nodes"},
     "HandOver": {"not-enough-nodes"},
     "RegisterHeld": {"too-few-holders"},

@@ -5,6 +5,8 @@ from __future__ import annotations
 from random import Random
 from typing import Final
 
+from msgspec.structs import astuple
+
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.versions import Rules
 from dds.primitives.money import TOKEN
@@ -25,6 +27,10 @@ def pay(w: World, rng: Random) -> Attempt | None:
         key, purchase = attempt
         if isinstance(purchase, wire.Sponsor):
             purchase = wire.Prepay(purchase.contract, [wire.ContentPart(purchase.segment_id, purchase.stripes)])
+        elif w.state.rules >= Rules.V11 and isinstance(purchase, wire.Reserve) and w.state.epoch % 2:
+            purchase = wire.ReserveUpkeep(*astuple(purchase), is_repack=purchase.width % 2 == 0)
+        elif w.state.rules >= Rules.V11 and isinstance(purchase, wire.RegisterSegments) and w.state.epoch % 2:
+            purchase = wire.RegisterDrafts(purchase.segments)
         class_name = rng.choice((None, None, "standard", "archive")) if move is reserve else None
         end = rng.choice((0, max(0, rent_of(w.state).clock + rng.randint(-2, 15))))
         price_max = 4 * max(w.chain.lane(role).price for role in ("ssn", "asn"))

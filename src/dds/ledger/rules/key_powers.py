@@ -47,7 +47,7 @@ _KINDS: Final[dict[Power, tuple[type, ...]]] = {
     Power.BUYS: (wire.Pay,),
     Power.DELAYED: (
         *(wire.Unsponsor, wire.PinSegments, wire.ReleaseSegments, wire.EraseSegments, wire.MarkRestorePoint),
-        *(wire.AllowMoves, wire.AllowWidening, wire.BoostSegment, wire.ForbidMoves),
+        *(wire.AllowMoves, wire.AllowWidening, wire.BoostSegment, wire.ForbidMoves, wire.PinDrafts),
     ),
     Power.SETTING: (
         *(wire.OpenContract, wire.SetContract, wire.SetRenewing, wire.WithdrawEscrow),

@@ -14,6 +14,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace as replace_fields
 from typing import Final
 
+from dds.ledger._headroom import room_bytes
 from dds.ledger.faults import Refused
 from dds.ledger.rules.locations import survey_of
 from dds.ledger.rules.roster import EVERYBODY_MAX, deal, least_limit, regions_listed, shares_ppm
@@ -81,7 +82,7 @@ class Draws:
         size, need = self._wanted.fragment_bytes, self._wanted.collateral(self._state.params)
         for number, times in self._drawn.items():
             node = self._state.node(number)
-            if node.capacity_bytes - node.promised_bytes < size or node.pool_free < need * (times + 1):
+            if room_bytes(node, self._wanted.headroom_ppm) < size or node.pool_free < need * (times + 1):
                 yield NodeID(node.node_id)
 
     def _spares(self, count: int) -> int:

@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from dds.erasure.geometry import is_wide_contract
 from dds.ledger import money, rent
+from dds.ledger._headroom import repair_headroom_ppm, reserved_headroom_ppm
 from dds.ledger.danger import is_awaited, is_endangered, needed_shape
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
@@ -80,7 +81,7 @@ def reservations_drawn(
     else:
         epochs = buyer.epochs(rent_of(state).clock + 1)
     ask_max = wide_ask_max(state.chain.lane(role), state.params, state.rules) if is_wide_contract(contract.class_name) else 0
-    wanted = Wanted(role, size, price, epochs)
+    wanted = Wanted(role, size, price, epochs, headroom_ppm=reserved_headroom_ppm(state.rules, body))
     draws = Draws(state, wanted, ask_max=ask_max, explained=explained)
     first = reservation_id(body.contract, contract.reservations)
     try:
@@ -378,6 +379,7 @@ def _newcomers(
         price=price,
         term_epochs=1 if state.rules >= Rules.V4 else paid_epochs,
         even_paused=even_paused,
+        headroom_ppm=0 if even_paused else repair_headroom_ppm(state.rules),
     )
     return Draws(state, wanted, holders, barred, explained=explained)
 

@@ -17,6 +17,7 @@ from dds.ledger.awaited import awaited
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
     CONTRACTS,
+    ENDED,
     SEGMENTS,
     Assignment,
     Contract,
@@ -32,7 +33,7 @@ from dds.ledger.rules.funding import Buyer, count_sponsored, find_contract, own_
 from dds.ledger.rules.holding import FREED, hold, promise, release, take_over, touch_living
 from dds.ledger.rules.losses import settle_repair
 from dds.ledger.rules.rates import keep, rent_of
-from dds.ledger.rules.replaced import after_ended
+from dds.ledger.rules.replaced import after_ended, old_encodings
 from dds.ledger.rules.reservations import close_reservation, find_reservation
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.settlement import put_at
@@ -43,7 +44,7 @@ from dds.placement.roles import ASN, storage_role
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import short_id
 from dds.primitives.units import STRIPES_PER_SEGMENT_MAX
-from dds.wire.ledger import AddReceipts, RegisterSegments, ReportLoss, SegmentEntry, Tx, stripes_hash
+from dds.wire.ledger import AddReceipts, RegisterDrafts, RegisterSegments, ReportLoss, SegmentEntry, Tx, stripes_hash
 from dds.wire.receipts import Receipt, open_receipt
 from dds.wire.rooms import room_named, room_terms
 from dds.wire.seal import plain_name
@@ -51,10 +52,10 @@ from dds.wire.seal import plain_name
 
 def register_segments(state: State, tx: Tx, body: RegisterSegments, buyer: Buyer | None = None) -> None:
     for entry in body.segments:
-        _register(state, tx, entry, buyer)
+        _register(state, tx, entry, buyer, is_draft=isinstance(body, RegisterDrafts))
 
 
-def _register(state: State, tx: Tx, entry: SegmentEntry, buyer: Buyer | None) -> None:
+def _register(state: State, tx: Tx, entry: SegmentEntry, buyer: Buyer | None, *, is_draft: bool) -> None:
     """Pay for one segment and activate the assignments that have receipts; the others stay pending."""
     reservation = find_reservation(state, entry.reservation)
     contract = own_contract(state, reservation.contract, tx.sender)
@@ -63,9 +64,19 @@ def _register(state: State, tx: Tx, entry: SegmentEntry, buyer: Buyer | None) ->
     segment = begin_segment(state, entry, reservation, contract, buyer)
     if state.rules >= Rules.V9:
         segment = with_pins(segment, tx.sender, [first_pin(entry.reservation)])
+    if is_draft and not _is_still_kept(state, entry.segment_id):
+        segment = replace(segment, draft_of=tx.sender)
     total = rent.sponsored_bytes(segment.stripes, segment.sponsors[0].stripes)
     state.emit("segment-registered", contract=reservation.contract, segment=entry.segment_id, detail=f"{total} bytes in all")
     keep(state, entry.segment_id, after_ended(state, entry.segment_id, assign(state, entry, segment, reservation), tx.sender))
+
+
+def _is_still_kept(state: State, segment_id: bytes) -> bool:
+    """Whether nodes may keep an earlier segment with this ID for its owner. A draft's release must not cut that short."""
+    ended = state.find(ENDED, segment_id)
+    if ended is not None and (not ended.segment.lapses or any(each.until_epoch > state.epoch for each in ended.segment.lapses)):
+        return True
+    return bool(old_encodings(state, segment_id))
 
 
 def require_new(state: State, segment_id: bytes) -> None:

@@ -13,7 +13,7 @@ from dds.ledger import rent
 from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.heirs import working_key
-from dds.ledger.notice import notice_epochs
+from dds.ledger.notice import draft_notice_epochs, notice_epochs
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, NOTICES, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import (
@@ -33,7 +33,7 @@ from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens
-from dds.wire.ledger import ExtendSegments, KnownPins, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
+from dds.wire.ledger import ExtendSegments, KnownPins, PinDrafts, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
 
 
 def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
@@ -110,7 +110,7 @@ def _leave(state: State, contract_id: bytes, segment_id: bytes) -> None:
     present = max(entry.start_epoch, segment.charged if is_rated(segment) else state.epoch)
     if state.rules >= Rules.V10:
         if entry.course != Course.LEAVING:  # a repetition changes nothing, even if the account's period has changed
-            _keep(state, segment_id, segment, at, entry := _with_notice(state, entry, present + 1))
+            _keep(state, segment_id, segment, at, entry := _with_notice(state, segment, entry, present + 1))
         detail = f"ends in {entry.end_epoch - segment.charged} epochs"
         state.emit("unsponsored", contract=contract_id, segment=segment_id, detail=detail)
         return
@@ -119,10 +119,13 @@ def _leave(state: State, contract_id: bytes, segment_id: bytes) -> None:
     state.emit("unsponsored", contract=contract_id, segment=segment_id, detail="ends with this epoch")
 
 
-def _with_notice(state: State, entry: SponsorEntry, begins: int) -> SponsorEntry:
+def _with_notice(state: State, segment: Segment, entry: SponsorEntry, begins: int) -> SponsorEntry:
     """If its prepaid time ends before the notice does, it expires then, so that nodes keep the data all the same."""
-    chosen = state.find(NOTICES, find_contract(state, entry.contract).publisher)
-    end = begins + notice_epochs(state.params, chosen, state.epoch)
+    publisher = find_contract(state, entry.contract).publisher
+    period = notice_epochs(state.params, state.find(NOTICES, publisher), state.epoch)
+    if segment.draft_of == publisher:
+        period = min(period, draft_notice_epochs(state.params))
+    end = begins + period
     leaving = replace(entry, course=int(Course.LEAVING), has_notice=True)
     if entry.end_epoch < end:
         return leaving
@@ -130,9 +133,12 @@ def _with_notice(state: State, entry: SponsorEntry, begins: int) -> SponsorEntry
 
 
 def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:
+    """Rules 11: it ends a draft for good. So a program that knows nothing of drafts never leaves an object in one."""
     require_ascending([each.segment_id for each in body.segments], "segments")
     for known in body.segments:
-        _replace_pins(state, tx.sender, known, body.pin)
+        segment = _replace_pins(state, tx.sender, known, body.pin)
+        if segment.draft_of == tx.sender and not isinstance(body, PinDrafts):
+            keep(state, known.segment_id, replace(segment, draft_of=b""))
 
 
 def release_segments(state: State, tx: Tx, body: ReleaseSegments) -> None:

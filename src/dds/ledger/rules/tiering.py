@@ -18,6 +18,7 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
+from dds.ledger._headroom import content_headroom_ppm
 from dds.ledger.awaited import members
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.heirs import is_frozen, working_key
@@ -239,7 +240,7 @@ def grant_lease(
         if tiering.after_epochs and not tiering.boost_until
         else wide_ask_max(state.chain.lane(role), state.params, state.rules)
     )
-    wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1)
+    wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1, headroom_ppm=content_headroom_ppm(state.rules))
     draws = Draws(
         state, wanted, barred=() if state.rules >= Rules.V9 else members(segment), ask_max=ask_max, explained=explained
     )

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.ledger import rent
+from dds.ledger._headroom import room_bytes
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Standing
 from dds.ledger.rules.serving import serving_ppm
@@ -38,6 +39,7 @@ class Wanted:
     even_paused: bool = (
         False  # rules 10: for a share that the node has already, and as the last resort of an endangered segment
     )
+    headroom_ppm: int = 0  # of the node's capacity, which must stay free
 
     def collateral(self, params: Params) -> int:
         """The free collateral that a node needs for one fragment."""
@@ -97,7 +99,7 @@ def refusal(
         else Reason.OFFLINE
         if is_offline(standing, params) or standing.absence is not None
         else Reason.NO_ROOM
-        if node.capacity_bytes - node.promised_bytes < max(1, wanted.fragment_bytes)
+        if room_bytes(node, wanted.headroom_ppm) < max(1, wanted.fragment_bytes)
         or (standing.is_paused and not wanted.even_paused)
         else Reason.ASK
         if node.ask_price > wanted.price

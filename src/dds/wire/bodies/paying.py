@@ -19,7 +19,19 @@ class Prepay(Message, frozen=True, tag=116):
     parts: Annotated[list[ContentPart], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
-Purchase = Reserve | RegisterSegments | Reencode | Prepay | SealStripes | RegisterHeld | ReviveSegment
+class ReserveUpkeep(Reserve, frozen=True, tag=117):
+    """Rules 11: for what keeps or removes stored content. It may use the nodes' headroom. Only within `Pay`."""
+
+    is_repack: bool  # may be large, so it gets no more than a repair
+
+
+class RegisterDrafts(RegisterSegments, frozen=True, tag=118):
+    """Rules 11: segments of an unfinished put, whose release has a short notice until PinSegments. Only within `Pay`."""
+
+
+Purchase = (
+    Reserve | ReserveUpkeep | RegisterSegments | RegisterDrafts | Reencode | Prepay | SealStripes | RegisterHeld | ReviveSegment
+)
 
 
 class Pay(Body, frozen=True, tag=115):

@@ -180,6 +180,10 @@ class PinSegments(Body, frozen=True, tag=111):
     segments: Annotated[list[KnownPins], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
+class PinDrafts(PinSegments, frozen=True, tag=109):
+    """Rules 11: the same for a put that is not finished either, so that a draft stays one."""
+
+
 class ReleaseSegments(Body, frozen=True, tag=112):
     """Rules 9: remove the known pins. Where the sender has no other, its sponsorships end as by Unsponsor."""
 

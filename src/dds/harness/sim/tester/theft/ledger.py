@@ -111,8 +111,9 @@ def _on_rent(own: bytes, at: bytes, segment: Segment, entry: SponsorEntry) -> De
     yield from (tx.SponsorReads(CONTENT, parts, 1, 0, 1, [], 0), tx.ClaimReads([tx.ReadClaim(at, NOTHING, 0, 1)]))
     yield from (tx.StopReads(CONTENT), tx.RefundReads(CONTENT), tx.EndowContent(CONTENT, parts, 1, NOTHING))
     yield from (tx.MoveSegments(own, ACCOMPLICE.public, [at], False), _paying(tx.Prepay(contract_id(own, CLASS), parts)))
+    yield tx.PinDrafts(b"a draft?", [tx.KnownPins(at, [])])
     # A release, and then whatever might drop or spend the time beyond its notice.
-    yield tx.ReleaseSegments([tx.KnownPins(at, list(pins_of(segment, own)))])
+    yield tx.ReleaseSegments([tx.KnownPins(at, [*pins_of(segment, own), b"a draft?"])])
     yield from (tx.SealStripes(contract, at, stripes), _paying(tx.SealStripes(contract, at, stripes)))
     yield from (tx.Sponsor(contract, at, stripes), tx.ExtendSegments(contract, [at], 1), _paying(tx.Prepay(contract, parts)))
     yield from (tx.PinSegments(b"a thief!", [tx.KnownPins(at, [])]), tx.Unsponsor(contract, [at]))
