@@ -7,7 +7,9 @@ from pathlib import Path
 import pytest
 
 from dds.primitives.money import TOKEN
+from dds.primitives.units import GIB
 from dds.runtime.ports import free_ports
+from dds.storage.homes.home import Home, load_node_config
 from tests.e2e.devnet_cli import Program
 
 pytestmark = pytest.mark.e2e
@@ -50,3 +52,27 @@ def test_founding_and_joining_can_be_repeated_and_money_moves_once(tmp_path: Pat
     late = Program(tmp_path / "late")
     assert "no node in the invitation answers" in late.error("network", "join", gift, code=4)["message"]
     assert not (late.home / "config.toml").exists()
+
+
+def test_a_friend_joins_as_an_archive_node_and_asks_half(tmp_path: Path) -> None:
+    founder, friend = Program(tmp_path / "founder"), Program(tmp_path / "friend")
+    port, ledger_port, friends_port = free_ports(3)
+
+    def offer(home: Program) -> tuple[tuple[str, ...], int, int]:
+        config = load_node_config(Home(home.home).node.config_file)
+        return config.roles, config.ask_price_min, config.free_read_bytes_per_day
+
+    try:
+        founder.json("network", "create", "village", "--advertise", f"127.0.0.1:{port}", "--ledger-port", ledger_port)
+        join = "network", "join", founder.text("network", "invite", "--gift", 200, "--yes"), "--archive"
+        assert "requires --node" in friend.error(*join, code=2)["message"]
+        assert "already has a storage node" in founder.error(*join, "--node", code=2)["message"]
+        friend.json(*join, "--node", "--advertise", f"127.0.0.1:{friends_port}", "--capacity", "10GiB", "--yes")
+        assert offer(founder) == (("origin", "ssn", "witness"), 1325, GIB)
+        assert offer(friend) == (("asn", "origin", "witness"), 663, GIB // 4)
+        assert friend.json("node", "set", "--role", "ssn")["node"]["ask_price"] == 1325
+        assert offer(friend) == (("ssn",), 1325, GIB)
+        assert friend.json("node", "set", "--role", "asn")["node"]["ask_price"] == 663
+    finally:
+        friend.attempt("service", "stop")
+        founder.attempt("service", "stop")

@@ -35,6 +35,7 @@ from dds.storage.homes.home import (
     write_node_config,
 )
 from dds.storage.homes.keyfile import load_or_create_key
+from dds.storage.homes.node_roles import with_roles
 from dds.wire.codec import UPGRADE_HINT, newer
 
 BOOTSTRAP_NODES_MAX: Final = 24  # a starting node exchanges its peers with each of them
@@ -111,7 +112,6 @@ class DevnetLayout:
                 region=member.region,
                 operator=member.operator,
                 subnet=member.subnet,
-                roles=member.roles,
                 ledger=ledger,
                 ledger_hosts=further,
                 capacity_bytes=capacity_bytes,
@@ -119,7 +119,7 @@ class DevnetLayout:
                 bootstrap=tuple(peer for peer in peers[:BOOTSTRAP_NODES_MAX] if not peer.startswith(member.id)),
                 dht_bootstrap=tuple(host for host in hosts[:BOOTSTRAP_NODES_MAX] if host != member.address),
             )
-            write_node_config(self.node_home(member.name).config_file, node_config(shape, config))
+            write_node_config(self.node_home(member.name).config_file, node_config(shape, with_roles(config, member.roles)))
         own = ClientConfig(
             network, peers, hosts, ledger=ledger, ledger_hosts=further, region=HOME_REGION, simulated_rtt_ms=shape.latency_ms
         )

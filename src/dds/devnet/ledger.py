@@ -14,6 +14,7 @@ from dds.devnet.parameters import ledger_params
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import PARAMS
+from dds.placement.roles import usual_ask
 from dds.primitives.ids import parse_id
 from dds.primitives.money import TOKEN
 from dds.storage.disk.clock import wall_clock_ms
@@ -84,7 +85,7 @@ def _node(member: Member, operator: bytes, capacity_bytes: int, params: Params) 
         region=member.region,
         subnet=member.subnet,
         capacity_bytes=capacity_bytes,
-        ask_price=params.price_start,
+        ask_price=usual_ask(params.price_start, member.roles),
         term_epochs_max=TERM_EPOCHS_MAX,
         pool=NODE_POOL,
     )

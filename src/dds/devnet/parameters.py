@@ -18,6 +18,7 @@ from dds.ledger.params import Params, devnet_params
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB
 from dds.storage.homes.home import ClientConfig, NodeConfig
+from dds.storage.homes.node_roles import with_roles
 
 TRASH_WINDOW_S: Final = 10
 SCRUB_ROUND_S: Final = 60  # so that damage is found soon
@@ -86,7 +87,8 @@ def differences(params: Params | None, nodes: Mapping[str, NodeConfig], home: Cl
     found = [] if params is None else list(_compare("ledger", structs.asdict(params), structs.asdict(Params())))
     names: dict[Difference, list[str]] = {}
     for name, config in nodes.items():
-        for each in _compare("node", asdict(config), asdict(NodeConfig(config.name, config.network))):
+        usual = with_roles(NodeConfig(config.name, config.network), config.roles)
+        for each in _compare("node", asdict(config), asdict(usual)):
             names.setdefault(each, []).append(name)
     found += [each if len(which) == len(nodes) else replace(each, nodes=tuple(which)) for each, which in names.items()]
     return found if home is None else [*found, *_compare("home", asdict(home), asdict(ClientConfig(home.network)))]

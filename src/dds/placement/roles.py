@@ -6,6 +6,7 @@ Source: docs/spec/placement.md, "Candidates".
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from dds.erasure.geometry import ARCHIVE_CLASS
@@ -14,6 +15,18 @@ from dds.primitives.errors import NotEnoughNodes
 SSN: Final = "ssn"  # storage nodes
 ASN: Final = "asn"  # archive nodes: slower reads, longer terms and their own price
 STORAGE_ROLES: Final = frozenset({SSN, ASN})
+# By default a node that only archives asks half as much as a storage node, and serves a quarter as much for free.
+ARCHIVE_ASK_DIVISOR: Final = 2
+ARCHIVE_READS_DIVISOR: Final = 4
+
+
+def only_archives(roles: Iterable[str]) -> bool:
+    return STORAGE_ROLES.intersection(roles) == {ASN}
+
+
+def usual_ask(storage_ask: int, roles: Iterable[str]) -> int:
+    """The default ask of a node with these roles, where a storage node asks `storage_ask`."""
+    return -(-storage_ask // ARCHIVE_ASK_DIVISOR) if only_archives(roles) else storage_ask
 
 
 def storage_role(class_name: str) -> str:
@@ -41,7 +54,7 @@ def role_word(role: str) -> str:
 def more_nodes(role: str, needed: int) -> str:
     """Advice for a role that has too few nodes."""
     devnet = f"dds devnet up --asn {needed}" if role == ASN else f"dds devnet up --nodes {needed}"
-    command = f"dds node init --role {role}" if role == ASN else "dds network join INVITATION --node"
+    command = "dds network join INVITATION --node" + " --archive" * (role == ASN)
     return f"add nodes ({command}; a new local network: {devnet})"
 
 

@@ -133,6 +133,9 @@ def join(
     node: Annotated[
         bool, typer.Option("--node", help="Also start a storage node, check that it is reachable, and stake for it.")
     ] = False,
+    archive: Annotated[
+        bool, typer.Option("--archive", help="The node stores only archived content. It asks less, and serves fewer reads.")
+    ] = False,
     advertise: AdvertiseOption = None,
     port: PortOption = None,
     capacity: CapacityOption = None,
@@ -149,7 +152,7 @@ def join(
     from dds.client.discovery.invitations import merged, remember_hosts, require_same_network, survey
     from dds.storage.homes.home import ClientConfig, write_client_config
 
-    if not node and (stray := session.given & {"advertise", "port", "capacity", "operator"}):
+    if not node and (stray := session.given & {"advertise", "archive", "port", "capacity", "operator"}):
         raise InputError(f"--{min(stray)} requires --node", hint="add --node")
     invitation, home = _read(words), session.open_home(create=True)
     known, daemon = home.client_config() if home.config_file.exists() else ClientConfig(invitation.network), existing_node(home)
@@ -157,7 +160,7 @@ def join(
     if daemon is not None:
         run_async(require_same_network(daemon, invitation))
     known = replace(known, region=label("--region", region or known.region))
-    options = NodeOptions(advertise, port, capacity, region, operator)
+    options = NodeOptions(advertise, port, capacity, region, operator, archive)
     planned = plan_node(session, home, invitation.network, options) if node else None
     found, own = run_async(survey(invitation), verbose=session.verbose), node_key(home).public if daemon else b""
     write_client_config(home.config_file, merged(known, found, own))
@@ -167,7 +170,8 @@ def join(
         update_node(session, home, merged(daemon, found, own))
     data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
     data["node"] = None if planned is None else run_node(session, home, planned, yes=yes)
-    session.result(data, f"joined {invitation.network}" + (" with a storage node" if node else ""))
+    kind = "an archive" if archive else "a storage"
+    session.result(data, f"joined {invitation.network}" + (f" with {kind} node" if node else ""))
 
 
 def gateways(

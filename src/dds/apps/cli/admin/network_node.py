@@ -27,7 +27,7 @@ from dds.client._own_node import HEALTH_BYTES_MAX
 from dds.ledger.records import NUMBERS
 from dds.ledger_host.endpoint import choose_endpoint
 from dds.node.peers.dialback import ask_self_test
-from dds.placement.roles import STORAGE_ROLES
+from dds.placement.roles import STORAGE_ROLES, only_archives
 from dds.placement.subnet import subnet_of
 from dds.primitives.errors import ConfigError, DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, id_text
@@ -49,6 +49,7 @@ from dds.storage.homes.home import (
     write_node_config,
 )
 from dds.storage.homes.keyfile import load_or_create_key
+from dds.storage.homes.node_roles import with_roles
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
 from dds.wire.dialback import OBSERVERS_MAX, AddressSeen, SelfTestRequest
@@ -63,6 +64,7 @@ MEETING_POLLS_MAX: Final = 100
 HEALTH_TIMEOUT_S: Final = 10.0
 OPERATOR_CHARS: Final = 12  # characters of the account that form the default operator name
 ROLES: Final[tuple[Role, ...]] = ("origin", "ssn", "witness")  # "origin" makes it the home's daemon too
+ARCHIVE_ROLES: Final[tuple[Role, ...]] = ("asn", "origin", "witness")
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +76,7 @@ class NodeOptions:
     capacity: str | None = None
     region: str | None = None
     operator: str | None = None
+    archive: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,13 +112,17 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
     """
     require_linux("a node")
     before = existing_node(home)
-    config = before or NodeConfig("node", network)
+    config = before or NodeConfig("node", network, roles=("origin",))
     if config.network != network:
         raise ConfigError(f"the node in {home.root} belongs to network {config.network!r}", hint="choose another --home")
     is_new = before is None or STORAGE_ROLES.isdisjoint(before.roles)
+    if options.archive and not (is_new or only_archives(config.roles)):
+        change = command_hint("node set --role asn --role origin --role witness", session)
+        raise InputError("this home already has a storage node", hint=f"choose another --home, or change its roles: {change}")
     if is_new:
+        config = with_roles(config, tuple(sorted({*config.roles, *(ARCHIVE_ROLES if options.archive else ROLES)})))
         operator = id_text(home.identity().public)[:OPERATOR_CHARS]
-        config = replace(config, roles=tuple(sorted({*config.roles, *ROLES})), operator=operator, port=NODE_PORT)
+        config = replace(config, operator=operator, port=NODE_PORT)
         config = replace(config, nat="fallback") if config.nat == "off" else config
     if is_new or options.advertise or options.port:
         config = _with_address(config, options)

@@ -27,6 +27,7 @@ from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.ledger_client._node_standing import price_now as price_now
 from dds.ledger_client._standing_text import HAND_OVER, vetting_text
+from dds.placement.roles import SSN, usual_ask
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens, parse_tokens, short_tokens
@@ -212,7 +213,8 @@ def register(
 
     async def work(desk: LedgerSession) -> None:
         params, chain = await desk.params(), await desk.chain()
-        price = await asked_price(desk, ask, roles) if ask is not None else price_now(chain, roles)
+        usual = min(price_now(chain, roles), usual_ask(chain.lane(SSN).price, roles))
+        price = await asked_price(desk, ask, roles) if ask is not None else usual
         epochs = parse_span(term or TERM_DEFAULT, params)
         pays = await desk.payout(payout)
         terms = f"{human_bytes(size)} at {ask_text(price, params)}, for terms up to {span_text(epochs, params)}"

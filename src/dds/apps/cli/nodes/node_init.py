@@ -86,6 +86,7 @@ def init(
     from dds.runtime.ports import free_ports
     from dds.storage.homes.home import ClientConfig, NodeConfig, private_directory, write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
+    from dds.storage.homes.node_roles import with_roles
     from dds.wire.discovery import format_address
 
     home = session.open_home(create=True)
@@ -110,7 +111,6 @@ def init(
         port=port or next(free),
         dht_port=dht_port or next(free),
         advertised=tuple(advertise or ()),
-        roles=roles,
         region=region,
         operator=operator,
         subnet=subnet or _subnet(host, advertise or ()),
@@ -128,6 +128,7 @@ def init(
         iroh=iroh,
         iroh_relays=tuple(relay or ()),
     )
+    config = with_roles(config, roles)
     private_directory(node.root)
     write_node_config(node.config_file, config, chosen={_KEYS.get(name, name) for name in session.given})
     key = load_or_create_key(node.key_file, node.store_dir)

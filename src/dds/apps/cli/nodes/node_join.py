@@ -7,6 +7,7 @@ is left unchanged.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -19,7 +20,7 @@ from dds.apps.cli.common.session import Session
 from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price, price_now
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
-from dds.placement.roles import STORAGE_ROLES
+from dds.placement.roles import SSN, STORAGE_ROLES, only_archives, usual_ask
 from dds.primitives.errors import ConfigError, LedgerRefused
 from dds.primitives.ids import account_text, short_id
 from dds.primitives.money import TOKEN, format_tokens, mul_div_ceil, parse_tokens
@@ -116,21 +117,30 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
 
 async def _with_asking_range(desk: LedgerSession, config: NodeConfig, terms: Terms) -> NodeConfig:
     """Set the asking range: none for a fixed price, otherwise that of node.toml or the default."""
-    from dds.ledger.records import NODES, NodeStatus, number_key
-    from dds.protocol.ask_price import default_range
-
     if terms.ask is not None:
         return replace(config, ask_price_min=0, ask_price_max=0)
     if config.ask_price_max or STORAGE_ROLES.isdisjoint(config.roles):
         return config
-    chain, lanes = await desk.chain(), STORAGE_ROLES.intersection(config.roles)
+    return await with_default_range(desk, config)
+
+
+async def with_default_range(desk: LedgerSession, config: NodeConfig) -> NodeConfig:
+    """Ask what the node's lane pays. The archive's price may not have had sellers yet, so the storage nodes' bounds it."""
+    from dds.ledger.records import NODES, NodeStatus, number_key
+    from dds.protocol.ask_price import default_range
+
+    chain = await desk.chain()
     nodes = await desk.find_many(NODES, [number_key(number) for number in range(chain.nodes)])
-    peers = [each for each in nodes if each and each.status == NodeStatus.ACTIVE and lanes.intersection(each.roles)]
-    used, capacity = (
-        sum(min(each.promised_bytes, each.capacity_bytes) for each in peers),
-        sum(each.capacity_bytes for each in peers),
-    )
-    lowest, highest = default_range(price_now(chain, config.roles), used, capacity)
+
+    def range_of(roles: Sequence[str]) -> tuple[int, int]:
+        lanes = STORAGE_ROLES.intersection(roles)
+        peers = [each for each in nodes if each and each.status == NodeStatus.ACTIVE and lanes.intersection(each.roles)]
+        used = sum(min(each.promised_bytes, each.capacity_bytes) for each in peers)
+        return default_range(price_now(chain, roles), used, sum(each.capacity_bytes for each in peers))
+
+    lowest, highest = range_of(config.roles)
+    if only_archives(config.roles):
+        lowest, highest = min((lowest, highest), default_range(usual_ask(range_of([SSN])[0], config.roles), 0, 1))
     return replace(config, ask_price_min=lowest, ask_price_max=highest)
 
 

@@ -16,10 +16,11 @@ from dds.apps.cli.common.ledger_text import parse_price, parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
+from dds.apps.cli.nodes.node_join import with_default_range
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger_client._witness_health import roles_words
-from dds.placement.roles import STORAGE_ROLES
+from dds.placement.roles import STORAGE_ROLES, only_archives
 from dds.primitives.amounts import duration_text, parse_monthly, parse_rate
 from dds.primitives.errors import ConfigError, InputError, LedgerRefused
 from dds.primitives.units import GIB, MIB, human_bytes
@@ -79,10 +80,12 @@ def set_node(
 
     Data that the node already holds keeps its agreed price. What exceeds a lower capacity is handed over to other nodes.
     """
+    from dds.protocol.ask_price import FULL_MULTIPLE
     from dds.runtime import processes
     from dds.storage.disk.fileops import write_atomic
     from dds.storage.homes.home import write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
+    from dds.storage.homes.node_roles import with_roles
 
     if (price_min is None) != (price_max is None) or (price is not None and price_min is not None):
         raise InputError("give either --price, or both --price-min and --price-max")
@@ -99,8 +102,7 @@ def set_node(
         raise InputError("nothing to change", hint="give --role, --capacity, --price, --term, --advertise or --traffic")
     files, config = load(session)
     changed = replace(
-        config,
-        roles=cast("tuple[Role, ...]", tuple(dict.fromkeys(role))) if role else config.roles,
+        with_roles(config, cast("tuple[Role, ...]", tuple(dict.fromkeys(role)))) if role else config,
         capacity_bytes=config.capacity_bytes if capacity is None else session.size(capacity),
         advertised=_advertised(advertise) if advertise else config.advertised,
         **line,
@@ -114,6 +116,8 @@ def set_node(
             changed = with_ledger(session, lambda desk: _with_range(desk, changed, price_min, price_max), node=config)
         elif price is not None:
             changed = replace(changed, ask_price_min=0, ask_price_max=0)
+        elif _changes_lane(config, changed) and 0 < config.ask_price_max == FULL_MULTIPLE * config.ask_price_min:
+            changed = with_ledger(session, lambda desk: with_default_range(desk, changed), node=config)
         node = with_ledger(session, lambda desk: _on_ledger(desk, key, changed, price, term), node=config)
     if node is None and (price is not None or price_min is not None or term is not None):
         raise InputError(
@@ -153,6 +157,11 @@ def set_node(
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
         when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else RESTART
         session.say(f"the change takes effect after a restart; restart the node {when}")
+
+
+def _changes_lane(before: NodeConfig, after: NodeConfig) -> bool:
+    """Whether a storing node begins or ceases to be one that only archives, so that its default price is another."""
+    return not STORAGE_ROLES.isdisjoint(after.roles) and only_archives(before.roles) != only_archives(after.roles)
 
 
 def set_capacity(session: Session, capacity_bytes: int) -> None:

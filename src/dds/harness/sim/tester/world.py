@@ -43,6 +43,7 @@ from dds.storage.homes.home import (
     write_node_config,
 )
 from dds.storage.homes.keyfile import load_or_create_key
+from dds.storage.homes.node_roles import with_roles
 from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
 
 T = TypeVar("T")
@@ -226,7 +227,6 @@ class World:
             host=host.machine.ip,
             port=PORT,
             dht_port=PORT,
-            roles=member.roles,
             region=member.region,
             operator=member.operator,
             subnet=member.subnet,
@@ -234,7 +234,7 @@ class World:
             dht_bootstrap=tuple(each for each in self._settings.dht_bootstrap if each != member.address),
             ledger=self._settings.ledger,
         )
-        write_node_config(host.home.node.config_file, config)
+        write_node_config(host.home.node.config_file, with_roles(config, member.roles))
 
     def reconfigure(self, host: Host, /, **settings: Any) -> None:
         """Change settings in the node's file. Most take effect at its next start."""
