@@ -56,6 +56,9 @@ SMALL_GEOMETRIES: Final = tuple(  # weakest first; placement/sizing.py says whic
 )
 WIDE_LADDER: Final = tuple(Geometry(3 * each, 2 * each) for each in (4, 5, 6, 8, 10))  # 12+8 to 30+20; all 1.67x
 WIDE_SHORT: Final = Geometry(10, 10)  # for little data: more parity instead of more nodes
+# For nodes that hold terabytes. Older programs do not know these, so puts use them from rules 11 on.
+HEAVY_SMALL: Final = (Geometry(3, 6), Geometry(4, 8))
+HEAVY_WIDE: Final = (Geometry(9, 8), Geometry(6, 12), Geometry(16, 16), Geometry(12, 24))
 
 SMALL_CLASS: Final = "small"  # the default on a network with too few nodes for standard; upgraded as the network grows
 WIDE_CLASS: Final = "wide"  # the default on a network with nodes to spare beyond standard
@@ -63,7 +66,10 @@ CUSTOM_CLASS: Final = "custom"
 HOT_CLASS: Final = "hot"
 ARCHIVE_CLASS: Final = "archive"
 CLASSES: Final = {"standard": STANDARD, HOT_CLASS: HOT, ARCHIVE_CLASS: ARCHIVE}
-SIZED_CLASSES: Final = {SMALL_CLASS: SMALL_GEOMETRIES, WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER)}  # chosen by network size
+SIZED_CLASSES: Final = {  # chosen by the network's disks
+    SMALL_CLASS: (*SMALL_GEOMETRIES, *HEAVY_SMALL),
+    WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER, *HEAVY_WIDE),
+}
 ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # by their names in a network's configuration
 
 
@@ -86,7 +92,8 @@ def contract_class(name: str, k: int, m: int) -> str:
 
 
 def is_wide_contract(name: str) -> bool:
-    return any(name == contract_class(WIDE_CLASS, *each) for each in SIZED_CLASSES[WIDE_CLASS])
+    """Released rules of the ledger ask this, so the answer for a name must never change."""
+    return any(name == contract_class(WIDE_CLASS, *each) for each in (WIDE_SHORT, *WIDE_LADDER))
 
 
 def built_in_contracts() -> list[str]:

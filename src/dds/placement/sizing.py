@@ -1,4 +1,4 @@
-"""Which geometry a network of a given size gets by default, and which one stored content can be upgraded to.
+"""The table of default geometries, by the number of nodes and what each holds. protocol/space.py applies it to real disks.
 
 The defaults give 1 TB six nines from 7 nodes on and nine from 30, by protocol/_deaths.py. While up to a fifth of the nodes are
 down, a put takes a narrower one if it must. Source: docs/manual/classes.md, "The default".
@@ -6,13 +6,13 @@ down, a put takes a narrower one if it must. Source: docs/manual/classes.md, "Th
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from dds.erasure.geometry import (
-    SMALL_CLASS,
+    SIZED_CLASSES,
     SMALL_GEOMETRIES,
     STANDARD,
-    WIDE_CLASS,
     WIDE_LADDER,
     WIDE_SHORT,
     Geometry,
@@ -23,21 +23,11 @@ from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
 STANDARD_NODES_MIN: Final = 18  # with fewer spares, 10+6 waits too often for a replacement
-LADDER: Final = {  # the default from so many nodes on, until class wide
-    NODES_MIN: Geometry(1, 2),
-    5: Geometry(2, 3),
-    7: Geometry(2, 4),
-    9: Geometry(3, 5),
-    10: Geometry(4, 5),
-    12: Geometry(5, 5),
-    13: Geometry(6, 6),
-    16: Geometry(8, 6),
-    STANDARD_NODES_MIN: STANDARD,
-}
-SIX_NINES: Final = LADDER[7]  # the narrowest that has them
+SIX_NINES_NODES_MIN: Final = 7
 OUTAGE_PART: Final = 5  # puts work with a fifth of the nodes down
 HOLDERS_PER_SPARE_MAX: Final = 4  # in class wide
 WIDE_BYTES_MIN: Final = MIB  # less is not worth a connection, a receipt and a ledger entry for each of 50 nodes
+ANY_BYTES: Final = 1 << 62
 
 
 class DefaultClass(NamedTuple):
@@ -45,41 +35,81 @@ class DefaultClass(NamedTuple):
     geometry: Geometry
 
 
-def default_class(nodes: int, data_bytes: int | None = None) -> DefaultClass | None:
-    """The default class on a network with this many storage nodes; None if they are too few for any.
+class Option(NamedTuple):
+    geometry: Geometry
+    held_bytes_max: int  # by each node, at 20 Mbit/s; with more, repairs take too long for six nines
 
-    An unknown `data_bytes` (None) counts as large.
-    """
-    if nodes >= STANDARD_NODES_MIN:
-        return class_within(nodes, nodes, data_bytes)
-    geometry = default_geometry(nodes)
-    return None if geometry is None else DefaultClass(SMALL_CLASS, geometry)
+
+def _row(*options: tuple[int, int, int] | tuple[int, int]) -> tuple[Option, ...]:
+    return tuple(Option(Geometry(k, m), held_gb[0] * 10**9 if held_gb else ANY_BYTES) for k, m, *held_gb in options)
+
+
+# From so many nodes on: k, m, and the GB on each node up to which it serves. The last of a row has no stronger alternative
+# within three bytes a byte.
+OPTIONS: Final = {
+    NODES_MIN: _row((1, 2)),
+    5: _row((2, 3)),
+    SIX_NINES_NODES_MIN: _row((2, 4)),
+    9: _row((3, 5)),
+    10: _row((4, 5, 1300), (3, 6)),
+    12: _row((5, 5, 1100), (3, 6)),
+    13: _row((6, 6, 1900), (4, 8)),
+    16: _row((8, 6, 1500), (4, 8)),
+    STANDARD_NODES_MIN: _row((10, 6, 1100), (9, 8, 3900), (4, 8)),
+    19: _row((10, 6, 1100), (9, 8, 4200), (6, 12)),
+    21: _row((10, 6, 1100), (9, 8, 3700), (10, 10, 7500), (6, 12)),
+    25: _row((12, 8, 2600), (10, 10, 6900), (6, 12)),
+    30: _row((12, 8, 2500), (15, 10, 4600), (10, 10, 6700), (6, 12)),
+    32: _row((15, 10, 4200), (10, 10, 6200), (6, 12)),
+    38: _row((18, 12, 3100), (16, 16, 6300), (12, 24)),
+    50: _row((24, 16, 3900), (16, 16, 6200), (12, 24)),
+    63: _row((30, 20, 5600), (12, 24)),
+}
+LIGHT_BYTES_MAX: Final = min(row[0].held_bytes_max for row in OPTIONS.values())  # no smaller disk needs more parity
+LADDER: Final = {nodes: row[0].geometry for nodes, row in OPTIONS.items() if nodes <= STANDARD_NODES_MIN}
+SIX_NINES: Final = LADDER[SIX_NINES_NODES_MIN]  # the narrowest that has them
+
+
+def class_of(geometry: Geometry, data_bytes: int | None = None) -> DefaultClass:
+    """The class in which a default geometry stores this much data. An unknown `data_bytes` (None) counts as large."""
+    if geometry.k > WIDE_SHORT.k and data_bytes is not None and data_bytes < WIDE_BYTES_MIN:
+        geometry = WIDE_SHORT if geometry.expansion <= WIDE_SHORT.expansion else OPTIONS[25][-1].geometry
+    return DefaultClass(next((name for name, each in SIZED_CLASSES.items() if geometry in each), "standard"), geometry)
+
+
+def option_for(row: Sequence[Option], held_bytes: int) -> Option:
+    return next((each for each in row if held_bytes <= each.held_bytes_max), row[-1])
+
+
+def default_class(nodes: int, data_bytes: int | None = None, *, held_bytes: int = 0) -> DefaultClass | None:
+    """The default on so many equal storage nodes, each of which will hold `held_bytes`; None if they are too few for any."""
+    row = next((OPTIONS[least] for least in reversed(OPTIONS) if nodes >= least), None)
+    return None if row is None else class_of(option_for(row, held_bytes).geometry, data_bytes)
 
 
 def class_within(nodes: int, available: int, data_bytes: int | None = None) -> DefaultClass:
-    """The default on a network of 18 or more `nodes`, of which only `available` can take data now.
+    """The default without a ledger, if only `available` of the `nodes` can take data now.
 
     It is the widest geometry that leaves one available node spare, and never less than standard.
     """
     fitting = [each for each in WIDE_LADDER if nodes >= nodes_for_wide(each) and available > each.n]
-    if not fitting:
-        return DefaultClass("standard", STANDARD)
-    return DefaultClass(WIDE_CLASS, min(fitting[-1], widest_geometry(data_bytes), key=lambda each: each.k))
+    return class_of(fitting[-1] if fitting else STANDARD, data_bytes)
 
 
 def widest_geometry(data_bytes: int | None) -> Geometry:
-    """The default for this much data on the largest network."""
-    return WIDE_SHORT if data_bytes is not None and data_bytes < WIDE_BYTES_MIN else WIDE_LADDER[-1]
+    """The default for this much data on the largest network of lightly loaded nodes."""
+    return class_of(WIDE_LADDER[-1], data_bytes).geometry
 
 
 def nodes_for_wide(geometry: Geometry) -> int:
-    """The smallest network on which a geometry of class wide is the default."""
+    """The smallest network on which a geometry of class wide is the default for lightly loaded nodes."""
     return geometry.n + -(-geometry.n // HOLDERS_PER_SPARE_MAX)
 
 
 def default_geometry(nodes: int) -> Geometry | None:
-    """The default up to class standard, for this many registered storage nodes; None if they are too few for any."""
-    return next((LADDER[least] for least in reversed(LADDER) if nodes >= least), None)
+    """The default up to class standard, for this many lightly loaded nodes; None if they are too few for any."""
+    found = default_class(min(nodes, STANDARD_NODES_MIN))
+    return None if found is None else found.geometry
 
 
 def nodes_in_outage(nodes: int) -> int:
@@ -87,11 +117,15 @@ def nodes_in_outage(nodes: int) -> int:
     return nodes - -(-nodes // OUTAGE_PART)
 
 
-def outage_geometries(nodes: int) -> list[Geometry]:
-    """`default_geometry`, and the narrower ones that a put may take instead, widest first."""
-    usual, found = default_geometry(nodes), list[Geometry]()
-    for each in sorted({*LADDER.values(), Geometry(2, 2)}, key=lambda each: -each.n):
-        if usual is not None and each.n <= usual.n and (not found or found[-1].n > nodes_in_outage(nodes)):
+def outage_geometries(nodes: int, ladder: Sequence[Geometry] = ()) -> list[Geometry]:
+    """The first of `ladder`, and the narrower ones that a put may take in an outage of so many nodes, widest first.
+
+    Without a `ladder`, it begins with `default_geometry`.
+    """
+    ladder = ladder or [each for least, each in reversed(LADDER.items()) if least <= nodes]
+    found = list(ladder[:1])
+    for each in sorted({*ladder, Geometry(2, 2)}, key=lambda each: (-each.n, -each.m)):
+        if found and min(nodes_in_outage(nodes), STANDARD.n) < found[-1].n > each.n:
             found.append(each)
     return found
 
@@ -120,7 +154,7 @@ def upgrade_class(
     `more_spares`: the ledger follows rules 8, under which wide reservations have more. `in_place`: rules 9,
     under which the present holders may be selected again.
     """
-    defaults = {default_class(count, data_bytes) for count in _DEFAULT_CHANGES if count <= nodes}
+    defaults = {default_class(count, data_bytes) for count in OPTIONS if count <= nodes}
     better = [each for each in defaults if each is not None and _improves(each.geometry, loss_tolerance, data_bytes)]
     widths = {each: width_of(each.geometry, data_bytes) for each in better}
     possible = [
@@ -142,13 +176,17 @@ def nodes_to_move(holders: int, width: int, spares: int = SPARES) -> int:
     return holders + width if holders <= spares else -(-holders * (width + spares) // spares)
 
 
-def widening_steps(loss_tolerance: int, data_bytes: int) -> list[DefaultClass]:
+def widening_steps(loss_tolerance: int, data_bytes: int, *, held_bytes: int = 0) -> list[DefaultClass]:
     """The encodings to which holders may widen a segment without its publisher, in order.
 
     The publisher must compute each in advance, so most intermediate defaults are skipped.
     """
-    steps = (SMALL_CLASS, SIX_NINES), ("standard", STANDARD), (WIDE_CLASS, widest_geometry(data_bytes))
-    return [DefaultClass(name, each) for name, each in steps if _improves(each, loss_tolerance, data_bytes)]
+    steps = list[DefaultClass]()
+    for nodes in (SIX_NINES_NODES_MIN, STANDARD_NODES_MIN, max(OPTIONS)):
+        step = class_of(option_for(OPTIONS[nodes], held_bytes).geometry, data_bytes)
+        if _improves(step.geometry, steps[-1].geometry.m if steps else loss_tolerance, data_bytes):
+            steps.append(step)
+    return steps
 
 
 def _improves(geometry: Geometry, loss_tolerance: int, data_bytes: int) -> bool:
@@ -158,9 +196,6 @@ def _improves(geometry: Geometry, loss_tolerance: int, data_bytes: int) -> bool:
 
 def nodes_to_widen(holders: int, width: int, loss_tolerance: int, data_bytes: int) -> int:
     """The network size for such a step: a new put would be as wide and survive as many losses. `holders` nodes are barred."""
-    defaults = ((count, each.geometry) for count in _DEFAULT_CHANGES if (each := default_class(count, data_bytes)))
-    usual = next((count for count, each in defaults if each.m >= loss_tolerance and each.n >= width), _DEFAULT_CHANGES[-1])
+    defaults = ((count, each.geometry) for count in OPTIONS if (each := default_class(count, data_bytes)))
+    usual = next((count for count, each in defaults if each.m >= loss_tolerance and each.n >= width), max(OPTIONS))
     return max(usual, holders + width)
-
-
-_DEFAULT_CHANGES: Final = (*LADDER, *map(nodes_for_wide, WIDE_LADDER))

@@ -56,6 +56,13 @@ def stated_nines(
     return math.floor(10 * nines_of(min(1.0, loss))) / 10
 
 
+def geometry_nines(geometry: Geometry, segments: int, network_nodes: int, held_bytes: int) -> float:
+    """Like `stated_nines`, for so many complete segments of one geometry."""
+    nodes = max(network_nodes, geometry.n)
+    given = Conditions(nodes, waits_of(Params(), nodes).wait_days, held_bytes // GIB * GIB)
+    return math.floor(10 * nines_of(min(1.0, _loss(frozenset({((geometry, geometry.n), segments)}), given)))) / 10
+
+
 def bent_subnets(bends: Iterable[Bend], width: int) -> Counter[str]:
     """A put's fragments by subnet, from the rules that it relaxed. It assumes that all subnets are as full as the worst."""
     worst = max((each.worst for each in bends if each.rule == "subnet"), default=0)

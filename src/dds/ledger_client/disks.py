@@ -1,0 +1,73 @@
+"""The nodes' disks as the ledger has them, for protocol/space.py."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from dds.ledger.params import Params
+from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
+from dds.ledger.rules.market import wide_ask_max
+from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable
+from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import SSN
+from dds.primitives.ids import NodeID
+from dds.protocol.space import Disk
+
+FIRST_PAGE_NODES: Final = 24  # one request settles a network up to class standard
+PAGE_NODES_MAX: Final = 256
+
+
+class Offered(NamedTuple):
+    disks: list[Disk]  # in the order of their numbers
+    ids: dict[int, NodeID]
+    rules: int
+    is_complete: bool  # all nodes were read
+
+
+def disk_of(node: Node, standing: Standing, params: Params, role: str = SSN) -> Disk | None:
+    """None if the node has another role, is leaving or has left, or has been offline for so long that it counts as gone."""
+    if node.status != NodeStatus.ACTIVE or role not in node.roles or not node.term_epochs_max or is_gone(standing, params):
+        return None
+    is_online = not is_unavailable(standing, params) and node.pool_free > 0
+    return Disk(node.number, node.capacity_bytes, node.promised_bytes, is_online=is_online)
+
+
+def is_selectable(node: Node, standing: Standing, chain: Chain, params: Params, rules: int, role: str) -> bool:
+    """The conditions of ledger/rules/weights.py that `disk_of` cannot check. The rest show when a reservation is refused."""
+    return not is_suspended(standing, params, chain.epoch) and node.ask_price <= wide_ask_max(chain.lane(role), params, rules)
+
+
+async def read_disks(ledger: LedgerClient, role: str = SSN) -> list[Disk]:
+    return (await read_offered(ledger, role)).disks
+
+
+async def read_offered(
+    ledger: LedgerClient, role: str = SSN, *, enough: int | None = None, is_established: bool = False
+) -> Offered:
+    """Read the disks of a role. May stop once `enough` are online.
+
+    `is_established`: leave out the nodes that registered less than `vetted_epochs` ago.
+    """
+    disks = list[Disk]()
+    ids = dict[int, NodeID]()
+    rules = Upgrade().version
+    first = 0
+    end = FIRST_PAGE_NODES
+    while first < end and (enough is None or sum(each.is_online for each in disks) < enough):
+        entries = [(table, number_key(number)) for number in range(first, end) for table in (NODES, STANDINGS)]
+        chain, params, upgrade, *page = await ledger.find_many([(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *entries])
+        if chain is None or params is None:
+            break
+        ledger.numbers.count = chain.nodes
+        rules = (upgrade or Upgrade()).version
+        for node, found in zip(page[::2], page[1::2], strict=True):
+            standing = found or Standing()
+            if node is None or (disk := disk_of(node, standing, params, role)) is None:
+                continue
+            if not is_established or node.genesis or node.registered_epoch + params.vetted_epochs <= chain.epoch:
+                is_online = disk.is_online and is_selectable(node, standing, chain, params, rules, role)
+                disks.append(disk._replace(is_online=is_online))
+                ids[node.number] = NodeID(node.node_id)
+        first = end
+        end = min(chain.nodes, first + min(max(first, enough or PAGE_NODES_MAX), PAGE_NODES_MAX))
+    return Offered(disks, ids, rules, first >= end)

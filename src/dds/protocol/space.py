@@ -1,0 +1,288 @@
+"""What a network's disks can store: the default geometry, the usable space and the nines. No I/O.
+
+A segment needs n disks, so large disks can be filled only as far as the others keep up. A put takes the strongest default
+geometry that fits. Source: docs/manual/classes.md, "The default" and "Usable space".
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import zip_longest
+from typing import Final, NamedTuple
+
+from dds.erasure.geometry import WIDE_CLASS, Geometry
+from dds.ledger.versions import Rules
+from dds.placement.sizing import (
+    ANY_BYTES,
+    NODES_MIN,
+    OPTIONS,
+    DefaultClass,
+    class_of,
+    default_class,
+    option_for,
+    outage_geometries,
+)
+from dds.primitives.units import K_MAX, SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
+from dds.protocol._deaths import LINK_BYTES_PER_S
+from dds.protocol.nines import geometry_nines
+
+KEPT_PART: Final = 50  # of each disk counts for nothing: it is for catalogs, and for remainders that no share fits into
+SMALL_KEPT_PART: Final = 20  # the same for a disk on which that would be less than one share
+SHARE_BYTES_MAX: Final = STRIPES_PER_SEGMENT_MAX * SLOT_BYTES_MAX
+SPARE_PART: Final = 2  # a network has a spare node if the loss of its largest disk leaves at least half of its space
+SPEED_STEP: Final = 4  # speeds count in steps of this factor, so that a new measurement seldom changes the geometry
+SLOWEST_BYTES_PER_S: Final = LINK_BYTES_PER_S // SPEED_STEP**2
+STEP_PART: Final = 200  # a smaller put is judged as if it were this part of the usable space, so that all get one answer
+ROUNDING_PART: Final = 100  # of that
+DEARER_FACTOR: Final = 1.05  # a geometry counts as dearer above this; the wide ones take 4 % more than standard
+NEWEST: Final = max(Rules)
+
+
+class Disk(NamedTuple):
+    """A storage node. One that is offline still counts, so that an outage does not make the network look smaller."""
+
+    number: int  # on the ledger
+    size_bytes: int
+    used_bytes: int = 0
+    bytes_per_s: int = LINK_BYTES_PER_S  # its uplink
+    is_online: bool = True  # and it takes new shares
+
+    @property
+    def offered_bytes(self) -> int:
+        kept = max(self.size_bytes // KEPT_PART, min(self.size_bytes // SMALL_KEPT_PART, SHARE_BYTES_MAX))
+        return self.size_bytes - kept
+
+    @property
+    def free_bytes(self) -> int:
+        return max(0, self.offered_bytes - self.used_bytes)
+
+
+@dataclass(frozen=True, slots=True)
+class Layout:
+    """The default for one put, and the network's figures. Sizes are of content, unless they are a disk's."""
+
+    disks: tuple[Disk, ...]
+    data_bytes: int  # of the put
+    class_name: str
+    geometry: Geometry  # what the put gets
+    fitting: Geometry  # what it would get if all nodes were online
+    usual: Geometry  # and if all were empty
+    narrower: tuple[Geometry, ...]  # `fitting`, and those to which an outage may narrow it
+    free_bytes: int  # the largest put that fits now, however weak its geometry; it may exceed the usable space
+    usable_bytes: int  # in all; another disk never lowers it
+    safe_bytes: int | None  # more at `geometry`, while the loss of any one node can be repaired; None without a spare node
+    filled: dict[int, int]  # by number, the bytes on each disk when the usable space is used up
+    held_bytes: int  # by a node then, as if it had 20 Mbit/s: the load that the parity follows
+
+    @property
+    def fits(self) -> bool:
+        return self.data_bytes <= self.free_bytes > 0
+
+    @property
+    def needs_repair_room(self) -> bool:
+        return self.safe_bytes is not None and self.data_bytes > self.safe_bytes
+
+    @property
+    def used_bytes(self) -> int:
+        """An estimate, since the ledger counts only the nodes' bytes."""
+        return sum(each.used_bytes for each in self.disks) * self.usable_bytes // max(1, sum(self.filled.values()))
+
+    @property
+    def limiting(self) -> tuple[int, ...]:
+        """The disks that are full while others have room left that nothing can use; smallest first."""
+        full = [each for each in self.disks if self.filled[each.number] >= each.offered_bytes]
+        return () if len(full) == len(self.disks) else tuple(each.number for each in sorted(full, key=_size))
+
+    @property
+    def nines(self) -> float:
+        """A year, for a full network at `geometry`."""
+        return _nines(self.geometry, len(self.disks), self.usable_bytes, self.held_bytes)
+
+
+def layout(
+    disks: Sequence[Disk],
+    data_bytes: int = 0,
+    *,
+    rules: int = NEWEST,
+    object_bytes: int | None = None,
+    width_max: int = ANY_BYTES,
+) -> Layout | None:
+    """Lay out a put of `data_bytes` of new content; None if the disks are too few for any default.
+
+    `object_bytes`: its size with what is stored already, since little data gets fewer nodes. `width_max`: the most nodes
+    that it should use, if fewer answer than the ledger finds online.
+    """
+    if len(disks) < NODES_MIN:
+        return None
+    is_light = rules < Rules.V11  # older programs know only the first geometry of each row
+    rows = [row for nodes, row in reversed(OPTIONS.items()) if nodes <= len(disks)]
+    best = _best(list(_fillings(disks, is_light=is_light)))
+    held_bytes = 0 if is_light else best.held_bytes
+    ladder = _distinct(option_for(row, held_bytes).geometry for row in rows)
+    overloaded = [each.geometry for row in rows for each in reversed(row) if each.held_bytes_max < held_bytes]
+    permitted = _distinct((*ladder, best.geometry))
+    defaults = _distinct((*permitted, *overloaded))
+    free = [each.free_bytes for each in disks]
+    fitting = [each for each in defaults if space(each, free) >= max(1, data_bytes)]
+    chosen = _strongest(disks, permitted, fitting, data_bytes, best) if fitting else _nearest(disks, defaults, data_bytes)
+    is_past_safety = bool(fitting) and safe_space(fitting[0], disks) == 0  # what is stored needs its room for repair too
+    below = [each for each in ladder if each.n < chosen.n and each.m <= chosen.m]
+    with_room = sum(map(bool, free))
+    sized = [class_of(each, object_bytes).geometry for each in (chosen, *below)]
+    narrower = outage_geometries(max(with_room, chosen.n), _distinct(sized))
+    online = [each.free_bytes for each in disks if each.is_online]
+    name, geometry = _online(narrower, online, data_bytes, width_max, held_bytes)
+    is_complete = sum(each.free_bytes > 0 for each in disks if each.is_online) == with_room
+    return Layout(
+        disks=tuple(disks),
+        data_bytes=data_bytes,
+        class_name=name,
+        geometry=geometry,
+        fitting=narrower[0],
+        usual=class_of(ladder[0], object_bytes).geometry,
+        narrower=tuple(narrower),
+        free_bytes=max(space(each, online) for each in (defaults if is_complete else narrower)),
+        usable_bytes=best.usable_bytes,
+        safe_bytes=0 if is_past_safety else safe_space(geometry, disks),
+        filled=_filled(disks, ladder[0], best),
+        held_bytes=best.held_bytes,
+    )
+
+
+def space(geometry: Geometry, sizes: Iterable[int]) -> int:
+    """The content that fits into disks of these sizes at one geometry."""
+    return geometry.k * _level(sizes, geometry.n)
+
+
+def safe_space(geometry: Geometry, disks: Sequence[Disk]) -> int | None:
+    """How much more fits while the others can take over any one disk's shares; None if the network has no spare node."""
+    sizes = sorted(each.offered_bytes for each in disks)
+    without_largest = space(geometry, sizes[:-1])
+    if without_largest * SPARE_PART < space(geometry, sizes) or not without_largest:
+        return None
+    used_bytes = sum(each.used_bytes for each in disks) * geometry.k // geometry.n
+    return max(0, min(without_largest - used_bytes, space(geometry, (each.free_bytes for each in disks))))
+
+
+def _level(sizes: Iterable[int], width: int) -> int:
+    """The most bytes for each of `width` shares. A disk holds one share of a segment, so it is of no use beyond that level."""
+    ordered = sorted(sizes, reverse=True)
+    rest = sum(ordered)
+    for larger, size in enumerate(ordered[:width] if len(ordered) >= width else ()):
+        if size * (width - larger) <= rest:
+            return rest // (width - larger)
+        rest -= size
+    return 0
+
+
+class _Filling(NamedTuple):
+    """One way to fill the network: a geometry on its largest disks."""
+
+    usable_bytes: int
+    held_bytes: int
+    geometry: Geometry
+    disks: Sequence[Disk]
+
+
+def _fillings(disks: Sequence[Disk], *, is_light: bool) -> Iterator[_Filling]:
+    """Each option of the table, on as many of the largest disks as its row is for, and up to the load that it bears.
+
+    Another disk can only improve each of these or add more, so it never lowers the best.
+    """
+    by_size = sorted(disks, key=_size, reverse=True)
+    speeds = sorted((_speed(each) for each in disks), reverse=True)
+    for nodes, following in reversed(list(zip_longest(OPTIONS, list(OPTIONS)[1:], fillvalue=ANY_BYTES))):
+        largest = by_size[: following - 1]
+        speed = sum(speeds[: following - 1])
+        for geometry, held_bytes_max in OPTIONS[nodes][: 1 if is_light else None] if nodes <= len(disks) else ():
+            stored = geometry.n * _level((each.offered_bytes for each in largest), geometry.n)
+            borne = stored if is_light else min(stored, held_bytes_max * speed // LINK_BYTES_PER_S)
+            yield _Filling(borne * geometry.k // geometry.n, stored * LINK_BYTES_PER_S // speed, geometry, largest)
+
+
+def _best(fillings: Sequence[_Filling]) -> _Filling:
+    """The first that stores the most, apart from rounding."""
+    most = max(each.usable_bytes for each in fillings)
+    return next(each for each in fillings if each.usable_bytes + K_MAX >= most)._replace(usable_bytes=most)
+
+
+def _strongest(
+    disks: Sequence[Disk], defaults: list[Geometry], fitting: list[Geometry], data_bytes: int, best: _Filling
+) -> Geometry:
+    """The first of `fitting` after which the rest of the usable space can still be used.
+
+    Without that condition, a newcomer whose disk permits a dearer geometry would make the network smaller.
+    """
+    free = [each.free_bytes for each in disks]
+    # Counting too little content is the safe error: a geometry that was given up then never looks affordable again.
+    dearest = max((*(each for each in defaults if each.n > best.geometry.n), defaults[0], best.geometry), key=_expansion)
+    used_bytes = sum(each.used_bytes for each in disks) * dearest.k // dearest.n
+    step = max(data_bytes, best.usable_bytes // STEP_PART)
+
+    def reach(geometry: Geometry) -> int:
+        level = _level(free, geometry.n)
+        added = min(step, level * geometry.k)
+        left = [each - min(each, level) * added // (level * geometry.k) for each in free]
+        return used_bytes + added + max(space(each, left) for each in defaults) + step // ROUNDING_PART
+
+    def keeps_space(geometry: Geometry) -> bool:
+        return geometry.expansion <= best.geometry.expansion * DEARER_FACTOR or reach(geometry) >= best.usable_bytes
+
+    if best.geometry not in fitting[1:]:
+        return fitting[0]
+    found = next(filter(keeps_space, fitting))
+    if found.m >= best.geometry.m:
+        return found
+    return max(found, best.geometry, key=lambda each: _nines(each, len(disks), best.usable_bytes, best.held_bytes))
+
+
+def _nearest(disks: Sequence[Disk], defaults: Sequence[Geometry], data_bytes: int) -> Geometry:
+    """For a put that does not fit, such as a catalog on a full network: the strongest that fits the disks' kept part."""
+    left = [max(0, each.size_bytes - each.used_bytes) for each in disks]
+    return next((each for each in defaults if space(each, left) >= max(1, data_bytes)), defaults[0])
+
+
+def _online(
+    narrower: Sequence[Geometry], free: Sequence[int], data_bytes: int, width_max: int, held_bytes: int
+) -> DefaultClass:
+    """The widest for which enough nodes are online, with the spares that it usually has; or else the narrowest."""
+    usual = default_class(len(free), held_bytes=held_bytes)
+    for each in map(class_of, narrower):
+        has_spares = len(free) > each.geometry.n if each.name == WIDE_CLASS else usual and usual.geometry.n >= each.geometry.n
+        if has_spares and each.geometry.n <= width_max and space(each.geometry, free) >= data_bytes:
+            return each
+    return class_of(narrower[-1] if any(free) else narrower[0])
+
+
+def _filled(disks: Sequence[Disk], usual: Geometry, best: _Filling) -> dict[int, int]:
+    """Puts fill the disks at the usual geometry first, and the larger ones then as far as the best filling does."""
+    level = _level((each.offered_bytes for each in disks), usual.n)
+    if usual.k * level < best.usable_bytes:
+        level = max(level, _level((each.offered_bytes for each in best.disks), best.geometry.n))
+    return {each.number: min(each.offered_bytes, level) for each in disks}
+
+
+def _speed(disk: Disk) -> int:
+    """Its uplink, rounded to a step. A faster one than usual saves no parity, since nobody knows that it will last."""
+    speed = LINK_BYTES_PER_S
+    while speed > SLOWEST_BYTES_PER_S and disk.bytes_per_s**2 * SPEED_STEP < speed**2:
+        speed //= SPEED_STEP
+    return speed
+
+
+def _nines(geometry: Geometry, nodes: int, content_bytes: int, held_bytes: int) -> float:
+    segments = content_bytes // geometry.segment_bytes + 1
+    return geometry_nines(geometry, segments, nodes, held_bytes)
+
+
+def _distinct(geometries: Iterable[Geometry]) -> list[Geometry]:
+    return list(dict.fromkeys(geometries))
+
+
+def _size(disk: Disk) -> int:
+    return disk.size_bytes
+
+
+def _expansion(geometry: Geometry) -> float:
+    return geometry.expansion
