@@ -220,6 +220,7 @@ async def lone_objector(world):
     it = await network(world)
     keeper = it.keeper(world.nodes[0])
     keeper._copy = lambda: asyncio.sleep(0)  # its copy falls behind
+    keeper._reader.copy = None
     for _ in range(3):
         head = await next_block(it)
     for host in world.nodes[1:]:

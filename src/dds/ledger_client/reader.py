@@ -1,6 +1,7 @@
 """Reads a ledger: proven entries, heads, events, blocks and checkpoints.
 
-An entry is accepted when its proof leads to a head that heads.py accepts. Events are not proven; a replay checks them.
+An entry is accepted when its proof, or the node's own replay (own_copy.py), leads to a head that heads.py accepts. Events are
+not proven; a replay checks them.
 failover.py chooses the host, survey.py compares hosts, and client.py adds transactions.
 
 Source: docs/spec/ledger.md, "App hash and proofs".
@@ -32,6 +33,7 @@ from dds.ledger.tree import verify_proof
 from dds.ledger_client.failover import NOT_FOUND, READ_TIMEOUT_S, Failover, HostLink, HostsChanged
 from dds.ledger_client.following import HostFollower, contacts_in
 from dds.ledger_client.heads import LedgerFork, TrustedHeads, broken
+from dds.ledger_client.own_copy import LAG_MS_MAX, OwnCopy, may_lag
 from dds.ledger_client.prefetch import NodeNumbers, Wanted
 from dds.ledger_client.results import LedgerEvent
 from dds.ledger_client.survey import Survey
@@ -91,6 +93,8 @@ class LedgerReader:
         self._shown: Head | None = None  # the newest head of a ticket, until `head_since` has checked it
         self.rollbacks = 0  # noticed so far; entries read before one may be wrong
         self.follower: HostFollower | None = None
+        self.own_copy: OwnCopy | None = None
+        self._asked_ms = 0  # when the host was last asked for its head, and answered
         self._appointed_ms = 0
         self._outgoing: tuple[Signers, int] | None = None  # the hosts before the last vote, and when it was noticed
 
@@ -172,17 +176,34 @@ class LedgerReader:
         The ends of a segment's sponsorships are returned as epochs, even if the ledger stores them otherwise.
         """
         clock: list[Wanted] = [(CHAIN, b""), (RENT, b"")] if any(each[0] is SEGMENTS for each in wanted) else []
+        if wanted and (answer := await self._find_in_copy([*clock, *wanted])) is not None:
+            return _in_epochs(answer) if clock else answer
         found: list[Any] = []
         while len(found) < len(wanted):
             part = wanted[len(found) : len(found) + ENTRIES_PER_QUERY_MAX - len(clock)]
             answer = await self._find([*clock, *part])
             while clock and len(answer) <= len(clock):  # the rest did not fit beside it
                 answer += await self._find(part)
-            if clock and answer[0] is not None:
-                epoch, rent = answer[0].epoch, answer[1] or Rent()
-                answer = [told_in_epochs(each, epoch, rent.clock) if isinstance(each, Segment) else each for each in answer]
-            found += answer[len(clock) :]
+            found += _in_epochs(answer) if clock else answer
         return found
+
+    async def _find_in_copy(self, wanted: Sequence[Wanted]) -> list[Any] | None:
+        if self.own_copy is None or not self.own_copy.is_following:
+            return None
+        head = (may_lag() and self._recent_head()) or await self.head()
+        found = await self.own_copy.find_under(head, lambda: self._heads.newest, wanted)
+        if found is None:
+            return None
+        for (table, _), value in zip(wanted, found.values, strict=True):
+            self._note_entry(table, value)
+        self._looked_height = max(self._looked_height, found.height)
+        return found.values
+
+    def _recent_head(self) -> Head | None:
+        """The newest head, unless it is old or a later block is known to exist."""
+        newest, known = self._heads.newest, max(self._heads.floor, self._shown.height if self._shown else 0)
+        is_recent = 0 <= wall_clock_ms() - self._asked_ms < LAG_MS_MAX and self._heads.dispute is None
+        return newest if is_recent and newest is not None and newest.height >= known else None
 
     async def _find(self, wanted: Sequence[Wanted], *, is_shown: bool = True) -> list[Any]:
         return (await self._entries(wanted, is_shown=is_shown))[0]
@@ -208,16 +229,19 @@ class LedgerReader:
             if not verify_proof(entry.proof, key, entry.value, head.root):
                 raise broken(host, f"an invalid proof of entry {key.hex()[:16]} at height {head.height}")
             values.append(None if entry.value is None else self._parse(entry.value, table.kind))
-            if table is UPGRADE and values[-1] is not None:
-                require_known(values[-1].version)
-            if table is NODES and values[-1] is not None:
-                self.numbers.ids[values[-1].number] = NodeID(values[-1].node_id)
-                self.numbers.held[values[-1].number] = values[-1].promised_bytes
-                self.numbers.capacities[values[-1].number] = values[-1].capacity_bytes
-                self.numbers.locations[NodeID(values[-1].node_id)] = values[-1].region, values[-1].subnet
+            self._note_entry(table, values[-1])
         if is_shown:
             self._looked_height = max(self._looked_height, head.height)
         return values
+
+    def _note_entry(self, table: Table[Any], value: Any) -> None:
+        if table is UPGRADE and value is not None:
+            require_known(value.version)
+        if table is NODES and value is not None:
+            self.numbers.ids[value.number] = NodeID(value.node_id)
+            self.numbers.held[value.number] = value.promised_bytes
+            self.numbers.capacities[value.number] = value.capacity_bytes
+            self.numbers.locations[NodeID(value.node_id)] = value.region, value.subnet
 
     async def node_ids(self, numbers: Sequence[int]) -> list[NodeID]:
         """Return the IDs of numbered nodes. Only a rollback changes a number's meaning, so they are cached."""
@@ -237,7 +261,10 @@ class LedgerReader:
 
     async def head(self) -> Head:
         """The last durable block, as its host signed it."""
-        return await self._ask(self._head_of, READ_HEDGE_S)
+        asked_ms = wall_clock_ms()
+        head = await self._ask(self._head_of, READ_HEDGE_S)
+        self._asked_ms = asked_ms
+        return head
 
     async def newest_head(self) -> Head:
         """The newest head that this client has accepted; only the first costs a request."""
@@ -478,3 +505,12 @@ class LedgerReader:
         is_unchecked = self._heads.genesis is not None and link.host not in self._heads.latest
         if is_unchecked or self._heads.may_lag(link.host):
             await self._head_of(link)
+
+
+def _in_epochs(answer: list[Any]) -> list[Any]:
+    """`answer` begins with the chain and the rent clock. Returns the entries after them."""
+    chain, rent, *entries = answer
+    if chain is None:
+        return entries
+    clock = (rent or Rent()).clock
+    return [told_in_epochs(each, chain.epoch, clock) if isinstance(each, Segment) else each for each in entries]

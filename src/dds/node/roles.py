@@ -105,7 +105,11 @@ def make_ledger_keeper(node: NodeContext, audits: NodeAudits | None) -> LedgerKe
 
     own = NodeID(node.key.public)
     others = RootComparison(own, node.client, node.address_lookup().learn)
-    return LedgerKeeper(own, node.files.root, audits.ledger, node.peers.shared, node.peers.own_record, others)
+
+    def shares() -> int:
+        return node.store.index.totals["hold_count"]
+
+    return LedgerKeeper(own, node.files.root, audits.ledger, node.peers.shared, node.peers.own_record, others, shares)
 
 
 def make_home(node: NodeContext) -> tuple[OriginPart | None, list[Part]]:

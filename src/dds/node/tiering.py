@@ -47,6 +47,7 @@ from dds.ledger.rules._room_widening import is_movable, is_widening, wider_steps
 from dds.ledger.turns import losers, repairer
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.own_copy import lagging
 from dds.node.keep._narrow_rooms import NarrowRooms, may_be_narrow
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Part
@@ -86,7 +87,7 @@ class NodeTiering(Part):
 
     def jobs(self) -> Mapping[str, Worker]:
         return {
-            "tiering-votes": Worker(self.look, Wait(event=self._has_heard), tolerate=logging.WARNING),
+            "tiering-votes": Worker(lagging(self.look), Wait(event=self._has_heard), tolerate=logging.WARNING),
             "tiering-moves": Worker(self._move_due, Wait(event=self._has_due)),
         }
 

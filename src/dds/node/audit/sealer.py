@@ -18,6 +18,7 @@ from typing import Final
 from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
 from dds.ledger.seals import seals_of
 from dds.ledger.versions import Rules
+from dds.ledger_client.own_copy import lagging
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.making_room import RoomMaker
@@ -50,7 +51,7 @@ class Sealer(Part):
         self._sealed = metrics.counter("dds_sealed_fragments_total", "Fragments that this node has sealed.")
 
     def jobs(self) -> Mapping[str, Worker]:
-        return {"seal": Worker(self.seal_heard, Wait(event=self._news), tolerate=logging.WARNING)}
+        return {"seal": Worker(lagging(self.seal_heard), Wait(event=self._news), tolerate=logging.WARNING)}
 
     async def stop(self) -> None:
         await asyncio.to_thread(self._thread.shutdown)

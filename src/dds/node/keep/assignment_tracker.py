@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import nullcontext
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
@@ -34,6 +35,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.versions import Rules
 from dds.ledger_client.heads import OtherLedger
+from dds.ledger_client.own_copy import lagging_reads
 from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
 from dds.node.part import always
 from dds.primitives.errors import UnavailableError
@@ -106,8 +108,9 @@ class AssignmentTracker:
             raise
         return await self.history.check(chain, params)
 
-    async def ask(self, holds: Sequence[HoldKey], *, for_receipts: bool = False) -> Verdicts:
+    async def ask(self, holds: Sequence[HoldKey], *, for_receipts: bool = False, may_lag: bool = False) -> Verdicts:
         """`for_receipts`: assigned shares count as restorable too, since a new encoding may repeat the old one's.
+        `may_lag`: a recent state suffices if it assigns all of them here.
 
         Raises:
             DDSError: no proven answer.
@@ -122,7 +125,9 @@ class AssignmentTracker:
             *((SEGMENTS, each) for each in segments),
         ]
         rollbacks = self._ledger.rollbacks
-        now, chain, params, found = await self._read(keys)
+        may_lag = may_lag and not reservations
+        with lagging_reads() if may_lag else nullcontext():
+            now, chain, params, found = await self._read(keys)
         number = await self._own_number()
         open_ones = {
             identifier
@@ -138,6 +143,8 @@ class AssignmentTracker:
             else fate_of(entries[hold.segment], hold.root, hold.place, number, chain.epoch, params, holders)
             for hold in holds
         }
+        if may_lag and any(fate != Fate.ASSIGNED for fate in fates.values()):  # only the present state may start a deletion
+            return await self.ask(holds, for_receipts=for_receipts)
         retentions = await self._retentions(entries, [hold for hold in holds if fates[hold] == Fate.ENDED], number)
         unassigned = [hold for hold in holds if fates[hold] != Fate.ASSIGNED]
         restorable = await self._restorable(entries, holds if for_receipts else unassigned, number)

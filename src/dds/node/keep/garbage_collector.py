@@ -232,7 +232,7 @@ class GarbageCollector(Part):
 
     async def _step(self, held: Sequence[HoldKey], trashed: Sequence[HoldKey], kept: Kept, after: bytes, last: bytes) -> int:
         """Returns the number of held shares moved to the trash, and counts the others in `kept`."""
-        said = await self.fates.ask([*held, *trashed])
+        said = await self.fates.ask([*held, *trashed], may_lag=not trashed)
         self._publish(SegmentPage(after, last, {hold.segment: said.entries[hold.segment] for hold in held}))
         being_unlinked = {hold for hold in trashed if hold not in said.noted and said.fates[hold] != Fate.ASSIGNED}
         being_unlinked -= said.protected

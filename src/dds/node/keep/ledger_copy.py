@@ -1,6 +1,7 @@
 """A paid node's part in outliving the ledger's hosts: it follows their changes and passes them on, keeps the newest proof of
 the voters, and on about KEEPERS nodes keeps a copy of the ledger that a new host can be built from.
 
+The node's lookups use that copy (copy_reader.py), so a node with many shares keeps one too.
 It also says whether the ledger's head is verified, which every deletion on the ledger's word needs.
 Source: docs/spec/hosts.md, "Following", "Copies" and "Checking".
 """
@@ -20,6 +21,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.roots import KEEPERS as KEEPERS
 from dds.ledger_client.roots import RootComparison
 from dds.ledger_client.roots import is_keeper as is_keeper
+from dds.node.keep.copy_reader import CopyReader
 from dds.node.part import Part
 from dds.primitives.errors import DDSError, FormatError, LocalError, NotFoundError, RemoteError
 from dds.primitives.ids import NodeID
@@ -60,6 +62,8 @@ RETRY_S: Final = 30.0
 VOTERS_AGE_MS_MAX: Final = 30 * 60_000  # well below the time after which an appointment lapses
 LOG_BYTES_MIN: Final = 4 * MIB  # of blocks, before a copy starts from a newer checkpoint
 YOUNG_BLOCKS: Final = 2000  # a ledger with fewer is copied from its genesis
+READER_SHARES_MIN: Final = 128  # a node with so many keeps a copy, in place of fetching their entries each epoch
+READER_NODES_MAX: Final = 256  # in a larger network, most blocks are about other nodes' shares
 AHEAD: Final = "its time is ahead of this node's clock"
 UNACCEPTED: Final = "its host went on without a majority; to accept that, run 'dds ledger appoint ADDRESS --without-majority'"
 OBJECTED: Final = "nodes that replay its blocks refuse it"
@@ -69,7 +73,7 @@ _log: Final = logging.getLogger("dds.ledger.copy")
 
 
 class LedgerKeeper(Part):
-    """`records` gives the signed records of this node's peers, and `own_record` its own."""
+    """`records` gives the signed records of this node's peers, `own_record` its own, and `shares` the number that it holds."""
 
     serves_requests = True
 
@@ -81,6 +85,7 @@ class LedgerKeeper(Part):
         records: Callable[[], Sequence[bytes]],
         own_record: Callable[[], bytes] = bytes,
         others: RootComparison | None = None,
+        shares: Callable[[], int] = int,
     ) -> None:
         assert ledger.follower is not None
         self._node, self._root, self._ledger, self._follower = node, root, ledger, ledger.follower
@@ -92,6 +97,9 @@ class LedgerKeeper(Part):
         self._others = others
         self._verified: VerifiedCopy | None = None
         self._is_keeper = False
+        self._shares = shares
+        self._is_reader = False  # it keeps a copy for its own lookups, even if it is no keeper
+        self._reader = ledger.own_copy = CopyReader(self._catch_up)
         self._refusal = ""  # why the ledger does not continue this node's copy
         self._doubt = ""  # why the last head was not verified otherwise
         self._confirmed: Head | None = None  # by other nodes
@@ -100,6 +108,7 @@ class LedgerKeeper(Part):
         self._copies = await asyncio.to_thread(LedgerCopies, self._root)
 
     async def stop(self) -> None:
+        self._reader.copy = None
         if self._verified is not None:
             self._verified.close()
 
@@ -111,6 +120,7 @@ class LedgerKeeper(Part):
 
         return {
             "ledger-copy": Worker(self._poll, Wait(RETRY_S), first=NOW, tolerate=logging.DEBUG),
+            "ledger-replay": self._reader.worker(),
             "ledger-hosts": Worker(hear, Wait(None, self._news, debounce_s=HEAR_PAUSE_S), tolerate=logging.INFO),
         }
 
@@ -127,8 +137,10 @@ class LedgerKeeper(Part):
         if hosting is not None and hosting.digest != (digest_of(follower.changes[-1]) if follower.changes else b""):
             await follower.look_if_due(is_urgent=True)
         try:
-            if self._is_keeper:
+            if self._is_keeper or self._is_reader:
                 await self._copy()
+            else:
+                self._reader.copy = None
         except LocalError as error:  # a node with a full disk still follows the voters
             event(_log, logging.DEBUG, "the ledger was not copied", error=error)
         if self._refusal:
@@ -151,6 +163,7 @@ class LedgerKeeper(Part):
             self._is_keeper = self._copies is not None and self._copies.newest is not None
         else:
             self._is_keeper = bool(self._refusal) or is_keeper(self._node, hosting.nodes)
+        self._is_reader = hosting is not None and hosting.nodes <= READER_NODES_MAX and self._shares() >= READER_SHARES_MIN
         return hosting
 
     # -- verifying --------------------------------------------------------------------------------------------------------
@@ -209,7 +222,12 @@ class LedgerKeeper(Part):
         return self._verified
 
     async def _catch_up(self) -> Mismatch | None:
-        mismatch = await self._verified_copy().catch_up()
+        try:
+            mismatch = await self._verified_copy().catch_up()
+        except DDSError:
+            self._reader.copy = None
+            raise
+        self._reader.copy = self._verified if mismatch is None else None
         if mismatch is not None and mismatch.text and not self._refusal:
             event(_log, logging.WARNING, "this node refuses the ledger's head, and deletes nothing", why=mismatch.text)
         self._refusal = "" if mismatch is None else mismatch.text

@@ -6,8 +6,8 @@ ledger_copy.py decides what to do when the ledger does not continue the copy. So
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import Any, Literal, NamedTuple
 
 from dds.engines.checkpoints import remove_store
@@ -17,6 +17,7 @@ from dds.ledger.genesis import genesis_bytes, read_genesis
 from dds.ledger_client.checkpoints import fetch
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.failover import is_missing
+from dds.ledger_client.own_copy import Found
 from dds.ledger_client.survey import UNREPLICATED
 from dds.primitives.errors import (
     ConfigError,
@@ -72,6 +73,11 @@ class VerifiedCopy:
                 return None
         return self._opened[1]
 
+    @property
+    def height(self) -> int:
+        """Of the last replayed block."""
+        return 0 if self._state is None else self._state.head.height
+
     def root_at(self, height: int) -> bytes:
         """Empty unless that block was replayed lately."""
         return b"" if self._state is None else self._state.roots.get(height, b"")
@@ -81,7 +87,36 @@ class VerifiedCopy:
         async with self._using:
             if (state := self._state) is None:
                 raise UnavailableError("this node has no verified state of the ledger")
+            return await self._read(state, wanted)
+
+    async def find_under(
+        self, heads: Callable[[], Iterable[Head | None]], wanted: Sequence[Key], until_s: float
+    ) -> Found | None:
+        """Return None unless the state is that of one of these heads.
+
+        Raises:
+            TimeoutError: the copy is still busy at that time of the event loop. StorageError: its state is damaged.
+        """
+        async with asyncio.timeout_at(until_s) as waiting, self._using:
+            waiting.reschedule(None)
+            if (state := self._state) is None:
+                return None
+            if not any(each and (each.height, each.root) == (state.head.height, state.head.root) for each in heads()):
+                return None
+            return Found(state.head.height, await self._read(state, wanted))
+
+    async def _read(self, state: ReplayedState, wanted: Sequence[Key]) -> list[Any]:
+        with self._dropping_damaged_state():
             return await finished(asyncio.to_thread(lambda: [state.find(*each) for each in wanted]))
+
+    @contextmanager
+    def _dropping_damaged_state(self) -> Iterator[None]:
+        try:
+            yield
+        except StorageError as error:
+            if not isinstance(error, DiskFullError):
+                self._drop_state()
+            raise
 
     async def catch_up(self) -> Mismatch | None:
         """Replay up to the newest head that the ledger client has seen, or further.
@@ -90,7 +125,7 @@ class VerifiedCopy:
             DDSError: the ledger is unreachable, or the disk failed.
         """
         async with self._using:
-            try:
+            with self._dropping_damaged_state():
                 if self._state is None:
                     await finished(asyncio.to_thread(self._open))
                 mismatch = await self._catch_up()
@@ -98,10 +133,6 @@ class VerifiedCopy:
                     with suppress(ConfigError):  # a full disk
                         await asyncio.to_thread(self._copies.newest.mark_refused)
                 return mismatch
-            except StorageError as error:
-                if not isinstance(error, DiskFullError):
-                    self._drop_state()
-                raise
 
     async def _catch_up(self) -> Mismatch | None:
         state = self._state
