@@ -611,15 +611,15 @@ def test_a_sponsor_that_leaves_early_has_paid_its_half_of_every_epoch_that_it_st
     arena.tick()
     arena.open(HONEST, term=12)
     (name,) = arena.store(HONEST)
-    before = arena.wealth(MALLORY)
+    before, price = arena.wealth(MALLORY), arena.state.chain.lane("ssn").price
     arena.open(MALLORY, term=8)
     arena.ok(MALLORY, Sponsor(arena.contract_id(MALLORY), name, (3).to_bytes(8, "little")))
     arena.turn(stay)
     arena.ok(MALLORY, Unsponsor(arena.contract_id(MALLORY), [name]))
     arena.turn(3 + notice)
     arena.close_out(MALLORY)
-    half = 3 * PRICE * (max(1, stay - 1) + notice) // 2  # nobody watched the arena's first epoch: it counts for nobody
-    fee = 3 * PRICE * 8 * arena.params.fee_ppm // MILLION  # of the whole term
+    half = 3 * price * (max(1, stay - 1) + notice) // 2  # nobody watched the arena's first epoch: it counts for nobody
+    fee = 3 * price * 8 * arena.params.fee_ppm // MILLION  # of the whole term
     assert before - arena.wealth(MALLORY) == half + fee
 
 

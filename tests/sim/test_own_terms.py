@@ -11,6 +11,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.world import DAY_S
+from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger_client.client import LedgerClient
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_small_networks import village
@@ -84,9 +85,9 @@ def test_puts_and_renewals_leave_the_contract_alone_and_are_refunded_to_the_acco
 
 async def first_put_with_options(world):
     it = await village(world, 4, with_content=False)
-    stored = await put(it, "scratch", "--term", "2d", "--max-price", "1.1")
+    await put(it, "scratch", "--term", "2d", "--max-price", "1.1")
     (contract,) = await contracts(it)
-    assert (contract["term_epochs"], contract["price_max"], contract["escrow"]) == (720, 2 * stored["payment"]["price"], 0)
+    assert (contract["term_epochs"], contract["price_max"], contract["escrow"]) == (720, NO_LIMIT, 0)
 
 
 def test_the_options_of_a_first_put_do_not_become_the_contracts(tmp_path):
@@ -135,7 +136,7 @@ def test_a_re_encoded_object_keeps_its_prepaid_time_and_its_funding(tmp_path, is
     play(re_encoding, tmp_path, is_upgrade)
 
 
-async def asks_rise_during_a_put(world):
+async def asks_rise_during_a_put(world, rules):
     async def reserve(*args):
         prices.append(prices[-1] * 108 // 100)
         while asked[-1] != prices[-1]:
@@ -144,7 +145,7 @@ async def asks_rise_during_a_put(world):
 
     SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 2  # each play has a process of its own
     world.found = partial(world.found, capacity_bytes_min=1_000_000)
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, rules=rules)
     prices = [(await put(it, "first", "--term", "1y"))["payment"]["price"]]
     asked = [*prices]
     reserve_at_once, PutPayment.reserve = PutPayment.reserve, reserve
@@ -156,16 +157,19 @@ async def asks_rise_during_a_put(world):
         if asked[-1] != (price := prices[-1]):
             await ask(it, price)
             asked.append(price)
-    assert putting.result()["payment"]["price"] > 1.15 * prices[0]
+    paid = putting.result()["payment"]["price"]
+    assert asked[-1] > 1.15 * prices[0] and (paid > 1.15 * prices[0] if rules == 10 else paid == prices[0])
 
 
-def test_a_put_that_fills_the_nodes_finishes_although_their_asks_rise_within_an_epoch(tmp_path):
-    play(asks_rise_during_a_put, tmp_path)
+@pytest.mark.parametrize("rules", [10, 11])
+def test_a_put_that_fills_the_nodes_finishes_although_their_asks_rise_within_an_epoch(tmp_path, rules):
+    play(asks_rise_during_a_put, tmp_path, rules)
 
 
 async def price_above_the_contracts_limit(world):
     it = await village(world, 4, with_content=False)
     first = await publish(it, 1)
+    await it.dds(it.home, "contract set", (await contracts(it))[0]["contract"], "--price-max", "2 ECHO")
     before = await contracts(it)
     await ask(it, before[0]["price_max"] * 5 // 4)
     await world.pass_epochs(2)

@@ -160,6 +160,7 @@ class Contract(Message, frozen=True):
     widest_m: int = 0  # rules 10: the most losses that a segment stored under it survives, if that is more than m
     leaving_bytes: int = 0  # rules 10: of `rent_bytes`, this much is under notice and will not be renewed
     leaving_segments: int = 0  # rules 10: the same, of `segments`
+    has_own_limit: bool = False  # rules 11: `price_max` looks like an old default, but was chosen (price_limit.py)
 
     @property
     def staying_bytes(self) -> int:
@@ -350,6 +351,7 @@ class Upgrade(Message, frozen=True, forbid_unknown_fields=False):
     former_until: int = 0  # stay valid before this epoch
     next_version: int = 0  # 0: nothing is scheduled
     next_epoch: int = 0  # when they take effect
+    former_prices: tuple[tuple[int, ...], ...] = ()  # by lane: the prices that were known when rules 11 replaced earlier ones
 
 
 def signed_networks(chain: Chain, upgrade: Upgrade | None) -> tuple[str, ...]:
@@ -491,8 +493,11 @@ def encoded(record: Message) -> bytes:
     if type(record) is Params:
         known = next((rules for rules in _PARAMS_SINCE if record == known_params(record, rules)), None)
         return _encoder.encode(record if known is None else params_fields(record, known))
-    if type(record) is Contract and not (record.widest_m or record.leaving_bytes):
-        return _encoder.encode(astuple(record)[: _FIRST_CONTRACT_FIELDS + record.renews])
+    if type(record) is Contract and not record.has_own_limit:
+        is_early = not (record.widest_m or record.leaving_bytes)
+        return _encoder.encode(astuple(record)[: _FIRST_CONTRACT_FIELDS + record.renews if is_early else -1])
+    if type(record) is Upgrade and not record.former_prices:
+        return _encoder.encode(astuple(record)[:-1])
     return _encoder.encode(record)
 
 

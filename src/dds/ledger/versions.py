@@ -16,4 +16,4 @@ class Rules(IntEnum):
     V8 = 8  # anchors without filler; revival of ended segments; widening; boosts; renewal budgets; hosts
     V9 = 9  # pins; earned votes; the fund; re-encoding in place; widening of rooms; shares rebuilt in an outage; absences
     V10 = 10  # payments from the account with their own terms; refunds to their source
-    V11 = 11  # unreadable holders count as offline; witnesses abstain; no fine for an outage
+    V11 = 11  # unreadable holders count as offline; witnesses abstain; no fine for an outage; a price that follows supply

@@ -24,6 +24,7 @@ from dds.client.maintenance.tiering.leased import move_leased
 from dds.client.payment.registry import count_established
 from dds.ledger import rent, tiering
 from dds.ledger.params import Params
+from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -177,7 +178,8 @@ class NodeTiering(Part):
         """Return the segments that their publishers' terms allow to move now."""
         consents = {each: entry.tiering for each, entry in entries.items() if entry.tiering is not None}
         names = sorted({consent.contract for consent in consents.values()})
-        contracts = dict(zip(names, await self._ledger.find_many([(CONTRACTS, name) for name in names]), strict=True))
+        upgrade, *found = await self._ledger.find_many([(UPGRADE, b""), *((CONTRACTS, name) for name in names)])
+        contracts = {name: in_force(each, params, upgrade) for name, each in zip(names, found, strict=True)}
         kinds = sorted({(consent.contract, consent.widens) for consent in consents.values()})
         budgets = {(name, widens): await self._budget(name, contracts[name], widens=widens) for name, widens in kinds}
         return {

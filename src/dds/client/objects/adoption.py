@@ -196,7 +196,7 @@ class Adoption:
             if stored in SIZED_CLASSES.get(adopted.note.class_name, [stored]):
                 geometry = stored
                 name = contract_class(adopted.note.class_name, *stored)
-        return new_contract(name, *geometry, books.params, books.chain)
+        return new_contract(name, *geometry, books.params, books.chain, books.rules)
 
     async def begin(self) -> None:
         """Publish this home's manifests and add the objects to the catalog. Call after the quote is accepted and before paying.

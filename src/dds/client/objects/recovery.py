@@ -23,12 +23,11 @@ from dds.client.objects.receipts import HeldReceipts, last_holders
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
 from dds.client.payment._executor import Executor, Held, new_contract
 from dds.client.payment.books import find_all, read_books
-from dds.client.payment.contracts import stand_ins
+from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.escrowed.steps import executor_for
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
 from dds.ledger.records import (
-    CONTRACTS,
     ENDED,
     NODES,
     NUMBERS,
@@ -156,7 +155,7 @@ class Recovering:
             end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
         k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
         k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
-        contract = new_contract(contract_class(note.class_name, k, m), k, m, params, books.chain)
+        contract = new_contract(contract_class(note.class_name, k, m), k, m, params, books.chain, books.rules)
         missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
         return _Lost(note, needs, missing, contract, end, adopted)
 
@@ -218,7 +217,9 @@ class Recovering:
         """Add every contract that may pay, including those still to be opened."""
         wanted = self._contracts | {self._contract_id(each.contract): each.contract for each in lost}
         contracts = dict(books.contracts)
-        for (identifier, new), there in zip(wanted.items(), await find_all(self.ledger, CONTRACTS, list(wanted)), strict=True):
+        found = await find_contracts(self.ledger, wanted)
+        for identifier, new in wanted.items():
+            there = found[identifier]
             if there is None or there.cancelled_epoch >= 0:
                 self._executor.opening[identifier] = new
                 there = Contract(self.network.key.public, new.class_name, new.k, new.m, new.term_epochs, new.price_max)
@@ -256,7 +257,7 @@ class Recovering:
             return None
         name = "standard" if role == ASN else ARCHIVE_CLASS
         k, m = CLASSES[name] if role == ASN else (body.segment.stripes[0].k, max(1, body.segment.stripes[0].m))
-        return replace(lost, contract=new_contract(name, k, m, books.params, books.chain))
+        return replace(lost, contract=new_contract(name, k, m, books.params, books.chain, books.rules))
 
     async def _collect(self, books: LedgerSnapshot, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, Held]:
         needs: dict[bytes, dict[SegmentID, Need]] = {}

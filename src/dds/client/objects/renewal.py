@@ -23,9 +23,9 @@ from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
 from dds.client.payment._executor import TOO_LATE, Executor
 from dds.client.payment._holds import Hold, holding
-from dds.client.payment.contracts import stand_ins
+from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.escrowed.steps import executor_for
-from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
+from dds.ledger.records import ACCOUNTS, Contract, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
@@ -221,8 +221,8 @@ class Renewal:
         wanted = await asyncio.to_thread(lambda: {self._contract_of(note) for note in self.found.notes})
         self._stand_ins = await stand_ins(self.ledger, self.key.public, books, wanted - books.contracts.keys())
         missing = sorted({self._stand_ins.get(each, each) for each in wanted} - books.contracts.keys())
-        found = await self.ledger.find_many([(CONTRACTS, each) for each in missing])
-        known = {identifier: contract for identifier, contract in zip(missing, found, strict=True) if contract is not None}
+        found = await find_contracts(self.ledger, missing)
+        known = {identifier: contract for identifier, contract in found.items() if contract is not None}
         for body in self.contracts.values():
             identifier = contract_id(self.key.public, body.class_name)
             there = books.contracts.get(identifier) or known.get(identifier)

@@ -17,10 +17,11 @@ from msgspec.structs import replace as replace_fields
 
 from dds.client.payment._holds import Hold
 from dds.client.payment.books import find_all
-from dds.client.payment.put_terms import PRICE_HEADROOM, TERM, PutTerms
+from dds.client.payment.put_terms import TERM, PutTerms
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger._pins import pins_of
 from dds.ledger.params import Params
+from dds.ledger.price_limit import default_limit
 from dds.ledger.records import SEGMENTS, Chain, Contract, SponsorEntry
 from dds.ledger.rent import Quote
 from dds.ledger.versions import Rules
@@ -307,9 +308,9 @@ async def deposit_for_reads(submit: Callable[[SigningKey, AnyBody], Awaitable[ob
     await submit(key, Deposit(amount))
 
 
-def new_contract(class_name: str, k: int, m: int, params: Params, chain: Chain) -> OpenContract:
+def new_contract(class_name: str, k: int, m: int, params: Params, chain: Chain, rules: int) -> OpenContract:
     """A contract with the default terms and no money. No option of the command that needs it may end up in it."""
-    limit = chain.lane(storage_role(class_name)).price * PRICE_HEADROOM
+    limit = default_limit(chain.lane(storage_role(class_name)).price, rules)
     return OpenContract(class_name, k, m, parse_term(TERM, params.epoch_ms), limit, 0)
 
 

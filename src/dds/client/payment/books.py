@@ -8,6 +8,7 @@ from typing import Any, Final
 
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger.notice import notice_epochs
+from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -71,7 +72,7 @@ async def read_books(
     if params is None or chain is None:
         raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
     own = {
-        identifier: contract
+        identifier: in_force(contract, params, upgrade)
         for identifier, contract in zip(payers, contracts, strict=True)
         if contract is not None and contract.publisher == publisher
     }

@@ -11,7 +11,8 @@ from typing import Final
 
 from dds.client.payment.books import find_all
 from dds.erasure.geometry import built_in_contracts, default_contracts
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
+from dds.ledger.price_limit import NO_LIMIT, in_force
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, PARAMS, UPGRADE, Contract, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
@@ -32,7 +33,12 @@ def living(publisher: bytes, found: Mapping[bytes, Contract | None]) -> dict[byt
 
 
 async def find_contracts(ledger: LedgerClient, identifiers: Collection[bytes]) -> dict[bytes, Contract | None]:
-    return dict(zip(identifiers, await find_all(ledger, CONTRACTS, list(identifiers)), strict=True))
+    """With the price limits that are in force."""
+    found = dict(zip(identifiers, await find_all(ledger, CONTRACTS, list(identifiers)), strict=True))
+    if not any(each and each.price_max != NO_LIMIT for each in found.values()):
+        return found
+    params, upgrade = await ledger.find_many([(PARAMS, b""), (UPGRADE, b"")])
+    return {name: each and in_force(each, params, upgrade) for name, each in found.items()}
 
 
 async def find_pools(ledger: LedgerClient, identifiers: Collection[bytes]) -> dict[bytes, int]:

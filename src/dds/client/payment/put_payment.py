@@ -44,6 +44,7 @@ from dds.erasure.geometry import (
     contract_class,
 )
 from dds.ledger._pins import first_pin
+from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
     ACCOUNTS,
     CONTRACTS,
@@ -252,7 +253,7 @@ class PutPayment:
         if params is None or chain is None:
             raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
         entries = iter(rest)
-        found = {name: next(entries) for name in names}
+        found = {name: (each := next(entries)) and in_force(each, params, self.ledger.upgrade) for name in names}
         former = {each.contract for _ in replaced for each in paying(next(entries))}
         self._absent = segment if next(entries, None) is None else None
         self.has_budget = budget is not None and budget.limit > 0
@@ -283,7 +284,9 @@ class PutPayment:
         self._reservations = 0 if found[identifier] is None else found[identifier].reservations
         contract = living(publisher, found).get(identifier)
         if contract is None and identifier == contract_id(publisher, self.class_name):
-            self._payer.executor.opening[identifier] = new_contract(self.class_name, *self._payer.geometry, params, chain)
+            self._payer.executor.opening[identifier] = new_contract(
+                self.class_name, *self._payer.geometry, params, chain, rules.version
+            )
         standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
         if standing is None and funds is not None and contract is not None and contract.opened_epoch >= rules.since_epoch:
             standing = contract.term_epochs  # no put has left its own term there

@@ -12,6 +12,8 @@ from typing import Final
 
 from dds.client.payment.offers import Offer
 from dds.ledger.params import Params
+from dds.ledger.price_limit import PRICE_HEADROOM as PRICE_HEADROOM
+from dds.ledger.price_limit import purchase_limit
 from dds.ledger.records import Chain, Contract
 from dds.ledger.rules.market import ceiling
 from dds.ledger.seals import first_term_price
@@ -25,7 +27,6 @@ from dds.wire.segment import StripeShape
 
 TERM: Final = "30d"  # the default, in real time
 PRICE_SLACK_PPM: Final = 50_000  # a quote allows for this price rise before the nodes are selected
-PRICE_HEADROOM: Final = 2  # a new contract's price limit, as a multiple of the quoted price
 
 
 @dataclass(frozen=True, slots=True)
@@ -157,7 +158,7 @@ def settle_terms(
     params, chain, contract = found
     lane = chain.lane(storage_role(class_name))
     if price_max is None:
-        price_max = lane.price * PRICE_HEADROOM if contract is None else contract.price_max
+        price_max = purchase_limit(contract, lane.price)
     usual, default = standing_epochs, parse_term(TERM, params.epoch_ms)
     if usual is None:
         usual = default if contract is None else contract.term_epochs

@@ -10,11 +10,13 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require
 from dds.ledger.money import credit, debit, refund
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
+from dds.ledger.price_limit import NO_LIMIT, PRICE_HEADROOM, default_limit, with_own_limit
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, UPGRADE, Contract, contract_id
 from dds.ledger.rules.endowments import give_back
 from dds.ledger.rules.funding import find_contract, living_contract, own_contract, require_escrow
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
+from dds.placement.roles import storage_role
 from dds.primitives.money import format_tokens
 from dds.primitives.units import N_MAX
 from dds.wire.ledger import CancelContract, OpenContract, SetContract, SetRenewing, TopUp, Tx, WithdrawEscrow
@@ -52,15 +54,21 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
         swept=old.swept if old else 0,
         renews=state.rules >= Rules.V2,
     )
-    state.put(CONTRACTS, identifier, opened)
+    # Earlier programs send their default limit without saying so. A publisher who wants exactly that one sets it afterwards.
+    price = state.chain.lane(storage_role(body.class_name)).price
+    limit = default_limit(price, state.rules) if body.price_max == PRICE_HEADROOM * price else body.price_max
+    state.put(CONTRACTS, identifier, with_own_limit(opened, limit, state.params, state.find(UPGRADE)))
     state.emit("contract-opened", contract=identifier, detail=body.class_name)
 
 
 def set_contract(state: State, tx: Tx, body: SetContract) -> None:
     """The new terms apply to future reservations and extensions, not to time that is already paid."""
     contract = own_contract(state, body.contract, tx.sender)
-    state.put(CONTRACTS, body.contract, replace(contract, term_epochs=body.term_epochs, price_max=body.price_max))
-    detail = f"term {body.term_epochs} epochs, price at most {body.price_max} a MiB-epoch"
+    contract = with_own_limit(contract, body.price_max, state.params, state.find(UPGRADE))
+    state.put(CONTRACTS, body.contract, replace(contract, term_epochs=body.term_epochs))
+    is_limited = body.price_max != NO_LIMIT or state.rules < Rules.V11
+    limit = f"price at most {body.price_max} a MiB-epoch" if is_limited else "no price limit"
+    detail = f"term {body.term_epochs} epochs, {limit}"
     state.emit("contract-changed", contract=body.contract, detail=detail)
 
 

@@ -7,8 +7,9 @@ sponsor pays the difference by rate, like rent, from these funds, spread over it
     aid                  from the common repair reserve: at most half of what the failed holder's fault burned, so that a
                          deliberate loss never pays. Unused aid goes back; no publisher gets it
 
-From rules 8 on, the same funds pay a wide segment's first holders that ask more than the market price. If the funds are too
-small, the sponsor's `ceiling` limits the price that it pays, and the segment is still repaired.
+From rules 8 on, the same funds pay a wide segment's first holders that ask more than the market price, and from rules 11 on
+any segment's. If the funds are too small, the sponsor's `ceiling` limits the price that it pays, and the segment is still
+repaired.
 Source: docs/spec/ledger.md, "Repairs above the price".
 """
 
@@ -23,13 +24,16 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.awaited import members
+from dds.ledger.months import month_epochs
 from dds.ledger.records import HolderAsk, Holding, Segment, SponsorEntry
 from dds.ledger.rules.settlement import SPLIT, UNIT
 from dds.ledger.state import State
+from dds.ledger.versions import Rules
 from dds.primitives.money import share_ppm
 from dds.wire.ledger import StripeRun
 
 AID_PPM: Final = 500_000  # of what a loss burned
+GRACE_PPM: Final = 500_000  # of the reserve that comes with a month's rent: gaps never spend it
 SPLITS_CACHED_MAX: Final = 16  # a transaction needs the same few, once per index
 
 Claims = Sequence[tuple[int, int]]  # of one sponsor: (its part of an index in 1/840 byte, that holder's ask)
@@ -78,7 +82,7 @@ def with_asks(state: State, segment: Segment, numbers: Collection[int]) -> Segme
 
 
 def asks_above(state: State, price: int, numbers: Collection[int]) -> tuple[HolderAsk, ...]:
-    """Rules 8: the nodes just selected for a wide segment that ask more than its price."""
+    """Rules 8: the nodes just selected for a new encoding that ask more than its price."""
     return tuple(HolderAsk(number, ask) for number in numbers if (ask := state.node(number).ask_price) > price)
 
 
@@ -89,9 +93,10 @@ def covered(state: State, segment: Segment) -> Segment:
     segment = replace(segment, asks=_open_asks(state, segment))
     sponsors = []
     for entry, claims in zip(segment.sponsors, _claims(segment), strict=True):
-        aid = min(entry.aid, _shortfall(segment, entry, claims))
+        own = _spendable(state, segment, entry)
+        aid = min(entry.aid, _shortfall(segment, entry, claims, own))
         return_aid(state, entry.aid - aid)
-        sponsors.append(replace(entry, aid=aid, ceiling=_ceiling(segment, entry, claims, entry.reserve + aid)))
+        sponsors.append(replace(entry, aid=aid, ceiling=_ceiling(segment, entry, claims, own + aid)))
     return replace(segment, sponsors=tuple(sponsors))
 
 
@@ -115,7 +120,7 @@ def aided(state: State, segment_id: bytes, segment: Segment, burned: int) -> Seg
     allowed = left = min(state.chain.repair_reserve, share_ppm(burned, AID_PPM))
     sponsors = []
     for entry, claims in zip(segment.sponsors, _claims(segment), strict=True):
-        more = min(left, max(0, _shortfall(segment, entry, claims) - entry.aid))
+        more = min(left, max(0, _shortfall(segment, entry, claims, _spendable(state, segment, entry)) - entry.aid))
         sponsors.append(replace(entry, aid=entry.aid + more))
         left -= more
     if left < allowed:
@@ -152,10 +157,19 @@ def _cost(entry: SponsorEntry, claims: Claims, ceiling: int, epochs: int) -> int
     return -(-sum(size * max(0, min(ask, ceiling) - entry.price) for size, ask in claims) * epochs // UNIT)
 
 
-def _shortfall(segment: Segment, entry: SponsorEntry, claims: Claims) -> int:
-    """The amount that the sponsor's reserve lacks to pay every ask in full until its paid time ends."""
+def _spendable(state: State, segment: Segment, entry: SponsorEntry) -> int:
+    """The part of the reserve that may pay gaps. Rules 11: gaps are common, and must leave money for a grace period."""
+    if state.rules < Rules.V11:
+        return entry.reserve
+    epochs = min(month_epochs(state.params), max(0, entry.end_epoch - entry.start_epoch))
+    paid = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), entry.price, epochs)
+    return max(0, entry.reserve - share_ppm(rent.quote_rent(state.params, paid).reserve, GRACE_PPM))
+
+
+def _shortfall(segment: Segment, entry: SponsorEntry, claims: Claims, own: int) -> int:
+    """The amount that the sponsor's `own` money lacks to pay every ask in full until its paid time ends."""
     highest = max((ask for _, ask in claims), default=0)
-    return max(0, _cost(entry, claims, highest, max(0, entry.end_epoch - segment.charged)) - entry.reserve)
+    return max(0, _cost(entry, claims, highest, max(0, entry.end_epoch - segment.charged)) - own)
 
 
 def _ceiling(segment: Segment, entry: SponsorEntry, claims: Claims, funds: int) -> int:

@@ -16,13 +16,14 @@ from dds.ledger.faults import require
 from dds.ledger.key_records import SettingChange, WorkingKey
 from dds.ledger.months import month_epochs
 from dds.ledger.notice import notice_epochs
-from dds.ledger.records import BY_PREFIX, CONTRACTS, MOVE_BUDGETS, NOTICES, RENEWAL_BUDGETS, WORKING_KEYS, contract_id
+from dds.ledger.price_limit import default_limit, with_own_limit
+from dds.ledger.records import BY_PREFIX, CONTRACTS, MOVE_BUDGETS, NOTICES, RENEWAL_BUDGETS, UPGRADE, WORKING_KEYS, contract_id
+from dds.ledger.rules.funding import as_limited
 from dds.ledger.state import State
 from dds.placement.roles import storage_role
 from dds.wire import ledger as wire
 
 CHANGES_MAX: Final = 128  # of one key in a notice period
-PRICE_HEADROOM: Final = 2  # times the market price: the limit of a contract that a thief may have opened
 FIELDS: Final = {
     CONTRACTS: ("term_epochs", "price_max", "renews"),
     RENEWAL_BUDGETS: ("limit",),
@@ -64,6 +65,8 @@ def _entry(tx: wire.Tx) -> bytes:
 def _settings(state: State, entry: bytes) -> tuple[int, ...]:
     table = BY_PREFIX[entry[:1]]
     found = state.find(table, entry[1:])
+    if found is not None and table is CONTRACTS:
+        found = as_limited(state, found)
     return () if found is None else tuple(getattr(found, name) for name in FIELDS[table])
 
 
@@ -79,9 +82,13 @@ def set_back(state: State, account: bytes, key: WorkingKey, since_ms: int) -> No
             found = replace(found, escrow=found.escrow + back)
         before = change.before
         if not before and table is CONTRACTS:
-            before = (month_epochs(state.params), state.chain.lane(storage_role(found.class_name)).price * PRICE_HEADROOM, True)
+            limit = default_limit(state.chain.lane(storage_role(found.class_name)).price, state.rules)
+            before = (month_epochs(state.params), limit, True)
         if before:
-            state.put(table, identifier, replace(found, **dict(zip(FIELDS[table], before, strict=True))))
+            found = replace(found, **dict(zip(FIELDS[table], before, strict=True)))
+            if table is CONTRACTS:
+                found = with_own_limit(found, found.price_max, state.params, state.find(UPGRADE))
+            state.put(table, identifier, found)
         else:
             money.credit(state, account, found.pool if table is MOVE_BUDGETS else 0, "move-budget-returned")
             state.delete(table, identifier)

@@ -2,8 +2,9 @@
 
 Sets the clearing price and the reference price at each epoch's end. Storage nodes and archive nodes have separate lanes with
 their own asks, demand and prices; a node with both roles sells in both. A purchase takes effect at once, at the current price,
-among the asks at or below it (`weights.screen`); an epoch's demand only moves the next epoch's price. The publisher's limit is
-checked at purchase, so no rule here can make anybody pay more.
+among the asks at or below it (`weights.screen`); dearer nodes fill in, and gaps.py pays them. From rules 11 on, the price
+follows all nodes' supply (supply_price.py); before, it followed an epoch's demand and the dearest node that a segment needed.
+The publisher's limit is checked at purchase, so no rule here can make anybody pay more.
 Source: docs/spec/ledger.md, "Market".
 """
 
@@ -24,13 +25,14 @@ from dds.erasure.geometry import ARCHIVE, STANDARD
 from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import LANES, OPERATORS, Lane, Node, NodeStatus, Operator
 from dds.ledger.rules.standing import is_suspended, is_unavailable
+from dds.ledger.rules.supply_price import LAG_PPM, Seller, empty_ask, margin
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, SSN, STORAGE_ROLES
 from dds.primitives.money import AMOUNT_MAX, MILLION, mul_div_ceil, share_ppm
 from dds.primitives.units import MIB
 
-WIDTHS: Final = {SSN: STANDARD.n, ASN: ARCHIVE.n}  # the price must admit enough nodes for one segment
+WIDTHS: Final = {SSN: STANDARD.n, ASN: ARCHIVE.n}  # before rules 11, the price admits enough nodes for one segment
 LANE_NAMES: Final = {SSN: "standard", ASN: "archive"}  # for messages
 OFFER_BYTES_MIN: Final = MIB  # a node with space or collateral for less offers nothing
 WIDE_ASK_MULTIPLE: Final = 2  # of the price; by default a full node asks twice as much as an empty one
@@ -72,9 +74,7 @@ def asks_at(state: State, epoch: int) -> list[Ask]:
 def ask_of(node: Node, operator: Operator | None, params: Params, epoch: int) -> Ask | None:
     """This node's offer; None if it could not be selected in `epoch` at any price. Ignores suspension."""
     roles = _storing(node.roles)
-    if node.status != NodeStatus.ACTIVE or not roles:
-        return None
-    if operator is None or operator.bond == 0 or operator.jailed_until > epoch:
+    if operator is None or not roles or not _may_sell(node, operator, epoch):
         return None
     price = max(node.ask_price, PRICE_MIN)
     backed = node.pool_free * RATE_DIVISOR // max(1, price * params.collateral_epochs)
@@ -82,6 +82,24 @@ def ask_of(node: Node, operator: Operator | None, params: Params, epoch: int) ->
     if free < OFFER_BYTES_MIN:
         return None
     return Ask(price, node.number, node.operator, operator.bond, free, node.term_epochs_max, roles)
+
+
+def _may_sell(node: Node, operator: Operator, epoch: int) -> bool:
+    return node.status == NodeStatus.ACTIVE and operator.bond != 0 and operator.jailed_until <= epoch
+
+
+def sellers_at(state: State, role: str, epoch: int) -> list[Seller]:
+    """A lane's sellers in `epoch`, cheapest first. Full nodes count too: they are part of the supply."""
+    params = state.params
+    found = [
+        (node, operator)
+        for node, operator, standing in state.members()
+        if role in node.roles and operator is not None and _may_sell(node, operator, epoch)
+        if not (is_unavailable(standing, params) or is_suspended(standing, params, epoch))
+    ]
+    behind = Counter(node.operator for node, _ in found)
+    sellers = (Seller(max(node.ask_price, PRICE_MIN), node, operator.bond // behind[node.operator]) for node, operator in found)
+    return sorted(sellers, key=attrgetter("price"))
 
 
 @cache
@@ -100,7 +118,10 @@ def clear(state: State, ending: int, beginning: int) -> None:
         standing = asks_at(state, first)
         for role in LANES:
             offers = [ask for ask in standing if role in ask.roles]
-            lanes[role] = _cleared(state.params, lanes[role], offers, demands[role], WIDTHS[role], end - first)
+            if state.rules >= Rules.V11:
+                lanes[role] = _supplied(state.params, lanes[role], offers, sellers_at(state, role, first), end - first)
+            else:
+                lanes[role] = _cleared(state.params, lanes[role], offers, demands[role], WIDTHS[role], end - first)
         demands = dict.fromkeys(LANES, NO_DEMAND)
     for role, before in zip(LANES, state.chain.lanes, strict=True):
         after = lanes[role]
@@ -108,6 +129,28 @@ def clear(state: State, ending: int, beginning: int) -> None:
             moved = f"{after.price} per MiB-epoch from epoch {beginning} on, before {before.price}; reference {after.reference}"
             state.emit("price", detail=f"{LANE_NAMES[role]}: {moved}")
     state.set_chain(lanes=tuple(lanes.values()))
+
+
+def _supplied(params: Params, lane: Lane, offers: Sequence[Ask], sellers: Sequence[Seller], epochs: int) -> Lane:
+    """Rules 11: the lane after `epochs` epochs with these asks. Without sellers it does not change."""
+    price, reference = lane.price, lane.reference
+    target = percentile_price(offers, params.reference_percentile_ppm)
+    holding, lifting = _floor(params, sellers, 0), _floor(params, sellers, LAG_PPM)
+    for _ in range(epochs if sellers else 0):
+        before = price, reference
+        reference = next_reference(reference, target, params.reference_step_ppm)
+        floor = max(lifting, min(price, holding))  # an ask that only lags behind an emptying disk must not lift the price
+        price = min(ceiling(reference, params), max(floor, margin(sellers, price, params)))
+        if (price, reference) == before:
+            break
+    return Lane(price, reference)
+
+
+def _floor(params: Params, sellers: Sequence[Seller], lag_ppm: int) -> int:
+    """The least price at which a third of all bonds would ask no more if their nodes were empty."""
+    emptied = sorted((empty_ask(each.node, lag_ppm), each.bond) for each in sellers)
+    share = MILLION - params.reference_percentile_ppm
+    return _percentile([price for price, _ in emptied], [bond for _, bond in emptied], share) or PRICE_MIN
 
 
 def _cleared(params: Params, lane: Lane, offers: Sequence[Ask], demand: Demand, width: int, epochs: int) -> Lane:
@@ -158,10 +201,12 @@ def ceiling(reference: int, params: Params) -> int:
 
 
 def wide_ask_max(lane: Lane, params: Params, rules: int) -> int:
-    """The highest ask that is selected for a wide segment.
+    """The highest ask that is selected for a wide segment, and from rules 11 on for any.
 
-    The price itself guarantees only `WIDTHS` nodes: if it had to admit 50 of 70, the most expensive third could set it.
+    If the price had to admit every node that a segment needs, the most expensive of them could set it.
     """
+    if rules >= Rules.V11:
+        return max(lane.price, ceiling(lane.reference, params))
     if rules < Rules.V8:
         return lane.price
     return max(lane.price, min(lane.price * WIDE_ASK_MULTIPLE, ceiling(lane.reference, params)))
@@ -181,11 +226,15 @@ def _bonds_behind(offers: Sequence[Ask]) -> list[int]:
 
 
 def _percentile_price(offers: Sequence[Ask], weights: Sequence[int], share: int) -> int | None:
+    return _percentile([ask.price for ask in offers], weights, share)
+
+
+def _percentile(prices: Sequence[int], weights: Sequence[int], share: int) -> int | None:
     needed, reached = mul_div_ceil(sum(weights), share, MILLION), 0
-    for ask, weight in zip(offers, weights, strict=True):
+    for price, weight in zip(prices, weights, strict=True):
         reached += weight
         if reached >= needed:
-            return ask.price
+            return price
     return None
 
 

@@ -19,6 +19,7 @@ from dds.ledger.faults import Refused
 from dds.ledger.rules.locations import survey_of
 from dds.ledger.rules.roster import EVERYBODY_MAX, deal, least_limit, regions_listed, shares_ppm
 from dds.ledger.rules.standing import is_vetted
+from dds.ledger.rules.supply_price import empty_ask
 from dds.ledger.rules.weights import Screened, Wanted, candidate_of, refusal, screen
 from dds.ledger.rules.witnesses import beacon_of
 from dds.ledger.state import State
@@ -115,10 +116,14 @@ class Draws:
 
     def _cheapest_first(self, pool: tuple[Candidate, ...], count: int, seed: bytes) -> tuple[Candidate, ...]:
         """Of the nodes above the price, only those needed to reach `count` keep their weight. The rest get the least, so
-        they are selected only for the spread rules and as the last spares. Equal asks are ordered by the seed."""
+        they are selected only for the spread rules and as the last spares. Equal asks are ordered by the seed.
+
+        Rules 11: a node that asks more only because it is fuller keeps its weight, which already follows its free space."""
         if self._ask_max <= self._wanted.price:
             return pool
         asks = {node.node_id: node.ask_price for node in self._state.nodes() if node.ask_price > self._wanted.price}
+        if self._state.rules >= Rules.V11:
+            asks = {node.node_id: node.ask_price for node in self._state.nodes() if empty_ask(node) > self._wanted.price}
         dearer = [each.node_id for each in pool if each.node_id in asks]
         dearer.sort(key=lambda node_id: (asks[node_id], tagged_hash(TIE_TAG, seed, node_id)))
         unneeded = set(dearer[max(0, count - len(pool) + len(dearer)) :])

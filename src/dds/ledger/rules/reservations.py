@@ -80,16 +80,17 @@ def reservations_drawn(
         require_escrow(contract, rent.quote(state.params, [size] * body.width, price, epochs).total * body.count)
     else:
         epochs = buyer.epochs(rent_of(state).clock + 1)
-    ask_max = wide_ask_max(state.chain.lane(role), state.params, state.rules) if is_wide_contract(contract.class_name) else 0
+    may_fill_in = state.rules >= Rules.V11 or is_wide_contract(contract.class_name)
+    ask_max = wide_ask_max(state.chain.lane(role), state.params, state.rules) if may_fill_in else 0
     wanted = Wanted(role, size, price, epochs, headroom_ppm=reserved_headroom_ppm(state.rules, body))
     draws = Draws(state, wanted, ask_max=ask_max, explained=explained)
     first = reservation_id(body.contract, contract.reservations)
     try:
         drawing = draws.draw(body.width, body.loss_tolerance, first)
     except Refused:
-        if buyer is None:
+        if buyer is None or state.rules >= Rules.V11:
             raise
-        # The price follows the asks only with the next epoch, and nodes raise theirs as a long put fills them.
+        # Rules 10: the price follows the asks only with the next epoch, and nodes raise theirs as a long put fills them.
         price = _admitting_price(state, wanted, body.width, contract.price_max)
         draws = Draws(state, replace_fields(wanted, price=price), ask_max=ask_max, explained=explained)
         drawing = draws.draw(body.width, body.loss_tolerance, first)
@@ -302,10 +303,13 @@ def _prices(state: State, segment: Segment) -> list[int]:
     """The price limits to try, in order, until enough nodes are found.
 
     Rules 7: the market price only guarantees enough nodes for one segment, and those may all hold this one already.
+    Rules 11: dearer nodes fill in at the first attempt (`_newcomers`).
     """
     if state.rules < Rules.V7:
         return [segment.price]
     lane = state.chain.lane(segment.role)
+    if state.rules >= Rules.V11:
+        return [max(segment.price, lane.price)]
     return sorted({max(segment.price, price) for price in (lane.price, ceiling(lane.reference, state.params))})
 
 
@@ -381,7 +385,8 @@ def _newcomers(
         even_paused=even_paused,
         headroom_ppm=0 if even_paused else repair_headroom_ppm(state.rules),
     )
-    return Draws(state, wanted, holders, barred, explained=explained)
+    ask_max = wide_ask_max(state.chain.lane(segment.role), state.params, state.rules) if state.rules >= Rules.V11 else 0
+    return Draws(state, wanted, holders, barred, ask_max=ask_max, explained=explained)
 
 
 def _pending(state: State, segment: Segment, index: int, number: int) -> Assignment:

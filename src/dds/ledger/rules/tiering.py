@@ -237,7 +237,7 @@ def grant_lease(
     identifier = tagged_hash(b"dds/move/v1", segment_id, segment.reservation, now.to_bytes(8, "big"))
     ask_max = (
         0
-        if tiering.after_epochs and not tiering.boost_until
+        if state.rules < Rules.V11 and tiering.after_epochs and not tiering.boost_until
         else wide_ask_max(state.chain.lane(role), state.params, state.rules)
     )
     wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1, headroom_ppm=content_headroom_ppm(state.rules))

@@ -18,9 +18,21 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
-from dds.ledger.records import EARNINGS, KNOWN_RULES, OPERATORS, UPGRADE, VERDICTS, NumberOf, Upgrade, Verdicts, number_key
+from dds.ledger.records import (
+    EARNINGS,
+    KNOWN_RULES,
+    LANES,
+    OPERATORS,
+    UPGRADE,
+    VERDICTS,
+    NumberOf,
+    Upgrade,
+    Verdicts,
+    number_key,
+)
 from dds.ledger.rent import subsidy
 from dds.ledger.rules import voters
+from dds.ledger.rules.rates import calm_price
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
 from dds.primitives.errors import UnsupportedVersion
@@ -119,7 +131,7 @@ def _seal(state: State, genesis: bytes) -> None:
 
 
 def _nothing(_state: State, _genesis: bytes) -> None:
-    """Rules 3 to 6, 10 and 11: entries get their new fields when those are first used."""
+    """Rules 3 to 6 and 10: entries get their new fields when those are first used."""
 
 
 def _resize_subsidies(state: State, _genesis: bytes) -> None:
@@ -136,6 +148,13 @@ def _earn_votes(state: State, _genesis: bytes) -> None:
     voters.count(state)
 
 
+def _note_prices(state: State, _genesis: bytes) -> None:
+    """Rules 11: the default limits of existing contracts are recognized by these prices (price_limit.py)."""
+    lanes = zip(LANES, state.chain.lanes, strict=True)
+    prices = tuple((state.params.price_start, lane.price, lane.reference, calm_price(state, role)) for role, lane in lanes)
+    state.put(UPGRADE, b"", replace(state.find(UPGRADE) or Upgrade(), former_prices=prices))
+
+
 _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
     Rules.V2: _seal,
     **dict.fromkeys(range(Rules.V3, Rules.V7), _nothing),
@@ -143,7 +162,7 @@ _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
     Rules.V8: lambda state, _genesis: voters.count(state),
     Rules.V9: _earn_votes,
     Rules.V10: _nothing,
-    Rules.V11: _nothing,
+    Rules.V11: _note_prices,
 }
 
 

@@ -207,11 +207,12 @@ class LedgerSession:
             InputError: the text is neither, or is ambiguous.
             NotFoundError: there is no such contract.
         """
+        from dds.client.payment.contracts import find_contracts
         from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES, default_contracts
-        from dds.ledger.records import CONTRACTS, contract_id
+        from dds.ledger.records import contract_id
 
         identifier = parse_id(text, "contract") if len(text) == ID_TEXT_CHARS else contract_id(self.key.public, text)
-        found = await self.client.find(CONTRACTS, identifier)
+        found = (await find_contracts(self.client, [identifier]))[identifier]
         if found is None and text in (CUSTOM_CLASS, *SIZED_CLASSES) and (only := await self._only_contract(text)) is not None:
             return only
         if found is None and text in (defaults := default_contracts()):  # one contract renews all default geometries
@@ -235,10 +236,9 @@ class LedgerSession:
 
     async def contracts(self, publisher: bytes) -> list[tuple[bytes, Contract]]:
         """List the publisher's contracts, one per class."""
-        from dds.ledger.records import CONTRACTS
+        from dds.client.payment.contracts import find_contracts
 
-        identifiers = await self.contract_ids(publisher)
-        found = zip(identifiers, await self.find_many(CONTRACTS, identifiers), strict=True)
+        found = (await find_contracts(self.client, await self.contract_ids(publisher))).items()
         return [(identifier, record) for identifier, record in found if record is not None and record.publisher == publisher]
 
     async def contract_ids(self, publisher: bytes) -> list[bytes]:

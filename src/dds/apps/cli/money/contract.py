@@ -35,7 +35,7 @@ from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text, id_text
-from dds.primitives.money import format_tokens, parse_tokens, short_tokens
+from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens, short_tokens
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -51,7 +51,8 @@ PriceOption = Annotated[
     typer.Option(
         "--price-max",
         metavar="PRICE",
-        help="Highest price to pay: base units per MiB-epoch, or for example '1.5 ECHO' per TiB of fragments for 30 days.",
+        help="Highest price to pay: base units per MiB-epoch, or for example '1.5 ECHO' per TiB of fragments for 30 days. "
+        "'none' sets no limit.",
     ),
 ]
 TermOption = Annotated[
@@ -88,7 +89,7 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
             Tokens(item.rent),
             "-" if item.first_end is None else epoch_date(item.first_end, params),
             _lasts_text(item, params),
-            f"{item.record.price_max:,}",
+            "none" if item.record.price_max == AMOUNT_MAX else f"{item.record.price_max:,}",
             id_text(item.contract),
         )
         for item in found
@@ -138,13 +139,15 @@ def open_contract(
 ) -> None:
     """Open a contract for a storage class.
 
-    The term defaults to 30 days, and the price limit to twice the current price.
+    The term defaults to 30 days. Without --price-max, only the market's ceiling limits the price; before rules 11, the limit is
+    twice the current price.
     """
     from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry, contract_class
-    from dds.ledger.records import contract_id
+    from dds.ledger.price_limit import default_limit
+    from dds.ledger.records import UPGRADE, Upgrade, contract_id
     from dds.placement.roles import storage_role
     from dds.storage.client_state.standing_terms import StandingTerms
-    from dds.wire.ledger import OpenContract
+    from dds.wire.ledger import OpenContract, SetContract
 
     if class_name == ARCHIVE_CLASS and k is None and m is None:
         k, m = ARCHIVES[session.open_home().client_config().archive]
@@ -153,12 +156,17 @@ def open_contract(
     async def work(desk: LedgerSession) -> None:
         params, chain = await desk.params(), await desk.chain()
         epochs = parse_span(term or "30d", params)
-        price = parse_price(price_max, params) if price_max is not None else 2 * chain.lane(storage_role(class_name)).price
-        terms = f"{class_name} {geometry}, term {span_text(epochs, params)}, at most {price_text(price, params)}"
+        rules = (await desk.client.find(UPGRADE) or Upgrade()).version
+        price = (
+            default_limit(chain.lane(storage_role(class_name)).price, rules) if price_max is None else _limit(price_max, params)
+        )
+        terms = f"{class_name} {geometry}, term {span_text(epochs, params)}, {_limit_text(price, params)}"
         confirm(session, f"Open {terms}, with {format_tokens(units)} in escrow?", yes=yes or units == 0)
         name = contract_class(class_name, *geometry)
         done = await desk.send(OpenContract(name, geometry.k, geometry.m, epochs, price, units))
         identifier = contract_id(desk.key.public, name)
+        if (await desk.contract(name))[1].price_max != price:  # the ledger took it for an earlier program's default
+            await desk.send(SetContract(identifier, epochs, price))
         StandingTerms(session.open_home().terms_dir).note(identifier, epochs)
         told(
             session, done, f"{id_text(identifier)}\n{terms}", contract=id_text(identifier), price_max=price, term_epochs=epochs
@@ -202,11 +210,11 @@ def set_contract(
                 told(session, done, text, contract=id_text(identifier), renews=renew)
                 return
         epochs = parse_span(term, params) if term is not None else record.term_epochs
-        price = parse_price(price_max, params) if price_max is not None else record.price_max
+        price = _limit(price_max, params) if price_max is not None else record.price_max
         done = await desk.send(SetContract(identifier, epochs, price))
         if term is not None:
             StandingTerms(session.open_home().terms_dir).note(identifier, epochs)
-        text = f"term {span_text(epochs, params)}, at most {price_text(price, params)}"
+        text = f"term {span_text(epochs, params)}, {_limit_text(price, params)}"
         told(session, done, text, contract=id_text(identifier), price_max=price, term_epochs=epochs)
 
     with_ledger(session, work, wallet=wallet)
@@ -388,7 +396,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
         ("class", f"{record.class_name}, any {record.k} of {record.k + record.m}"),
         ("escrow", format_tokens(record.escrow) + _reserved(record)),
         ("term", span_text(record.term_epochs, params)),
-        ("price limit", price_text(record.price_max, params)),
+        ("price limit", "none" if record.price_max == AMOUNT_MAX else price_text(record.price_max, params)),
         ("renews", _renews(found, name)),
         ("segments", f"{record.segments - found.released:,}{_released(found)}, {human_bytes(size)} of fragments"),
         ("rent", f"{short_tokens(found.rent)} per epoch of {params.epoch_ms / 1000:g} s"),
@@ -417,6 +425,14 @@ def _released(found: ContractStanding) -> str:
 
 def _reserved(record: Contract) -> str:
     return f", of which {format_tokens(record.reserved)} is reserved for unfinished puts" if record.reserved else ""
+
+
+def _limit(text: str, params: Params) -> int:
+    return AMOUNT_MAX if text.strip().lower() == "none" else parse_price(text, params)
+
+
+def _limit_text(limit: int, params: Params) -> str:
+    return "at the market price" if limit == AMOUNT_MAX else f"at most {price_text(limit, params)}"
 
 
 def _renews(found: ContractStanding, name: str) -> str:

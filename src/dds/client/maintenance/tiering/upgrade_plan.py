@@ -15,6 +15,7 @@ from dds.client.payment.put_terms import PRICE_SLACK_PPM
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, WIDE_LADDER, stored_bytes, stripe_shapes
 from dds.ledger import rent
+from dds.ledger.price_limit import purchase_limit
 from dds.ledger.records import Course, Segment
 from dds.ledger.tiering import data_bytes, sponsorship_obstacle
 from dds.ledger.versions import Rules
@@ -152,7 +153,7 @@ def _step(books: LedgerSnapshot, narrow: Narrow, chosen: DefaultClass) -> Step |
         return "its endowment was not sized for a wider encoding"
     quote = rent.quote(books.params, [after], price, epochs)
     most = segments_quote(books.params, [reserved_shapes(shapes)], 0, price + share_ppm(price, PRICE_SLACK_PPM), epochs + 1)
-    cost, limit = quote.rent + quote.fee, rent.rent(before, books.contracts[sponsor.contract].price_max, epochs)
+    cost, limit = quote.rent + quote.fee, rent.rent(before, purchase_limit(books.contracts[sponsor.contract], price), epochs)
     refund = rent.rent(before, sponsor.price, epochs)
     return Step(narrow.segment, narrow.contents, Target(*chosen), after, cost, refund, cost <= limit, most.total)
 
