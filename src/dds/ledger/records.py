@@ -474,8 +474,8 @@ def encoded(record: Message) -> bytes:
     """A record's canonical bytes. Fields added by later rules are omitted while unused, so older records keep their bytes."""
     if type(record) is Segment:
         return _encoder.encode(segment_fields(record))
-    if type(record) is Ended and not record.segment.lapses:  # it has no pins
-        return _encoder.encode((astuple(record.segment)[:-2], *astuple(record)[1:]))
+    if type(record) is Ended:  # it has no pins, and is no draft
+        return _encoder.encode((astuple(record.segment)[: -1 if record.segment.lapses else -3], *astuple(record)[1:]))
     if type(record) is Standing and not record.unreadable:
         return _encoder.encode(_earlier_fields(record))
     if type(record) is Reservation and not record.role:
