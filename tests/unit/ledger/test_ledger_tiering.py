@@ -250,3 +250,14 @@ def test_the_publisher_can_bring_an_archived_segment_back_itself_which_ends_the_
     ledger.ok(ledger.anna, Reencode(ledger.entry(reservation, receipts)))
     assert (ledger.segment().role, ledger.segment().tiering) == ("ssn", None)
     ledger.assert_sound()
+
+
+@pytest.mark.parametrize("rules", [Rules.V10, Rules.V11])
+def test_a_move_that_keeps_the_geometry_selects_no_present_holder(rules: int) -> None:
+    ledger = Tiered(rules)
+    same = replace(WARM, class_name="archive", encoding_hash=COLD.encoding_hash)
+    ledger.ok(ledger.anna, AllowMoves(ledger.contract_id(), ONE, WARM, same, AFTER))
+    ledger.vote()
+    holders = {each.node for each in ledger.segment().assignments}
+    assert ledger.begin() == ""
+    assert holders.isdisjoint(ledger.lease().chosen + ledger.lease().spares) == (rules == Rules.V11)

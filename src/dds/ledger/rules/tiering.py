@@ -241,9 +241,10 @@ def grant_lease(
         else wide_ask_max(state.chain.lane(role), state.params, state.rules)
     )
     wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1, headroom_ppm=content_headroom_ppm(state.rules))
-    draws = Draws(
-        state, wanted, barred=() if state.rules >= Rules.V9 else members(segment), ask_max=ask_max, explained=explained
-    )
+    # A node keeps one record for each root, so a present holder could not store the record that repairs will ask for.
+    is_same_root = state.rules >= Rules.V11 and other.segment_root == segment.segment_root
+    is_in_place = state.rules >= Rules.V9 and not is_same_root
+    draws = Draws(state, wanted, barred=() if is_in_place else members(segment), ask_max=ask_max, explained=explained)
     drawing = draws.draw(rent.width(other.stripes), _loss_tolerance(other), identifier)
     chosen, spares = numbers_of(state, drawing.found.chosen), numbers_of(state, drawing.found.spares)
     asks = asks_above(state, price, chosen + spares)
