@@ -61,6 +61,7 @@ class PutOptions:
     preserve_mtime: bool = False  # store modification times
     keep_key: bool | None = None  # whether private versions of this path share one key from now on; None: as chosen before
     well_known: bool = False  # include the root's .well-known, as a site does; only with ack "all"
+    sized_for: int | None = None  # the new bytes for which a default was chosen; a quote for more may choose again
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:

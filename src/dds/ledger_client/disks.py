@@ -42,11 +42,11 @@ async def read_disks(ledger: LedgerClient, role: str = SSN) -> list[Disk]:
 
 
 async def read_offered(
-    ledger: LedgerClient, role: str = SSN, *, enough: int | None = None, is_established: bool = False
+    ledger: LedgerClient, role: str = SSN, *, enough: int | None = None, registered_by: int | None = None
 ) -> Offered:
     """Read the disks of a role. May stop once `enough` are online.
 
-    `is_established`: leave out the nodes that registered less than `vetted_epochs` ago.
+    `registered_by`: leave out the nodes that have joined since that epoch.
     """
     disks = list[Disk]()
     ids = dict[int, NodeID]()
@@ -64,7 +64,7 @@ async def read_offered(
             standing = found or Standing()
             if node is None or (disk := disk_of(node, standing, params, role)) is None:
                 continue
-            if not is_established or node.genesis or node.registered_epoch + params.vetted_epochs <= chain.epoch:
+            if registered_by is None or node.genesis or node.registered_epoch <= registered_by:
                 is_online = disk.is_online and is_selectable(node, standing, chain, params, rules, role)
                 disks.append(disk._replace(is_online=is_online))
                 ids[node.number] = NodeID(node.node_id)

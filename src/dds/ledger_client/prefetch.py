@@ -5,11 +5,12 @@ The ledger's client verifies them like any others. An older host sends none; the
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
+from dds.erasure.geometry import Geometry
 from dds.ledger.records import NODES, Table, number_key
 from dds.primitives.ids import NodeID
 from dds.wire.codec import encode
@@ -58,6 +59,7 @@ class NodeNumbers:
         self.held: dict[int, int] = {}  # the bytes assigned to each, when it was last read
         self.capacities: dict[int, int] = {}  # in bytes, as last read
         self.locations: dict[NodeID, tuple[str, str]] = {}  # region and subnet, as last read
+        self.geometries: Collection[Geometry] = ()  # that little data may get by default, as last computed
         self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
 
     @property

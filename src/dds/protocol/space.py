@@ -15,6 +15,7 @@ from dds.erasure.geometry import WIDE_CLASS, Geometry
 from dds.ledger.versions import Rules
 from dds.placement.sizing import (
     ANY_BYTES,
+    LIGHT_BYTES_MAX,
     NODES_MIN,
     OPTIONS,
     DefaultClass,
@@ -57,6 +58,13 @@ class Disk(NamedTuple):
     def free_bytes(self) -> int:
         return max(0, self.offered_bytes - self.used_bytes)
 
+    def with_kept_part(self) -> Disk:
+        return self._replace(used_bytes=max(0, self.used_bytes - (self.size_bytes - self.offered_bytes)))
+
+    def without_remainder(self, share_bytes: int) -> Disk:
+        """The disk counts as full if a share of this size does not fit."""
+        return self if self.free_bytes >= share_bytes else self._replace(used_bytes=max(self.used_bytes, self.offered_bytes))
+
 
 @dataclass(frozen=True, slots=True)
 class Layout:
@@ -84,6 +92,11 @@ class Layout:
         return self.safe_bytes is not None and self.data_bytes > self.safe_bytes
 
     @property
+    def is_ample(self) -> bool:
+        """Whether the put fits at the usual geometry, and leaves the room for repair."""
+        return self.fits and self.fitting == self.usual and not self.needs_repair_room
+
+    @property
     def used_bytes(self) -> int:
         """An estimate, since the ledger counts only the nodes' bytes."""
         return sum(each.used_bytes for each in self.disks) * self.usable_bytes // max(1, sum(self.filled.values()))
@@ -97,7 +110,10 @@ class Layout:
     @property
     def nines(self) -> float:
         """A year, for a full network at `geometry`."""
-        return _nines(self.geometry, len(self.disks), self.usable_bytes, self.held_bytes)
+        return self.nines_at(self.geometry)
+
+    def nines_at(self, geometry: Geometry) -> float:
+        return _nines(geometry, len(self.disks), self.usable_bytes, self.held_bytes)
 
 
 def layout(
@@ -148,6 +164,13 @@ def layout(
         filled=_filled(disks, ladder[0], best),
         held_bytes=best.held_bytes,
     )
+
+
+def depends_on_speeds(disks: Sequence[Disk], rules: int) -> bool:
+    """Whether slow uplinks could change the geometry."""
+    has_options = any(len(row) > 1 for nodes, row in OPTIONS.items() if nodes <= len(disks))
+    least_bytes = LIGHT_BYTES_MAX * SLOWEST_BYTES_PER_S // LINK_BYTES_PER_S
+    return rules >= Rules.V11 and has_options and any(each.size_bytes > least_bytes for each in disks)
 
 
 def space(geometry: Geometry, sizes: Iterable[int]) -> int:

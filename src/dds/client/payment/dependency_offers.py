@@ -6,7 +6,7 @@ protocol/dependency_quote.py prices them. Source: docs/spec/quotes.md, "Dependen
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Collection, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Final
@@ -38,9 +38,9 @@ CATALOG_AHEAD_MS: Final = MONTH_MS  # paid beyond the longest object, so that no
 SLACK_EPOCHS: Final = 2  # a term starts with the next epoch, and another may begin during the put
 
 
-def default_geometries(chain: Chain) -> tuple[Geometry, ...]:
-    """Those that a small object may get on a network of this size."""
-    return DEFAULT_GEOMETRIES if chain.nodes < nodes_for_wide(WIDE_SHORT) else (*DEFAULT_GEOMETRIES, WIDE_SHORT)
+def default_geometries(chain: Chain, found: Collection[Geometry] = ()) -> tuple[Geometry, ...]:
+    """Those that a small object may get on a network of this size. `found`: those that its disks call for, if known."""
+    return (*DEFAULT_GEOMETRIES, *found, *([WIDE_SHORT] if chain.nodes >= nodes_for_wide(WIDE_SHORT) else []))
 
 
 def including(offer: Offer, params: Params, chain: Chain, now_ms: int, needed: Iterable[Dependency]) -> Offer:
@@ -72,7 +72,7 @@ async def catalog_pricing(network: Network, catalog: Catalog, more_epochs: int =
         params = ledger.params
         chain = ledger.chain
         assert params is not None and chain is not None, "read for the offer"
-        needed = catalog_dependencies(chain, parts, CATALOG_AHEAD_MS // params.epoch_ms)
+        needed = catalog_dependencies(chain, parts, CATALOG_AHEAD_MS // params.epoch_ms, ledger.numbers.geometries)
         longer = replace(offer, quote=replace(offer.quote, term_epochs=offer.quote.term_epochs + more_epochs))
         both = including(longer, params, chain, network.now_ms(), needed)
         quote = replace(offer.quote, rent=both.quote.rent, fee=both.quote.fee, reserve=both.quote.reserve)
@@ -81,8 +81,10 @@ async def catalog_pricing(network: Network, catalog: Catalog, more_epochs: int =
     return with_catalog
 
 
-def catalog_dependencies(chain: Chain, parts: Iterable[tuple[int, int]], ahead_epochs: int = 0) -> list[Dependency]:
-    geometries = tuple(each for each in default_geometries(chain) if each.n <= chain.nodes) or DEFAULT_GEOMETRIES
+def catalog_dependencies(
+    chain: Chain, parts: Iterable[tuple[int, int]], ahead_epochs: int = 0, found: Collection[Geometry] = ()
+) -> list[Dependency]:
+    geometries = tuple(each for each in default_geometries(chain, found) if each.n <= chain.nodes) or DEFAULT_GEOMETRIES
     return [
         Dependency(size, size // CHUNK_BYTES + 2, geometries, ends_ms, ahead_epochs + SLACK_EPOCHS, is_extended=True)
         for size, ends_ms in parts

@@ -30,7 +30,7 @@ class Offer:
     sealed: bool = False  # the quote includes sealing
     with_log: bool = False  # the quote includes the post log's anchor; if it is declined, one without the anchor follows
     per_gib: int = 0  # for a stream of unknown size: the maximum cost per GiB; `quote` is then for an empty stream
-    narrowed: str = ""  # the geometry and its durability, if below the network's default
+    narrowed: str = ""  # a warning that the geometry is below the network's default, or that the room for repair is used
     keeps_ms: int = 0  # a put's second quote: the end of an earlier copy, which the new one replaces and must reach
     shortens_others: str = ""  # a sentence, if the put may make other objects end earlier
     for_catalog: int = field(default=0, kw_only=True)  # the part of the total that keeps the catalog as long as the put

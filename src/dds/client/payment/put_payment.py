@@ -23,6 +23,7 @@ from typing import Final
 from dds.client.payment._executor import FEES as FEES
 from dds.client.payment._executor import new_contract
 from dds.client.payment._holds import current_hold
+from dds.client.payment._space import SpaceCheck
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
@@ -122,6 +123,7 @@ class PutPayment:
     keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
     is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
     find_missing: Callable[[], Awaitable[Missing | None]] | None = field(default=None, kw_only=True)  # for a repeated put
+    space: SpaceCheck | None = field(default=None, kw_only=True)  # None: it may use what is kept for catalogs
     fixed_end: int = field(default=0, kw_only=True)  # what `fix_end` returned for an earlier attempt
     missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
     paid: dict[SegmentID, int] = field(default_factory=dict, init=False)  # the stripes so far, as bit masks
@@ -233,11 +235,13 @@ class PutPayment:
             if not self._left.expired:
                 self.claims.swept[identifier] = epoch
         missing = None if self.find_missing is None else await self.find_missing()
+        new_bytes = data_bytes if missing is None else missing.packed_bytes + missing.section_bytes
+        warning = "" if self.space is None else await self.space.check(new_bytes)
         demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None, missing)
         means = self._payer.means(contract, balance, self._left)
         nodes = self.ledger.numbers
         self._payer.terms, offer, self.missing = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values())
-        return offer, contract
+        return replace(offer, narrowed=warning), contract
 
     async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
         """Set `terms`, usually with one request. Returns the contract if it is open, the balance and the ledger's epoch."""
@@ -328,7 +332,9 @@ class PutPayment:
                     identifier = await self._payer.shielded(self._reserve(width, m, fragment_bytes_max))
         except LedgerRefused as refusal:
             hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
-            raise LedgerRefused(refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint) from None
+            raise LedgerRefused(
+                refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint, share_bytes=fragment_bytes_max
+            ) from None
         reservation, ticket = await self._prove(identifier, ahead)
         if reservation is None:
             raise UnavailableError("the reservation no longer exists on the ledger", hint="run the same put again")

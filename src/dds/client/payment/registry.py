@@ -1,31 +1,31 @@
-"""How many storage nodes the ledger has registered. Offline nodes count, so an outage never makes a network look smaller.
+"""What a session knows of the network's disks, and what that means for a put. protocol/space.py decides.
 
-For the default class it also counts those that can take data now.
+Offline nodes count, so an outage never makes a network look smaller.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
 from dds.client.discovery._pinging import Pings
+from dds.client.discovery._speeds import REUSED_MS, ask_speeds
 from dds.client.discovery.network import Network
-from dds.erasure.geometry import STANDARD, WIDE_LADDER, Geometry
+from dds.erasure.geometry import WIDE_CLASS, Geometry
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
-from dds.ledger.rules.market import wide_ask_max
-from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable
-from dds.ledger.versions import Rules
+from dds.ledger.records import Chain
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.disks import Offered, read_offered
 from dds.placement.roles import SSN
-from dds.placement.sizing import default_geometry, nodes_for_wide
-from dds.primitives.units import SLOT_BYTES_MAX
+from dds.placement.sizing import ANY_BYTES, OPTIONS, WIDE_BYTES_MIN, class_of, nodes_for_wide
+from dds.primitives.ids import NodeID
+from dds.protocol._speeds import HELD_BYTES_MIN, Speeds
+from dds.protocol.space import Disk, Layout, depends_on_speeds, layout
 
-PAGE_NODES: Final = 20  # one request settles the usual case, and its reply fits TCP's initial window
-LARGE_VALID_MS: Final = 3_600_000  # how long a session caches a sufficient count
-SMALL_VALID_MS: Final = 60_000
-SURVEYED_NODES_MAX: Final = 1_024  # entries read for one count of the available nodes
+VALID_MS: Final = 60_000  # how long a session caches the disks
+SAMPLE_NODES: Final = max(OPTIONS)  # of a larger network, no more are read unless a put needs their space
+CLAIMED_PART: Final = 8  # the disks are read again once a session's puts have taken this part of their free space
 
 
 class Supply(NamedTuple):
@@ -35,129 +35,142 @@ class Supply(NamedTuple):
 
 async def count_nodes(ledger: LedgerClient, role: str, enough: int) -> int:
     """Count the nodes of a role that have neither left nor been expelled. May stop at `enough`."""
-    count = first = 0
-    while count < enough:
-        numbers = range(first, max(first * 2, enough, PAGE_NODES))
-        chain, *page = await ledger.find_many([(CHAIN, b""), *((NODES, number_key(number)) for number in numbers)])
-        if chain is not None:
-            ledger.numbers.count = chain.nodes
-        count += sum(_stores(node, role) for node in page if node)
-        if page[-1] is None:
-            break
-        first = numbers.stop
-    return count
+    return len((await read_offered(ledger, role, enough=enough)).disks)
 
 
 async def count_supply(ledger: LedgerClient, wanted: Geometry) -> Supply:
-    """Count nodes until there are enough for `wanted`, a geometry of class wide. Nodes long offline do not count."""
-    nodes = available = first = 0
-    enough = nodes_for_wide(wanted)
-    while first < min(ledger.numbers.count, SURVEYED_NODES_MAX) and (nodes < enough or available <= wanted.n):
-        numbers = range(first, min(max(first * 2, enough), ledger.numbers.count))
-        entries = [(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)]
-        chain, params, upgrade, *page = await ledger.find_many([(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *entries])
-        rules = (upgrade or Upgrade()).version
-        for node, found in zip(page[::2], page[1::2], strict=True):
-            standing = found or Standing()
-            if node is not None and _stores(node, SSN) and not is_gone(standing, params):
-                nodes += 1
-                available += _is_available(node, standing, chain, params, rules)
-        first = numbers.stop
-    return Supply(nodes, available)
+    """Count nodes until there are enough for `wanted`, a geometry of class wide."""
+    return supply_of((await read_offered(ledger, enough=nodes_for_wide(wanted))).disks)
 
 
 async def count_established(ledger: LedgerClient, chain: Chain, params: Params, enough: int) -> int:
-    """For widening, count the available nodes registered at least `vetted_epochs` ago. May stop at `enough`."""
-    count = 0
-    for first in range(0, min(chain.nodes, SURVEYED_NODES_MAX), enough):
-        numbers = range(first, min(first + enough, chain.nodes))
-        page = await ledger.find_many([(table, number_key(number)) for number in numbers for table in (NODES, STANDINGS)])
-        for node, standing in zip(page[::2], page[1::2], strict=True):
-            if node is not None and (node.genesis or node.registered_epoch + params.vetted_epochs <= chain.epoch):
-                count += _stores(node, SSN) and _is_available(node, standing or Standing(), chain, params, Rules.V8)
-        if count >= enough:
-            break
-    return count
+    """Count the available nodes registered at least `vetted_epochs` ago. May stop at `enough`."""
+    return supply_of(
+        (await read_offered(ledger, enough=enough, registered_by=chain.epoch - params.vetted_epochs)).disks
+    ).available
 
 
-def _stores(node: Node, role: str) -> bool:
-    return node.status == NodeStatus.ACTIVE and role in node.roles and node.term_epochs_max > 0
-
-
-def _is_available(node: Node, standing: Standing, chain: Chain, params: Params, rules: int) -> bool:
-    """Check the common conditions of ledger/rules/weights.py. The others show when the ledger refuses the reservation."""
-    is_out = is_unavailable(standing, params) or is_suspended(standing, params, chain.epoch)
-    has_room = node.capacity_bytes - node.promised_bytes >= SLOT_BYTES_MAX and node.pool_free > 0
-    return not is_out and has_room and node.ask_price <= wide_ask_max(chain.lane(SSN), params, rules)
+def supply_of(disks: Collection[Disk]) -> Supply:
+    return Supply(len(disks), sum(each.is_online and each.free_bytes > 0 for each in disks))
 
 
 class NodeCounts:
-    """One session's cache of `count_nodes` and `count_supply`, which saves each put round trips."""
+    """One session's cache of the disks, which saves each put round trips, and of what its puts have found out."""
 
     def __init__(self, clock_ms: Callable[[], int]) -> None:
         self._clock_ms = clock_ms
         self.pings = Pings()
-        self._counts: dict[tuple[str, int], tuple[int, int]] = {}
-        self._supplies: dict[Geometry, tuple[Supply, int]] = {}
-        self._width: tuple[Sequence[Geometry], int, int] | None = None  # the last `width_max`, and its time
+        self._offered: dict[str, tuple[Offered, int]] = {}  # by role, with the time
+        self._claimed_bytes = 0  # by the session's puts since then
+        self._speeds: tuple[Speeds, int] | None = None
+        self._width: tuple[Sequence[Geometry], int, int] | None = None  # the last count of answering nodes, and its time
         self._too_wide: dict[int, int] = {}  # by width, when a put last found too few nodes
+        self._too_large = 0, 0  # a share for which too few nodes had room, and when
+
+    async def offered(self, ledger: LedgerClient, role: str, enough: int | None = SAMPLE_NODES) -> Offered:
+        cached, at_ms = self._offered.get(role, (None, 0))
+        is_enough = cached is not None and (cached.is_complete or (enough is not None and len(cached.disks) >= enough))
+        if cached is None or not is_enough or not self._is_recent(at_ms):
+            cached = await read_offered(ledger, role, enough=enough)
+            self._offered[role] = cached, self._clock_ms()
+            self._claimed_bytes = 0
+        share_bytes, at_ms = self._too_large
+        if not share_bytes or not self._is_recent(at_ms):
+            return cached
+        return cached._replace(disks=[each.without_remainder(share_bytes) for each in cached.disks])
+
+    def knows(self, role: str) -> bool:
+        return role in self._offered and self._is_recent(self._offered[role][1])
 
     async def count(self, ledger: LedgerClient, role: str, enough: int) -> int:
-        if (cached := self._counts.get((role, enough))) is not None:
-            count, at_ms = cached
-            if 0 <= self._clock_ms() - at_ms < (LARGE_VALID_MS if count >= enough else SMALL_VALID_MS):
-                return count
-        count = await count_nodes(ledger, role, enough)
-        self._counts[role, enough] = count, self._clock_ms()
-        return count
+        return len((await self.offered(ledger, role, max(enough, SAMPLE_NODES))).disks)
 
     async def supply(self, ledger: LedgerClient, wanted: Geometry) -> Supply | None:
-        """Call after `count`. Returns None if the network is too small for class wide."""
-        if ledger.numbers.count < nodes_for_wide(WIDE_LADDER[0]):
-            return None
-        return await self._supply(ledger, wanted)
+        return supply_of((await self.offered(ledger, SSN, nodes_for_wide(wanted))).disks)
 
-    async def _supply(self, ledger: LedgerClient, wanted: Geometry) -> Supply:
-        cached = self._supplies.get(wanted)
-        if cached is None or not self._is_recent(cached[1]):
-            cached = self._supplies[wanted] = await count_supply(ledger, wanted), self._clock_ms()
-        return cached[0]
+    async def layout(
+        self,
+        network: Network,
+        ledger: LedgerClient,
+        role: str,
+        new_bytes: int,
+        object_bytes: int | None,
+        avoid: Collection[NodeID] = (),
+        *,
+        is_upkeep: bool = False,
+    ) -> Layout | None:
+        """Lay out a put as `protocol.space.layout` does. `avoid`: nodes that do not answer.
+
+        `is_upkeep`: it may use the part of each disk that is kept for that, so that a catalog stays as safe as what it lists.
+        """
+        offered = await self.offered(ledger, role)
+        if self._claimed_bytes * CLAIMED_PART > sum(each.free_bytes for each in offered.disks):
+            del self._offered[role]
+            offered = await self.offered(ledger, role)
+        if is_upkeep:
+            offered = offered._replace(disks=[each.with_kept_part() for each in offered.disks])
+        found = await self._layout(network, offered, new_bytes, object_bytes, avoid)
+        if not (offered.is_complete or (found and found.is_ample)):
+            found = await self._layout(network, await self.offered(ledger, role, None), new_bytes, object_bytes, avoid)
+        if found is not None and role == SSN:
+            ledger.numbers.geometries = {class_of(each, 0).geometry for each in found.narrower}
+        return found
+
+    async def _layout(
+        self, network: Network, offered: Offered, new_bytes: int, object_bytes: int | None, avoid: Collection[NodeID]
+    ) -> Layout | None:
+        disks = offered.disks
+        is_large = object_bytes is None or object_bytes >= WIDE_BYTES_MIN  # a small put should not wait for more answers
+        is_measured = sum(each.used_bytes for each in disks) >= HELD_BYTES_MIN * len(disks)
+        if is_large and is_measured and depends_on_speeds(disks, offered.rules):
+            speeds = await self._measured(network, [each for each in offered.ids.values() if each not in avoid])
+            disks = [each._replace(bytes_per_s=speeds.get(offered.ids[each.number], each.bytes_per_s)) for each in disks]
+        width_max = self.at_most(ANY_BYTES) - 1
+        found = layout(disks, new_bytes, rules=offered.rules, object_bytes=object_bytes, width_max=width_max)
+        if found is None or found.class_name != WIDE_CLASS or not avoid:
+            return found
+        width_max = min(width_max, supply_of(disks).available - len(avoid) - 1)
+        return layout(disks, new_bytes, rules=offered.rules, object_bytes=object_bytes, width_max=width_max)
+
+    async def _measured(self, network: Network, nodes: Sequence[NodeID]) -> Speeds:
+        if self._speeds is None or not 0 <= self._clock_ms() - self._speeds[1] < REUSED_MS:
+            self._speeds = await ask_speeds(network, nodes), self._clock_ms()
+        return self._speeds[0]
 
     async def width_max(
         self, network: Network, ledger: LedgerClient, geometries: Sequence[Geometry], live: int | None = None
     ) -> int:
-        """The most nodes that a default put should use now, given its `outage_geometries`. Call after `count`.
+        """The most nodes that a put should use now, of its `geometries` from the widest down.
 
-        The ledger lists a dead node for 30 days, so the default follows those that it finds online. It notices an outage only
-        after hours, so the nodes are pinged too: a stream cannot be sent again. `live`: so many have just answered.
+        The ledger notices an outage only after hours, so the nodes are pinged: a stream cannot be sent again. `live`: so many
+        have just answered.
         """
-        usual = geometries[0]
-
-        async def online() -> int:
-            return (default_geometry((await self._supply(ledger, STANDARD)).available) or usual).n
-
         if live is not None:
-            return self.at_most(min(await online(), live) + 1) - 1
+            return live
         if self._width is None or self._width[0] != geometries or not self._is_recent(self._width[2]):
-            pinging = asyncio.create_task(self.pings.count(network, usual.n, geometries[-1].n))
+            pinging = asyncio.create_task(self.pings.count(network, geometries[0].n, geometries[-1].n))
             network.connections.detach(pinging)
-            width = await online()
             reachable = await pinging
             is_own_fault = reachable < geometries[-1].n  # or no geometry would fit
-            self._width = geometries, width if is_own_fault else min(width, reachable), self._clock_ms()
-        return self.at_most(self._width[1] + 1) - 1
+            self._width = geometries, geometries[0].n if is_own_fault else reachable, self._clock_ms()
+        return self._width[1]
+
+    def claim(self, stored_bytes: int) -> None:
+        self._claimed_bytes += stored_bytes
 
     def note_too_wide(self, width: int) -> None:
         self._too_wide[width] = self._clock_ms()
+
+    def note_too_large(self, share_bytes: int) -> None:
+        self._too_large = share_bytes, self._clock_ms()
 
     def at_most(self, available: int) -> int:
         """Cap `available` at the widths for which puts recently found too few nodes."""
         return min([available, *(width for width, at_ms in self._too_wide.items() if self._is_recent(at_ms))])
 
     def _is_recent(self, at_ms: int) -> bool:
-        return 0 <= self._clock_ms() - at_ms < SMALL_VALID_MS
+        return 0 <= self._clock_ms() - at_ms < VALID_MS
 
     def forget(self) -> None:
-        self._counts.clear()
-        self._supplies.clear()
+        self._offered.clear()
         self._width = None

@@ -23,8 +23,9 @@ from dds.client.write.renaming import STAYS
 from dds.content.chunking import FIXED
 from dds.erasure.geometry import (
     CUSTOM_CLASS,
+    SIZED_CLASSES,
     SMALL_CLASS,
-    SMALL_GEOMETRIES,
+    STANDARD,
     WIDE_CLASS,
     Geometry,
     class_geometry,
@@ -32,10 +33,12 @@ from dds.erasure.geometry import (
 )
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Decision, Facts, PassedOver, Policy, decide, where_archive_fits
 from dds.placement.roles import SSN, fitting_class, more_nodes, role_word, storage_role
-from dds.placement.sizing import NODES_MIN, STANDARD_NODES_MIN, class_within, default_geometry, nodes_in_outage
+from dds.placement.sizing import NODES_MIN, STANDARD_NODES_MIN, class_of, class_within, nodes_in_outage
 from dds.primitives.errors import InputError, LedgerRefused
+from dds.primitives.units import GIB
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
+from dds.protocol.space import Disk, Layout, layout
 from dds.runtime.logs import TOLD
 from dds.storage.homes.policy_file import is_built_in
 from dds.storage.trees.source import MeasuredTree, SourceOptions, measure_dag
@@ -44,6 +47,7 @@ from dds.storage.trees.source_facts import STREAM, check_patterns, may_have_patt
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 SMALL_NOTE: Final = f"class {SMALL_CLASS}, because the network has"  # summaries know these two notes by their beginnings
 NARROWED_NOTE: Final = "some nodes cannot take data now, so new data is spread over fewer than usual"
+WEAKER_NOTE: Final = "the network has too little space for this put at its usual"
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
 
 
@@ -61,6 +65,7 @@ class Choice:
     has_narrower: bool = False  # a smaller network's default that may still give way to another
     lacks_nodes: bool = False  # a survey found too few even for this geometry
     tree: MeasuredTree | None = None  # a path's sizes under the fixed chunker
+    layout: Layout | None = None  # of the disks, if they determined the geometry
 
     @property
     def measured(self) -> MeasuredTree | None:
@@ -93,7 +98,7 @@ class Choice:
         """Wrap `confirm` so that its quote warns of a narrowed geometry."""
         if not self.is_narrowed or confirm is accept:
             return confirm
-        return lambda offer: confirm(replace(offer, narrowed=self.sized))
+        return lambda offer: confirm(replace(offer, narrowed=". ".join(filter(None, (self.sized, offer.narrowed)))))
 
     @property
     def is_default(self) -> bool:
@@ -167,6 +172,7 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
         options,
         class_name=decision.class_name,
         usual=None,
+        sized_for=None,
         k=decision.k,
         m=decision.m,
         term=options.term or decision.term,
@@ -176,46 +182,69 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
     return replace(choice, options=replace(chosen, by_default=choice.is_default))
 
 
-async def fit_network(source: Path | BinaryIO | Facts, choice: Choice, nodes: int, *, is_one_block: bool = False) -> Choice:
+async def fit_network(
+    source: Path | BinaryIO | Facts, choice: Choice, nodes: int, *, is_one_block: bool = False, found: Layout | None = None
+) -> Choice:
     """Fit the choice to a network with `nodes` registered nodes of the class's role. Only the default class is ever changed.
-    `is_one_block`: the source is a single block, so its width follows from its size.
+    `is_one_block`: the source is a single block, so its width follows from its size. `found`: the layout of their disks.
 
     Raises:
         LedgerRefused: the class, or every default, needs more nodes. This is the same refusal as a reservation's.
     """
     options = choice.options
     geometry, role = class_geometry(options.class_name, options.k, options.m), storage_role(options.class_name)
-    if nodes >= (STANDARD_NODES_MIN if choice.is_default else geometry.n):
+    found = found or (layout([Disk(number, GIB) for number in range(nodes)]) if choice.is_default else None)
+    if found is not None and found.fitting.n >= geometry.n:
+        return _laid_out(choice, found)
+    if not choice.is_default and nodes > geometry.m:  # as m + 1 copies
         return choice
     width = await _width(source, choice, geometry)
     if width is None and is_one_block:
         (shapes,) = segments_of(geometry, packed_bytes_max(geometry, choice.facts.size_bytes or 0, 1))
         width = len(sizes_by_index(shapes))
-    if nodes_in_outage(nodes) >= (width or geometry.n) if choice.is_default else nodes > geometry.m:  # as m + 1 copies
-        return choice
-    small = default_geometry(nodes) if choice.is_default else None
-    if small is None:
-        what, needed = (
-            ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
-        )
-        advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "omit the class to use the best one that fits"
-        raise LedgerRefused(
-            NO_NODES,
-            f"{what} needs {needed} {role_word(role)} nodes, but the network has {nodes}",
-            hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
-            needed=needed,
-            known=nodes,
-            role=role,
-        )
-    sized = (
-        f"{SMALL_NOTE} {nodes} nodes and class standard needs {STANDARD_NODES_MIN}: new data survives the loss of any "
-        f"{small.m} nodes. When more join, the home's daemon or 'dds tier upgrade' spreads it further"
+    if found is not None:
+        with_room = sum(each.free_bytes > 0 for each in found.disks)
+        is_copied = found.fitting.m <= geometry.m and nodes_in_outage(with_room) >= (width or geometry.n)
+        return choice if is_copied and width and width < geometry.n else _laid_out(choice, found)
+    what, needed = (
+        ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
     )
-    return replace(choice, options=replace(options, class_name=SMALL_CLASS, k=small.k, m=small.m), sized=sized)
+    advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "omit the class to use the best one that fits"
+    raise LedgerRefused(
+        NO_NODES,
+        f"{what} needs {needed} {role_word(role)} nodes, but the network has {nodes}",
+        hint="; or ".join(filter(None, (advice, more_nodes(role, needed)))),
+        needed=needed,
+        known=nodes,
+        role=role,
+    )
+
+
+def _laid_out(choice: Choice, found: Layout) -> Choice:
+    """Give a default its geometry. Below class wide, `narrow` then fits it to the nodes that answer."""
+    nodes = len(found.disks)
+    name, geometry = class_of(found.geometry if class_of(found.fitting).name == WIDE_CLASS else found.fitting)
+    k, m = (None, None) if geometry == STANDARD else geometry
+    choice = replace(choice, options=replace(choice.options, class_name=name, k=k, m=m), layout=found)
+    if found.fitting != found.usual and found.fits:
+        nines, usual_nines = (found.nines_at(each) for each in (found.fitting, found.usual))
+        sized = (
+            f"{WEAKER_NOTE} {found.usual} fragments, so it is stored at {found.fitting}: it survives the loss of any "
+            f"{found.fitting.m} nodes, with {nines} nines a year instead of {usual_nines}. 'dds top' shows whose disk is the "
+            "limit. When there is room, the home's daemon or 'dds tier upgrade' spreads it further"
+        )
+        choice = replace(choice, sized=sized, is_narrowed=True)
+    elif name == SMALL_CLASS and nodes < STANDARD_NODES_MIN:
+        sized = (
+            f"{SMALL_NOTE} {nodes} nodes and class standard needs {STANDARD_NODES_MIN}: new data survives the loss of any "
+            f"{geometry.m} nodes. When more join, the home's daemon or 'dds tier upgrade' spreads it further"
+        )
+        choice = replace(choice, sized=sized)
+    return choice if geometry == found.fitting else _narrowed(choice, geometry, found.fitting, nodes)
 
 
 def widen(choice: Choice, nodes: int, available: int, data_bytes: int | None) -> Choice:
-    """Widen a default of class standard for a network of `nodes`, of which `available` can accept data now."""
+    """Without a ledger, widen a default of class standard for `nodes`, of which `available` can accept data now."""
     usual, (name, geometry) = class_within(nodes, nodes, data_bytes), class_within(nodes, available, data_bytes)
     if geometry != usual.geometry:
         choice = _narrowed(choice, geometry, usual.geometry, nodes)
@@ -235,7 +264,7 @@ def narrow(choice: Choice, nodes: int, geometries: Sequence[Geometry], width_max
         geometries[0].k,
         geometries[0].m,
     )  # under another contract, reused data would be paid twice
-    name = SMALL_CLASS if geometry in SMALL_GEOMETRIES else CUSTOM_CLASS
+    name = SMALL_CLASS if geometry in SIZED_CLASSES[SMALL_CLASS] else CUSTOM_CLASS
     options = replace(choice.options, class_name=name, k=geometry.k, m=geometry.m, usual=usual)
     return replace(_narrowed(choice, geometry, geometries[0], nodes), options=options)
 

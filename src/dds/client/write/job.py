@@ -23,7 +23,7 @@ from dds.client.results import PutOptions, PutResult
 from dds.client.write.job_keys import JobKeys
 from dds.client.write.preview import is_small_file
 from dds.content.private import Keys
-from dds.primitives.errors import DDSError, LinkDown, OverLimit, RemoteError, SourceChangedError, UnavailableError
+from dds.primitives.errors import DDSError, LinkDown, NoSpace, OverLimit, RemoteError, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.logs import TOLD
 from dds.storage.client_state._sources import source_of
@@ -117,6 +117,8 @@ class Job:
     def _may_pass(self, error: DDSError, lasted_ms: int) -> bool:
         is_by_daemon = self._options.ack != "all"  # which does not say what it has paid for
         may_have_paid = is_by_daemon or self._stored_segments or any(each.segments for each in self.payments)
+        if isinstance(error, NoSpace):
+            return False
         if isinstance(error, LinkDown) or (self._options.dedup == "off" and may_have_paid):
             return False  # the link was waited for; the segments would be paid twice
         if isinstance(error, SourceChangedError):

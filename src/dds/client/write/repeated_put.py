@@ -96,6 +96,8 @@ async def _is_worth_a_survey(put: Put, source: Source, packed_bytes: int) -> boo
         is_temporary = path.is_relative_to(put.spool_dir)  # bytes or an upload: its name says nothing
         return not is_temporary and was_put(put.catalog, listed_name(source), path)
 
+    if put.desk.space is not None and not await put.desk.space.is_ample(packed_bytes):
+        return True  # what is stored already, under whatever name, needs no space
     if not await asyncio.to_thread(is_repeated):
         return False
     if packed_bytes <= PROBE_BYTES_MAX or await asyncio.to_thread(skips_unchanged, path, options):

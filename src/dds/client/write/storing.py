@@ -7,22 +7,23 @@ from __future__ import annotations
 import asyncio
 import io
 import os
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import BinaryIO, Final, TypeVar
+from typing import BinaryIO, Final, Protocol, TypeVar
 
 from dds.client.discovery._pinging import SURVEY_EVERY_S, Survey
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
+from dds.client.payment._space import OtherGeometry, SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
-from dds.client.payment.registry import NodeCounts, Supply
+from dds.client.payment.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult, on_network
 from dds.client.write.anchor_source import Filler, has_rooms
 from dds.client.write.changing_source import with_changes
@@ -49,7 +50,6 @@ from dds.erasure.geometry import (
     SMALL_CLASS,
     STANDARD,
     WIDE_CLASS,
-    WIDE_LADDER,
     Geometry,
     class_geometry,
 )
@@ -58,20 +58,21 @@ from dds.ledger_client.spending import quoted, separately
 from dds.placement.policy import AUTO, FALLBACK_CLASS, Facts
 from dds.placement.roles import storage_role
 from dds.placement.sizing import (
+    LIGHT_BYTES_MAX,
     STANDARD_NODES_MIN,
     WIDE_BYTES_MIN,
+    class_of,
     last_resort,
-    nodes_for_wide,
     nodes_in_outage,
-    outage_geometries,
-    widest_geometry,
 )
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, NoSpace, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
-from dds.protocol._references import anchor_reference
+from dds.primitives.units import GIB
+from dds.protocol._references import Role, anchor_reference
 from dds.protocol.quote import packed_bytes_max
+from dds.protocol.space import Layout
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
@@ -90,7 +91,17 @@ OUTAGE_HINT: Final = (
 WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"
 NARROWER_HINT: Final = "repeat the put: it then chooses a geometry for the nodes that answer"
 
+NO_ROOM_HINT: Final = "some nodes are full: repeat the put, which then chooses a geometry for the space that is left"
+CHOICES_MAX: Final = 6
+CONTENT_ROLES: Final = (None, Role.PUT, Role.VERSION, Role.UPLOAD, Role.PACK)  # the others must work on a full network
+STREAM_BYTES: Final = GIB  # a stream cannot change its geometry, so it takes one with this much room,
+STREAM_PART: Final = 10  # or with this part of the free space
+
 T = TypeVar("T")
+
+
+class Choose(Protocol):
+    def __call__(self, *, new_bytes: int = 0) -> Awaitable[Choice]: ...
 
 
 class _TooWide(Exception):
@@ -171,7 +182,8 @@ class Storing:
         if options.ack == "all" and self.network.connections.is_distant and is_small_file(source):
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
             known = len(self.network.storing_nodes())
-            if known >= STANDARD_NODES_MIN:  # skip the count; the reservation checks it too
+            is_light = all(each.capacity_bytes <= LIGHT_BYTES_MAX for each in self.network.records())
+            if known >= STANDARD_NODES_MIN and is_light:  # skip the count; the reservation checks it too
                 try:
                     return await self._fitted(partial(self.choose, source, options, counting=False), partial(put, source))
                 except NotEnoughNodes:
@@ -197,22 +209,36 @@ class Storing:
 
     async def _fitted(
         self,
-        choose: Callable[[], Awaitable[Choice]],
+        choose: Choose,
         store: Callable[[Choice], Awaitable[T]],
         *,
         is_repeatable: bool = True,
         is_hurried: bool = False,
     ) -> T:
-        """Choose a class and store. A default that finds too few nodes before paying anything is retried narrower."""
-        for _ in WIDE_LADDER:
+        """Choose a class and store. A default that finds too few nodes or too little space before paying anything is retried
+        with another geometry."""
+        new_bytes = 0
+        for _ in range(CHOICES_MAX):
             choice = await choose()
+            if choice.layout is not None and is_repeatable:
+                choice = replace(choice, options=replace(choice.options, sized_for=new_bytes))
             is_watched = is_hurried and choice.is_default
             try:
                 return await (self._watched(store(choice), choice, choose) if is_watched else store(choice))
             except _TooWide:
                 continue
+            except OtherGeometry as other:
+                if choice.layout is None:
+                    raise  # the caller chose it
+                new_bytes = other.new_bytes
+                choose = partial(choose, new_bytes=new_bytes)
             except (NotEnoughNodes, LedgerRefused) as error:
-                if isinstance(error, LedgerRefused) and error.refusal != NO_NODES:
+                if isinstance(error, NoSpace) or (isinstance(error, LedgerRefused) and error.refusal != NO_NODES):
+                    raise
+                if choice.layout is not None and self._lacked_room(choice.layout, error):
+                    if is_repeatable and not error.fields.get("segments_paid"):
+                        continue
+                    error.hint = NO_ROOM_HINT
                     raise
                 if is_watched and (await choose()).geometry.n < choice.geometry.n:
                     continue
@@ -223,6 +249,14 @@ class Storing:
                     error.hint = NARROWER_HINT if choice.has_narrower else WIDE_HINT
                     raise
         return await store(await choose())
+
+    def _lacked_room(self, found: Layout, error: DDSError) -> bool:
+        """Whether a reservation failed because disks were full, or their remainders too small. The next choice knows that."""
+        share_bytes = error.fields.get("share_bytes")
+        if not isinstance(share_bytes, int):
+            return False
+        self._counts.note_too_large(share_bytes)
+        return sum(each.free_bytes >= share_bytes for each in found.disks) < found.geometry.n
 
     async def _watched(self, storing: Awaitable[T], choice: Choice, choose: Callable[[], Awaitable[Choice]]) -> T:
         """Await `storing`. Raises _TooWide, without waiting for timeouts, once only a narrower choice has enough nodes."""
@@ -254,12 +288,12 @@ class Storing:
         choose = partial(self.choose_in_a_hurry, name, size, options)
         return await self._fitted(choose, lambda choice: store(choice.options), is_hurried=True)
 
-    async def choose_in_a_hurry(self, name: str, size: int, options: PutOptions) -> Choice:
+    async def choose_in_a_hurry(self, name: str, size: int, options: PutOptions, *, new_bytes: int = 0) -> Choice:
         facts = Facts(name, "file", "application/octet-stream", size)
         await self.network.keep_current()
         if options.class_name == ARCHIVE_CLASS or (survey := await self._counts.pings.survey(self.network)) is None:
-            return await self.choose(facts, options)
-        choice = await self.choose(facts, replace(options, avoid=survey.silent), survey=survey)
+            return await self.choose(facts, options, new_bytes=new_bytes)
+        choice = await self.choose(facts, replace(options, avoid=survey.silent), survey=survey, new_bytes=new_bytes)
         if choice.geometry.n > survey.live:  # nothing fits, unless the silent nodes are only slow
             return replace(choice, options=replace(choice.options, avoid=options.avoid), lacks_nodes=True)
         return choice
@@ -360,6 +394,8 @@ class Storing:
         measured: MeasuredTree | None = None,
     ) -> PutResult:
         payment = self.payment(options, confirm)
+        if payment is not None and isinstance(source, KeptSource) and isinstance(source.blocks, Filler):
+            payment.space = None  # an anchor, which a catalog or a removal may need
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir, measured)
         if options.ack == "all" or isinstance(source, KeptSource):
             if (job := job_of(plain_source(source))) is not None and payment is not None:
@@ -394,6 +430,8 @@ class Storing:
                 name = listed_name(source)
                 notes = await asyncio.to_thread(renaming_notes, self._catalog, result.content, name, is_held=True)
                 result = replace(result, notes=[*result.notes, *notes])
+        if payment is not None and payment.space is not None:
+            result = replace(result, notes=[*result.notes, *payment.space.notes])
         if options.class_name == SMALL_CLASS and options.ack == "all":
             result = replace(result, losses_survived=result.parity)
         return replace(result, link=link_text(result.content))
@@ -406,9 +444,11 @@ class Storing:
         """Run `store` with `in_default_class`, and again with a narrower geometry if it finds too few nodes."""
         return await self._fitted(partial(self._choose_default, size, options), lambda choice: store(choice.options))
 
-    async def _choose_default(self, size: int, options: PutOptions) -> Choice:
+    async def _choose_default(self, size: int, options: PutOptions, *, new_bytes: int = 0) -> Choice:
         facts = Facts("", "file", "application/octet-stream", size)
-        return await self.choose(facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False)
+        return await self.choose(
+            facts, replace(options, class_name=AUTO, k=None, m=None), with_rules=False, new_bytes=new_bytes
+        )
 
     def new_put(self, options: PutOptions) -> Put:
         """Create a put for content whose class is chosen and quote accepted, and which need not be served meanwhile."""
@@ -432,7 +472,7 @@ class Storing:
         return [*([moved] if funded.deposited else []), *([funded.problem] if funded.problem else [])]
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:
-        return await self.explain_choice(source, await self.choose(source, options))
+        return await self.explain_choice(source, await self.choose(source, options, new_bytes=None))
 
     async def explain_choice(self, source: Path | BinaryIO, choice: Choice) -> Explanation:
         found = await explain_put(source, choice)
@@ -441,13 +481,13 @@ class Storing:
             return found
         try:
             offer = await offer_missing(put, source, found.packed_bytes)
-        except InputError as error:  # the price is above the limit, or the account has too little
+        except (InputError, NoSpace) as error:  # the price is above the limit, or the account or the network has too little
             return replace(found, no_offer=error.message)
         with_catalog = await catalog_pricing(self.network, self._catalog)
         notes = await asyncio.to_thread(inherited_term_notes, self._catalog, source, choice.options, found, payment.terms)
         if choice.options.private or choice.options.key_of is not None:
             notes.append("this quote is for all of it; the put pays less for what is stored under the same key already")
-        return replace(found, offer=with_catalog(offer), notes=(*found.notes, *notes))
+        return replace(found, offer=with_catalog(offer), notes=(*found.notes, *filter(None, [offer.narrowed]), *notes))
 
     async def import_car(
         self,
@@ -490,9 +530,10 @@ class Storing:
         data_bytes: int | None = None,
         is_one_block: bool = False,
         survey: Survey | None = None,
+        new_bytes: int | None = 0,
     ) -> Choice:
         """Choose the class. `data_bytes` overrides the source's size in choosing a geometry of class wide.
-        `survey`: of a hurried put.
+        `survey`: of a hurried put. `new_bytes`: what must fit; None for all of the source.
         """
         await self.network.keep_current()
         policy = load_policy(self._home)
@@ -504,35 +545,39 @@ class Storing:
         data_bytes = choice.facts.size_bytes if data_bytes is None else data_bytes
         if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
             known = len(self.network.candidates(FALLBACK_CLASS))
-            return await self._narrowed(self._widened(choice, Supply(known, known), data_bytes), known, [STANDARD], survey)
-        name, k, m = choice.options.class_name, choice.options.k, choice.options.m
-        ledger, supply = self.network.ledger(config.ledger_access), None
+            if choice.is_default:
+                choice = widen(choice, known, self._counts.at_most(known - len(choice.options.avoid)), data_bytes)
+            return await self._narrowed(choice, known, [STANDARD], survey)
+        ledger = self.network.ledger(config.ledger_access)
+        role = storage_role(choice.options.class_name)
+        is_upkeep = options.role not in CONTENT_ROLES
+        new_bytes = data_bytes or 0 if new_bytes is None or is_upkeep else new_bytes
+        lay_out = partial(
+            self._counts.layout, self.network, ledger, role, object_bytes=data_bytes, avoid=options.avoid, is_upkeep=is_upkeep
+        )
         with surviving_outages():
-            enough = nodes_for_wide(STANDARD) if choice.is_default else class_geometry(name, k, m).n
-            nodes = await self._counts.count(ledger, storage_role(name), enough)
-            if choice.is_default and nodes >= nodes_for_wide(STANDARD):
-                supply = await self._counts.supply(ledger, widest_geometry(data_bytes))
+            nodes = await self._counts.count(ledger, role, choice.geometry.n)
+            found = await lay_out(new_bytes) if choice.is_default else None
+            if found is not None and data_bytes is None:
+                found = await lay_out(min(STREAM_BYTES, found.free_bytes // STREAM_PART))
         with self._watching_size(choice.options):
-            choice = self._widened(await fit_network(source, choice, nodes, is_one_block=is_one_block), supply, data_bytes)
-        return await self._narrowed(choice, nodes, outage_geometries(nodes), survey)
+            choice = await fit_network(source, choice, nodes, is_one_block=is_one_block, found=found)
+        if choice.layout is None or class_of(choice.geometry).name == WIDE_CLASS:
+            return choice
+        geometries = choice.layout.narrower
+        return await self._narrowed(choice, nodes, geometries[geometries.index(choice.geometry) :], survey)
 
-    async def _narrowed(self, choice: Choice, nodes: int, geometries: list[Geometry], survey: Survey | None) -> Choice:
-        """Fit a default to the nodes that answer. `geometries`: those that any put may take, from the usual one down."""
-        if not choice.is_default or [choice.geometry] != geometries[:1]:
+    async def _narrowed(self, choice: Choice, nodes: int, geometries: Sequence[Geometry], survey: Survey | None) -> Choice:
+        """Fit a default to the nodes that answer. `geometries`: those that any put may take, from its own down."""
+        if not choice.is_default or choice.geometry != geometries[0]:
             return choice
         if survey and (last := last_resort(geometries[-1], survey.live, survey.known)):
             return narrow(choice, nodes, [*geometries, last], survey.live)
-        if len(geometries) < 2:
+        if len(geometries) < 2 or choice.layout is None:
             return choice
         ledger = self.network.ledger(self._home.client_config().ledger_access)
-        with surviving_outages():
-            width_max = await self._counts.width_max(self.network, ledger, geometries, survey.live if survey else None)
-        return narrow(choice, nodes, geometries, width_max)
-
-    def _widened(self, choice: Choice, supply: Supply | None, data_bytes: int | None) -> Choice:
-        if supply is None or not choice.is_default:
-            return choice
-        return widen(choice, supply.nodes, self._counts.at_most(supply.available - len(choice.options.avoid)), data_bytes)
+        answering = await self._counts.width_max(self.network, ledger, geometries, survey.live if survey else None)
+        return narrow(choice, nodes, geometries, min(answering, choice.layout.geometry.n))
 
     @contextmanager
     def _watching_size(self, options: PutOptions, payment: PutPayment | None = None) -> Iterator[None]:
@@ -553,7 +598,11 @@ class Storing:
             raise InputError("sealing requires a ledger, and this home has none configured", hint="omit --sealed")
         if not address:
             return None
-        return open_payment(self.network.ledger(address), self.network.key, options, confirm, self._claims, self._standing)
+        ledger = self.network.ledger(address)
+        payment = open_payment(ledger, self.network.key, options, confirm, self._claims, self._standing)
+        if options.role in CONTENT_ROLES:
+            payment.space = SpaceCheck(self.network, ledger, self._counts, options)
+        return payment
 
 
 def _may_narrow(choice: Choice) -> bool:

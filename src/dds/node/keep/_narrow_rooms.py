@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dds.client.payment.registry import SURVEYED_NODES_MAX
+from typing import Final
+
 from dds.ledger.params import Params
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Chain, Node, Segment, Standing
 from dds.ledger.rules._room_widening import STEPS, Census, Payers, census_of, next_step, sibling_ids, wider_steps
@@ -12,6 +13,9 @@ from dds.ledger_client.watch import LedgerPort
 
 def may_be_narrow(entry: Segment) -> bool:
     return entry.room is not None and entry.loss_tolerance < STEPS[-1].geometry.m
+
+
+SURVEYED_NODES_MAX: Final = 1_024  # entries read for one census
 
 
 class NarrowRooms:

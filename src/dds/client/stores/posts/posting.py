@@ -283,7 +283,7 @@ class Posting:
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions, *, may_pay: bool) -> Explanation:
         """As `Storing.explain`, with what `put` would do about the log."""
-        choice = await self._storing.choose(source, options)
+        choice = await self._storing.choose(source, options, new_bytes=None)
         found, desk = await self._storing.explain_choice(source, choice), self._storing.payment(choice.options, accept)
         if desk is None or found.offer is None or not isinstance(source, Path) or not choice.is_default:
             return found

@@ -1,0 +1,115 @@
+"""The part of a quote that is about space: whether the put fits, and whether it takes the room for repair.
+
+Source: docs/manual/classes.md, "Usable space".
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.payment.registry import NodeCounts
+from dds.client.results import PutOptions
+from dds.erasure.geometry import Geometry, class_geometry
+from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import SSN, role_word, storage_role
+from dds.placement.sizing import width_of
+from dds.primitives.errors import NoSpace
+from dds.primitives.units import MIB, human_bytes
+from dds.protocol.space import Layout, safe_space, space
+
+STREAM_BYTES_MIN: Final = MIB  # a stream does not start with less space than this
+REPAIR_ROOM_NOTE: Final = (
+    "this put uses the space that is kept for repairs: if a node is lost, the others cannot rebuild all that it held until "
+    "somebody adds a disk or removes content. 'dds top' shows whose disk is the limit"
+)
+MORE_SPACE_HINT: Final = "store less, remove content, or add space: 'dds top' shows whose disk is the limit"
+
+
+class OtherGeometry(Exception):
+    """A put has paid nothing yet, and its new bytes need another geometry than the one that it was given."""
+
+    def __init__(self, new_bytes: int) -> None:
+        self.new_bytes = new_bytes
+
+
+@dataclass(slots=True)
+class SpaceCheck:
+    """For one put. Only its quote knows how much of its source is new, so the class is chosen before that is known."""
+
+    network: Network
+    ledger: LedgerClient
+    counts: NodeCounts
+    options: PutOptions
+    notes: list[str] = field(default_factory=list)  # for the result
+
+    async def is_ample(self, new_bytes: int) -> bool:
+        """Whether so much passes `check` without a warning."""
+        try:
+            return not await self._warning(new_bytes)
+        except (NoSpace, OtherGeometry):
+            return False
+
+    async def check(self, new_bytes: int | None) -> str:
+        """Return a warning for the quote, or an empty string. `new_bytes` is None for a stream.
+
+        Raises:
+            NoSpace, OtherGeometry
+        """
+        warning = await self._warning(new_bytes)
+        self.notes[:] = filter(None, [warning])
+        self.counts.claim((new_bytes or 0) * self._geometry.n // self._geometry.k)
+        return warning
+
+    @property
+    def _geometry(self) -> Geometry:
+        return class_geometry(self.options.class_name, self.options.k, self.options.m)
+
+    @property
+    def _role(self) -> str:
+        return storage_role(self.options.class_name)
+
+    async def _warning(self, known_bytes: int | None) -> str:
+        new_bytes = STREAM_BYTES_MIN if known_bytes is None else known_bytes
+        # The reservation of a single stripe fails before anything is paid, so it is not worth another request.
+        if not new_bytes or (new_bytes <= self._geometry.stripe_bytes and not self.counts.knows(self._role)):
+            return ""
+        layout = partial(self.counts.layout, self.network, self.ledger, self._role, object_bytes=new_bytes)
+        if (found := await layout(new_bytes)) is None:
+            return ""
+        if self.options.sized_for is not None and (known_bytes or 0) > self.options.sized_for and found.fits:
+            before = await layout(self.options.sized_for)
+            if before is not None and (before.fitting, before.geometry) != (found.fitting, found.geometry):
+                raise OtherGeometry(new_bytes)
+        m = self._geometry.m
+        geometry = Geometry(width_of(self._geometry, new_bytes) - m, m)
+        online = [each.free_bytes for each in found.disks if each.is_online]
+        free_bytes = space(geometry, online)
+        if new_bytes <= free_bytes:
+            safe_bytes = found.safe_bytes if geometry == found.geometry else safe_space(geometry, found.disks)
+            return REPAIR_ROOM_NOTE if safe_bytes is not None and new_bytes > safe_bytes else ""
+        fits_with_all = new_bytes <= space(geometry, [each.free_bytes for each in found.disks])
+        if len(found.disks) < geometry.n or (fits_with_all and len(online) < geometry.n):
+            return ""  # nodes are lacking, not space: the reservation says which, before anything is paid
+        raise self._refusal(found, known_bytes, free_bytes)
+
+    def _refusal(self, found: Layout, new_bytes: int | None, free_bytes: int) -> NoSpace:
+        where = f"in class {self.options.class_name} ({self._geometry})"
+        hint = MORE_SPACE_HINT
+        if self.options.by_default:
+            free_bytes = free_bytes if found.fits else found.free_bytes
+            where = "on the network"
+        elif found.fits and self._role == SSN:
+            hint = f"omit the class to store it at {found.geometry}; or {hint}"
+        offline = sum(not each.is_online for each in found.disks)
+        absent = f", while {offline} of its {role_word(self._role)} nodes take no data" * bool(offline)
+        fitting = f"only {human_bytes(free_bytes)} would fit" if free_bytes else "nothing more fits"
+        needs = "" if new_bytes is None else f"this put needs up to {human_bytes(new_bytes)}, but "
+        return NoSpace(
+            f"not enough space: {needs}{fitting} {where}{absent}",
+            hint=hint,
+            needed_bytes=new_bytes or 0,
+            free_bytes=free_bytes,
+        )
