@@ -19,7 +19,7 @@ from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import LimitError
 from dds.primitives.hashing import Buffer, tagged_hash
 from dds.primitives.ids import SegmentID
-from dds.primitives.units import SEGMENT_ENTRIES_MAX, STRIPES_PER_SEGMENT_MAX
+from dds.primitives.units import CHUNK_BYTES, SEGMENT_ENTRIES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.segment import (
     CODEC_PLAIN,
     INDEX_HEAD_BYTES,
@@ -33,6 +33,7 @@ from dds.wire.segment import (
 )
 
 MARK_BYTES: Final = 32  # the extra block that distinguishes two segments with the same blocks
+LIMIT_BYTES_MIN: Final = CHUNK_BYTES + MARK_BYTES + INDEX_HEAD_BYTES + 2 * INDEX_ROW_BYTES  # any segment takes a whole chunk
 MARKS_TRIED_MAX: Final = 64  # segments with the same blocks that `ends_with_mark` considers
 
 
@@ -53,7 +54,7 @@ class SegmentBuilder:
         assert 1 <= stripes_max <= STRIPES_PER_SEGMENT_MAX
         self.geometry = Geometry(k, m)
         self.class_name = class_name
-        self._limit_bytes = stripes_max * self.geometry.stripe_bytes
+        self._limit_bytes = max(stripes_max * self.geometry.stripe_bytes, LIMIT_BYTES_MIN)
         self._entries: list[IndexEntry] = []
         self._offset = 0  # of the next block in the data space
         self._pending: list[Buffer] = []  # pieces of the incomplete stripe

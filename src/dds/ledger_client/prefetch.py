@@ -5,12 +5,11 @@ The ledger's client verifies them like any others. An older host sends none; the
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from dds.erasure.geometry import Geometry
 from dds.ledger.records import NODES, Table, number_key
 from dds.primitives.ids import NodeID
 from dds.wire.codec import encode
@@ -59,7 +58,7 @@ class NodeNumbers:
         self.held: dict[int, int] = {}  # the bytes assigned to each, when it was last read
         self.capacities: dict[int, int] = {}  # in bytes, as last read
         self.locations: dict[NodeID, tuple[str, str]] = {}  # region and subnet, as last read
-        self.geometries: Collection[Geometry] = ()  # that little data may get by default, as last computed
+        self.load_bytes = 0  # that the default parity follows (protocol/space.py), as last computed
         self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
 
     @property

@@ -15,13 +15,13 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from dds.client.maintenance.tiering.leased import move_leased
-from dds.client.payment.registry import count_established
+from dds.client.maintenance.tiering.upgrade_plan import NODES_ENOUGH
 from dds.ledger import rent, tiering
 from dds.ledger.params import Params
 from dds.ledger.price_limit import in_force
@@ -48,6 +48,7 @@ from dds.ledger.rules._room_widening import is_movable, is_widening, wider_steps
 from dds.ledger.turns import losers, repairer
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.disks import Offered, read_offered
 from dds.ledger_client.own_copy import lagging
 from dds.node.keep._narrow_rooms import NarrowRooms, may_be_narrow
 from dds.node.keep.garbage_collector import GarbageCollector
@@ -56,9 +57,9 @@ from dds.node.reads.popularity import PopularityCounter
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.placement.roles import ASN
-from dds.placement.sizing import nodes_to_widen
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.space import Widening
 from dds.protocol.tiering import wants_move
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
@@ -81,7 +82,7 @@ class NodeTiering(Part):
         self._heard: dict[SegmentID, Segment] = {}
         self.due: dict[SegmentID, None] = {}  # segments for this node to move, oldest first
         self._attempts = Counter[bytes]()  # by lease
-        self._counted = -1, 0, 0  # (epoch, counting limit, established nodes)
+        self._offered: tuple[int, Offered] | None = None  # the established nodes, with the epoch
         self._rooms, self._is_in_place = NarrowRooms(ledger), False
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
@@ -130,11 +131,11 @@ class NodeTiering(Part):
                 self._has_due.set()
         if not heard:
             return
-        counts, nodes = await self._popularity.reads(list(heard)), await self._established(heard.values(), chain, params)
+        counts, widenable = await self._popularity.reads(list(heard)), await self._widenable(heard, chain, params)
         wanted = {
             each
             for each, reads in zip(heard, counts, strict=True)
-            if _votes(heard[each], own.number, reads, nodes >= self._nodes_needed(heard[each]), chain, params)
+            if _votes(heard[each], own.number, reads, each in widenable, chain, params)
         }
         agreed = {each for each, entry in heard.items() if _is_agreed(entry, chain.epoch)}
         free = await self._free({each: heard[each] for each in wanted | agreed}, chain, params)
@@ -148,21 +149,29 @@ class NodeTiering(Part):
             with suppress(LedgerRefused):  # all of them have moved meanwhile
                 await self._ledger.submit(self._node.key, VoteMoves(votes[at : at + BATCH_MAX]))
 
-    async def _established(self, entries: Iterable[Segment], chain: Chain, params: Params) -> int:
-        """Count the nodes as far as widening these segments needs. New nodes do not count, since a whole segment would go to
-        them.
-        """
-        enough = max((needed for each in entries if (needed := self._nodes_needed(each)) <= chain.nodes), default=0)
-        if enough and (chain.epoch != self._counted[0] or enough > self._counted[1]):
-            self._counted = chain.epoch, enough, await count_established(self._ledger, chain, params, enough)
-        return self._counted[2] if enough else 0
+    async def _widenable(self, entries: Mapping[SegmentID, Segment], chain: Chain, params: Params) -> set[SegmentID]:
+        """Return the segments whose next encoding is no wider and no safer than a new put's, and has room.
 
-    def _nodes_needed(self, entry: Segment) -> int:
-        """Return the nodes that the segment's next widening needs; 0 if there is none."""
-        if entry.tiering is None or not entry.tiering.widens:
-            return 0
-        wider, barred = entry.tiering.other.stripes, 0 if self._is_in_place else len(entry.assignments)
-        return nodes_to_widen(barred, rent.width(wider), tiering.loss_tolerance(wider), tiering.data_bytes(wider))
+        New nodes do not count, since a whole segment would go to them.
+        """
+        steps = {at: each.tiering.other.stripes for at, each in entries.items() if each.tiering and each.tiering.widens}
+        steps = {at: wider for at, wider in steps.items() if rent.width(wider) <= chain.nodes}
+        if not steps:
+            return set()
+        if self._offered is None or self._offered[0] != chain.epoch:
+            since = chain.epoch - params.vetted_epochs
+            self._offered = chain.epoch, await read_offered(self._ledger, enough=NODES_ENOUGH, registered_by=since)
+        disks = [each for each in self._offered[1].disks if each.is_online]
+        widening = Widening(disks, self._offered[1].rules)
+        found = set[SegmentID]()
+        for segment_id, wider in sorted(steps.items()):
+            size, width = tiering.data_bytes(wider), rent.width(wider)
+            barred = 0 if self._is_in_place else len(entries[segment_id].assignments)
+            ladder = widening.geometries(size, size)
+            if ladder and ladder[0].m >= tiering.loss_tolerance(wider) and ladder[0].n >= width <= len(disks) - barred:
+                found.add(segment_id)
+                widening.take(size)
+        return found
 
     async def _budget(self, name: bytes, contract: Contract, *, widens: bool) -> MoveBudget | tiering.WideningFunds | None:
         if not widens:
@@ -250,7 +259,7 @@ class NodeTiering(Part):
 
 
 def _votes(entry: Segment, number: int, reads: int, has_grown: bool, chain: Chain, params: Params) -> bool:
-    """Whether node `number` should vote. `has_grown`: enough nodes are established for the next widening."""
+    """Whether node `number` should vote. `has_grown`: the established nodes have room for the next widening."""
     if entry.tiering is None or number not in tiering.voters(entry) - tiering.voted(entry, entry.tiering, chain.epoch):
         return False
     if entry.tiering.boost_until:

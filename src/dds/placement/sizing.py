@@ -147,14 +147,22 @@ def width_of(geometry: Geometry, data_bytes: int) -> int:
 
 
 def upgrade_class(
-    nodes: int, holders: int, loss_tolerance: int, data_bytes: int, *, more_spares: bool = False, in_place: bool = False
+    nodes: int,
+    holders: int,
+    loss_tolerance: int,
+    data_bytes: int,
+    *,
+    more_spares: bool = False,
+    in_place: bool = False,
+    ladder: Sequence[Geometry] | None = None,
 ) -> DefaultClass | None:
     """The best class, up to the default, that survives more losses than a segment does now and that it can move to.
 
     `more_spares`: the ledger follows rules 8, under which wide reservations have more. `in_place`: rules 9,
-    under which the present holders may be selected again.
+    under which the present holders may be selected again. `ladder`: the defaults that the disks have room for.
     """
-    defaults = {default_class(count, data_bytes) for count in OPTIONS if count <= nodes}
+    light = (default_class(count, data_bytes) for count in OPTIONS if count <= nodes)
+    defaults = set(light if ladder is None else map(class_of, ladder))
     better = [each for each in defaults if each is not None and _improves(each.geometry, loss_tolerance, data_bytes)]
     widths = {each: width_of(each.geometry, data_bytes) for each in better}
     possible = [
@@ -195,7 +203,7 @@ def _improves(geometry: Geometry, loss_tolerance: int, data_bytes: int) -> bool:
 
 
 def nodes_to_widen(holders: int, width: int, loss_tolerance: int, data_bytes: int) -> int:
-    """The network size for such a step: a new put would be as wide and survive as many losses. `holders` nodes are barred."""
+    """Released name. The number of lightly loaded nodes for such a step: a new put would be as wide and as safe."""
     defaults = ((count, each.geometry) for count in OPTIONS if (each := default_class(count, data_bytes)))
     usual = next((count for count, each in defaults if each.m >= loss_tolerance and each.n >= width), max(OPTIONS))
     return max(usual, holders + width)

@@ -18,6 +18,7 @@ from dds.placement.sizing import (
     LIGHT_BYTES_MAX,
     NODES_MIN,
     OPTIONS,
+    WIDE_BYTES_MIN,
     DefaultClass,
     class_of,
     default_class,
@@ -76,12 +77,14 @@ class Layout:
     geometry: Geometry  # what the put gets
     fitting: Geometry  # what it would get if all nodes were online
     usual: Geometry  # and if all were empty
+    ladder: tuple[Geometry, ...]  # `fitting`, and the weaker defaults
     narrower: tuple[Geometry, ...]  # `fitting`, and those to which an outage may narrow it
     free_bytes: int  # the largest put that fits now, however weak its geometry; it may exceed the usable space
     usable_bytes: int  # in all; another disk never lowers it
     safe_bytes: int | None  # more at `geometry`, while the loss of any one node can be repaired; None without a spare node
     filled: dict[int, int]  # by number, the bytes on each disk when the usable space is used up
-    held_bytes: int  # by a node then, as if it had 20 Mbit/s: the load that the parity follows
+    held_bytes: int  # by a node then, as if it had 20 Mbit/s
+    load_bytes: int  # that the parity follows: `held_bytes`, or 0 before rules 11
 
     @property
     def fits(self) -> bool:
@@ -157,13 +160,43 @@ def layout(
         geometry=geometry,
         fitting=narrower[0],
         usual=class_of(ladder[0], object_bytes).geometry,
+        ladder=tuple(_distinct(sized)),
         narrower=tuple(narrower),
         free_bytes=max(space(each, online) for each in (defaults if is_complete else narrower)),
         usable_bytes=best.usable_bytes,
         safe_bytes=0 if is_past_safety else safe_space(geometry, disks),
         filled=_filled(disks, ladder[0], best),
         held_bytes=best.held_bytes,
+        load_bytes=held_bytes,
     )
+
+
+class Widening:
+    """Decides to what stored segments may widen now, one after the other. Each that does takes space from the next.
+
+    Widening never uses the room for repair.
+    """
+
+    def __init__(self, disks: Sequence[Disk], rules: int) -> None:
+        self._disks = disks
+        self._rules = rules
+        self._step_bytes = max(1, sum(each.free_bytes for each in disks) // max(1, len(disks)) // STEP_PART)
+        self._taken_bytes = 0
+        self._layouts: dict[tuple[int, bool], Layout | None] = {}  # thousands of segments need only a few
+
+    def layout(self, data_bytes: int, object_bytes: int) -> Layout | None:
+        key = -(-(self._taken_bytes + data_bytes) // self._step_bytes), object_bytes < WIDE_BYTES_MIN
+        if key not in self._layouts:
+            self._layouts[key] = layout(self._disks, key[0] * self._step_bytes, rules=self._rules, object_bytes=object_bytes)
+        return self._layouts[key]
+
+    def geometries(self, data_bytes: int, object_bytes: int) -> tuple[Geometry, ...]:
+        """The defaults that have room for it, strongest first."""
+        found = self.layout(data_bytes, object_bytes)
+        return found.ladder if found is not None and found.fits and not found.needs_repair_room else ()
+
+    def take(self, data_bytes: int) -> None:
+        self._taken_bytes += data_bytes
 
 
 def depends_on_speeds(disks: Sequence[Disk], rules: int) -> bool:

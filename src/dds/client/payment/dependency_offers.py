@@ -6,7 +6,7 @@ protocol/dependency_quote.py prices them. Source: docs/spec/quotes.md, "Dependen
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from typing import Final
@@ -14,13 +14,13 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
-from dds.erasure.geometry import SMALL_GEOMETRIES, STANDARD, WIDE_SHORT, Geometry
+from dds.erasure.geometry import SMALL_GEOMETRIES, STANDARD, Geometry
 from dds.ledger.params import Params
 from dds.ledger.records import Chain
 from dds.ledger_client.spending import set_aside
 from dds.ledger_client.unattended import note_quote
 from dds.placement.roles import storage_role
-from dds.placement.sizing import nodes_for_wide
+from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.errors import InsufficientBalance, StorageError
 from dds.primitives.money import format_tokens, share_ppm
 from dds.primitives.units import CHUNK_BYTES
@@ -38,9 +38,10 @@ CATALOG_AHEAD_MS: Final = MONTH_MS  # paid beyond the longest object, so that no
 SLACK_EPOCHS: Final = 2  # a term starts with the next epoch, and another may begin during the put
 
 
-def default_geometries(chain: Chain, found: Collection[Geometry] = ()) -> tuple[Geometry, ...]:
-    """Those that a small object may get on a network of this size. `found`: those that its disks call for, if known."""
-    return (*DEFAULT_GEOMETRIES, *found, *([WIDE_SHORT] if chain.nodes >= nodes_for_wide(WIDE_SHORT) else []))
+def default_geometries(chain: Chain, load_bytes: int = 0) -> tuple[Geometry, ...]:
+    """Those that a small object may get on a network of this size and load."""
+    found = (default_class(nodes, 0, held_bytes=load_bytes) for nodes in OPTIONS if nodes <= chain.nodes)
+    return tuple(dict.fromkeys((*DEFAULT_GEOMETRIES, *(each.geometry for each in found if each is not None))))
 
 
 def including(offer: Offer, params: Params, chain: Chain, now_ms: int, needed: Iterable[Dependency]) -> Offer:
@@ -72,7 +73,7 @@ async def catalog_pricing(network: Network, catalog: Catalog, more_epochs: int =
         params = ledger.params
         chain = ledger.chain
         assert params is not None and chain is not None, "read for the offer"
-        needed = catalog_dependencies(chain, parts, CATALOG_AHEAD_MS // params.epoch_ms, ledger.numbers.geometries)
+        needed = catalog_dependencies(chain, parts, CATALOG_AHEAD_MS // params.epoch_ms, ledger.numbers.load_bytes)
         longer = replace(offer, quote=replace(offer.quote, term_epochs=offer.quote.term_epochs + more_epochs))
         both = including(longer, params, chain, network.now_ms(), needed)
         quote = replace(offer.quote, rent=both.quote.rent, fee=both.quote.fee, reserve=both.quote.reserve)
@@ -82,9 +83,9 @@ async def catalog_pricing(network: Network, catalog: Catalog, more_epochs: int =
 
 
 def catalog_dependencies(
-    chain: Chain, parts: Iterable[tuple[int, int]], ahead_epochs: int = 0, found: Collection[Geometry] = ()
+    chain: Chain, parts: Iterable[tuple[int, int]], ahead_epochs: int = 0, load_bytes: int = 0
 ) -> list[Dependency]:
-    geometries = tuple(each for each in default_geometries(chain, found) if each.n <= chain.nodes) or DEFAULT_GEOMETRIES
+    geometries = tuple(each for each in default_geometries(chain, load_bytes) if each.n <= chain.nodes) or DEFAULT_GEOMETRIES
     return [
         Dependency(size, size // CHUNK_BYTES + 2, geometries, ends_ms, ahead_epochs + SLACK_EPOCHS, is_extended=True)
         for size, ends_ms in parts

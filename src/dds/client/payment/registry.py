@@ -18,7 +18,7 @@ from dds.ledger.records import Chain
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import Offered, read_offered
 from dds.placement.roles import SSN
-from dds.placement.sizing import ANY_BYTES, OPTIONS, WIDE_BYTES_MIN, class_of, nodes_for_wide
+from dds.placement.sizing import ANY_BYTES, OPTIONS, WIDE_BYTES_MIN, nodes_for_wide
 from dds.primitives.ids import NodeID
 from dds.protocol._speeds import HELD_BYTES_MIN, Speeds
 from dds.protocol.space import Disk, Layout, depends_on_speeds, layout
@@ -113,7 +113,7 @@ class NodeCounts:
         if not (offered.is_complete or (found and found.is_ample)):
             found = await self._layout(network, await self.offered(ledger, role, None), new_bytes, object_bytes, avoid)
         if found is not None and role == SSN:
-            ledger.numbers.geometries = {class_of(each, 0).geometry for each in found.narrower}
+            ledger.numbers.load_bytes = found.load_bytes
         return found
 
     async def _layout(

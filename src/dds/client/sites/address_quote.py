@@ -39,15 +39,15 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
 
     def confirm_both(offer: Offer) -> bool:
         now_ms = client.network.now_ms()
-        found = ledger.numbers.geometries  # known once the put has its class
-        new = (class_geometry(CUSTOM_CLASS, options.k, options.m),) if is_custom else default_geometries(chain, found)
+        load_bytes = ledger.numbers.load_bytes  # known once the put has its class
+        new = (class_geometry(CUSTOM_CLASS, options.k, options.m),) if is_custom else default_geometries(chain, load_bytes)
         anchors = [Dependency(ANCHOR_BYTES, 1, (*new, *kept), 0 if end is None else end.ends_ms) for end in ends]
         both = including(offer, params, chain, now_ms, anchors)
         until_ms = _term_end_ms(params, chain, now_ms, offer.quote.term_epochs)
         if renewed := [each.ends_ms for each in anchors if 0 < each.ends_ms < until_ms]:
             # A renewal adds the whole term to an anchor's end, and extends the catalog that far at once.
             lead_ms = max(0, max(renewed) - _term_end_ms(params, chain, now_ms, 0))
-            needed = catalog_dependencies(chain, [(size, max(0, ends_ms - lead_ms)) for size, ends_ms in parts], 0, found)
+            needed = catalog_dependencies(chain, [(size, max(0, ends_ms - lead_ms)) for size, ends_ms in parts], 0, load_bytes)
             more = including(both, params, chain, now_ms, needed)
             both = replace(more, for_catalog=both.for_catalog + more.total - both.total)
         is_rising = offer.deposit - offer.for_catalog > offer.balance  # the put allowed that: the rise may not come

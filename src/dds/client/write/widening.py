@@ -29,6 +29,6 @@ async def allow_widening(network: Network, ledger: LedgerClient, contract: bytes
         DDSError: the segment cannot be read, or the ledger refuses.
     """
     record = stored.record
-    if steps := widening_steps(record.loss_tolerance, record.data_bytes):
+    if steps := widening_steps(record.loss_tolerance, record.data_bytes, held_bytes=ledger.numbers.load_bytes):
         wider = [named_encoding(network, await restripe(stored, *step)) for step in steps]
         await ledger.submit(network.key, AllowWidening(contract, record.segment_id, named_encoding(network, record), wider))

@@ -13,13 +13,15 @@ import typer
 from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.primitives.amounts import YEAR_MS, parse_duration_ms, parse_rate
 from dds.primitives.errors import ConfigError, DDSError, InputError
-from dds.primitives.units import N_MAX, human_bytes
+from dds.primitives.units import MIB, N_MAX, human_bytes
 
 if TYPE_CHECKING:
     from dds.erasure.geometry import Geometry
     from dds.ledger.params import Params
     from dds.ledger.records import Chain
+    from dds.ledger_client.disks import Offered
     from dds.protocol.plan import Option, Wish
+    from dds.protocol.space import Layout
 
 DAY_MS: Final = 86_400_000
 YEARS_MAX: Final = 1_000
@@ -76,10 +78,10 @@ def plan(
 
     Works offline. If the home has a ledger, it also shows prices.
     """
-    from dds.apps.cli.money.market import QUOTE_BYTES_MAX
+    from dds.apps.cli.money.market import QUOTE_BYTES_MAX, space_lines
     from dds.erasure.geometry import SIZED_CLASSES
     from dds.ledger.params import Params
-    from dds.placement.sizing import default_class
+    from dds.placement.sizing import class_of
     from dds.protocol.durability import waits_of
     from dds.protocol.plan import Wish, cheapest, option, options
 
@@ -99,15 +101,17 @@ def plan(
         else waits_of(market.params, nodes or market.nodes)
     )
     network_nodes = nodes or (NETWORK_NODES_DEFAULT if isinstance(market, str) else market.sellers["ssn"])
-    usual = default_class(network_nodes, wanted)
-    if usual is not None and not isinstance(market, str):
-        most = max(most, usual.geometry.n)
     held_bytes = session.size(held) if held is not None else 0 if isinstance(market, str) else market.held_bytes
     wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits, held_bytes)
     if link is not None:
         wish = replace(wish, link_bytes_per_s=_parse_link(link))
     elif not isinstance(market, str) and (measured := _measured_link(session, market.held_bytes)):
         wish = replace(wish, link_bytes_per_s=measured, is_link_measured=True)
+    real = None if isinstance(market, str) or nodes is not None or held is not None else market.offered
+    laid_out = _layout(real, network_nodes, wish)
+    usual = None if laid_out is None else class_of(laid_out.usual if real is None else laid_out.fitting)
+    if usual is not None and not isinstance(market, str):
+        wish = replace(wish, nodes_max=max(most, usual.geometry.n))
     found, default = options(wish, _archive(session)), None if usual is None else option(wish, *usual)
     if default is not None and default.class_name in SIZED_CLASSES and _fits(default, wish):
         found.append(default)
@@ -116,7 +120,23 @@ def plan(
     best = cheapest(sorted(found, key=lambda each: each != default), costs.__getitem__)  # only the default is upgraded later
     no_price = market if isinstance(market, str) else ""
     data = {**_data(wish, costs, best, no_price), "default": default and {**_row(default), "network_nodes": network_nodes}}
-    session.result(data, _lines(wish, costs, best, no_price, _default_lines(default, network_nodes, wish)))
+    notes = [] if real is None or laid_out is None else space_lines(laid_out)
+    lines = _lines(wish, costs, best, no_price, [*_default_lines(default, network_nodes, wish), *notes])
+    session.result({**data, "notes": notes}, lines)
+
+
+def _layout(real: Offered | None, nodes: int, wish: Wish) -> Layout | None:
+    """Lay the content out on the network's `real` disks, or on equal ones that it would just fill."""
+    from dds.placement.sizing import default_class
+    from dds.protocol.space import Disk, layout
+
+    if real is not None:
+        disks = [each._replace(bytes_per_s=wish.link_bytes_per_s) for each in real.disks]
+        return layout(disks, wish.size_bytes, rules=real.rules, object_bytes=wish.size_bytes)
+    if (light := default_class(nodes)) is None:
+        return None
+    size_bytes = wish.held_bytes + int(wish.size_bytes * light.geometry.expansion) // nodes + MIB
+    return layout([Disk(number, size_bytes, 0, wish.link_bytes_per_s) for number in range(nodes)], object_bytes=wish.size_bytes)
 
 
 def parse_nines(text: str) -> float:
@@ -182,6 +202,7 @@ class Market:
     sellers: Counter[str]  # nodes that accept new data, by storage role
     nodes: int = NETWORK_NODES_DEFAULT  # all of them
     held_bytes: int = 0  # by each, on average
+    offered: Offered | None = None  # the storage nodes' disks
 
 
 def _market(session: Session) -> Market | str:
@@ -191,6 +212,7 @@ def _market(session: Session) -> Market | str:
     from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
     from dds.apps.cli.money.market import offers_among
     from dds.ledger.records import NODES, number_key
+    from dds.ledger_client.disks import read_offered
 
     async def work(desk: LedgerSession) -> Market:
         async with asyncio.timeout(PRICE_WAIT_S):
@@ -199,7 +221,12 @@ def _market(session: Session) -> Market | str:
             offers = await offers_among(desk, [node for node in found if node is not None])
             held_bytes = desk.client.numbers.held_bytes
             return Market(
-                chain, await desk.params(), Counter(role for node in offers for role in node.roles), len(offers), held_bytes
+                chain,
+                await desk.params(),
+                Counter(role for node in offers for role in node.roles),
+                len(offers),
+                held_bytes,
+                await read_offered(desk.client, enough=NODES_LOOKED_AT_MAX),
             )
 
     try:

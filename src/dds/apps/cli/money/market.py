@@ -35,6 +35,7 @@ if TYPE_CHECKING:
     from dds.ledger.params import Params
     from dds.ledger.records import Chain, Lane, Node
     from dds.ledger.rent import Quote
+    from dds.protocol.space import Layout
 
 LIMIT_DEFAULT: Final = 50
 NODES_LOOKED_AT_MAX: Final = 4096
@@ -144,9 +145,9 @@ def quote(
     ] = None,
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
-    from dds.client.payment.registry import count_supply
-    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, SMALL_CLASS, class_geometry
-    from dds.placement.sizing import STANDARD_NODES_MIN, class_within, default_geometry, widest_geometry
+    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, class_geometry
+    from dds.ledger_client.disks import read_offered
+    from dds.protocol.space import layout
 
     name = class_name or (CUSTOM_CLASS if k is not None or m is not None else "standard")
     if name == ARCHIVE_CLASS and k is None and m is None:
@@ -155,19 +156,30 @@ def quote(
     if not 0 < wanted <= QUOTE_BYTES_MAX:
         raise InputError(f"SIZE must be between 1 byte and {human_bytes(QUOTE_BYTES_MAX)}")
 
+    notes = list[str]()
+
     async def work(desk: LedgerSession) -> tuple[Estimate, Params]:
         chain, params = await desk.chain(), await desk.params()
         chosen = name, geometry
         if class_name is None and name != CUSTOM_CLASS:
-            desk.client.numbers.count = chain.nodes
-            nodes, available = await count_supply(desk.client, widest_geometry(wanted))
-            small = default_geometry(nodes) if nodes < STANDARD_NODES_MIN else None
-            chosen = class_within(nodes, available, wanted) if small is None else (SMALL_CLASS, small)
+            disks, _, rules, _ = await read_offered(desk.client)
+            if (default := layout(disks, wanted, rules=rules, object_bytes=wanted)) is not None:
+                chosen = default.class_name, default.geometry
+                notes.extend(space_lines(default))
         return estimate(params, chain, wanted, *chosen, parse_span(epochs or "30d", params)), params
 
     found, params = with_ledger(session, work)
     total = {"total": found.quote.total, "gib_month": found.gib_month(params)}
-    session.result({**fields(found), **total}, describe(found, params))
+    session.result({**fields(found), **total, "notes": notes}, [*describe(found, params), *notes])
+
+
+def space_lines(default: Layout) -> list[str]:
+    """Say what the network's space means for a put, unless there is plenty."""
+    if not default.fits:
+        return [f"The network does not have this much space: only {human_bytes(default.free_bytes)} would fit."]
+    weaker = f"The network has too little space for this much at its usual {default.usual}, so a put gets {default.fitting}."
+    unsafe = f"More than {human_bytes(default.safe_bytes or 0)} would use the space that is kept for repairs."
+    return [weaker] * (default.fitting != default.usual) + [unsafe] * default.needs_repair_room
 
 
 def lane_names() -> dict[str, str]:

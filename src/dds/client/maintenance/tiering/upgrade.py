@@ -30,21 +30,21 @@ from dds.client.payment.books import read_books
 from dds.client.payment.escrowed.handover import complete_handover, plan_handover
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
-from dds.client.payment.registry import count_nodes
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
-from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, UPGRADE, Segment, contract_id
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, Segment, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.disks import read_offered
 from dds.ledger_client.spending import spending_limit
 from dds.placement.policy import FALLBACK_CLASS
-from dds.placement.roles import SSN
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.protocol._replacement import weakest_tier
+from dds.protocol.space import Widening
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.upgrade_journal import Handover, UpgradeJournal
@@ -71,9 +71,11 @@ async def upgrade_notes(ledger: LedgerClient | None, found: HomeTerms) -> list[s
 async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
     if not narrow_segments(found):
         return plan_upgrades(found, 0)
-    nodes, upgrade = await count_nodes(ledger, SSN, NODES_ENOUGH), await ledger.find(UPGRADE, b"")
-    rules = Rules.V1 if upgrade is None else upgrade.version
-    return plan_upgrades(found, nodes, more_spares=rules >= Rules.V8, in_place=rules >= Rules.V9)
+    disks, _, rules, _ = await read_offered(ledger, enough=NODES_ENOUGH)
+    widening = Widening(disks, rules)
+    if (default := widening.layout(0, 0)) is not None:
+        ledger.numbers.load_bytes = default.load_bytes  # for the consents
+    return plan_upgrades(found, len(disks), more_spares=rules >= Rules.V8, in_place=rules >= Rules.V9, widening=widening)
 
 
 def upgradable_contents(catalog: Catalog) -> list[ContentNote]:

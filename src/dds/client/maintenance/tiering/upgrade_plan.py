@@ -21,18 +21,20 @@ from dds.ledger.tiering import data_bytes, sponsorship_obstacle
 from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
-from dds.placement.sizing import WIDE_BYTES_MIN, DefaultClass, default_class, nodes_to_move, upgrade_class, widest_geometry
+from dds.placement.sizing import LIGHT_BYTES_MAX, WIDE_BYTES_MIN, DefaultClass, nodes_to_move, upgrade_class, widest_geometry
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.primitives.text import and_more
 from dds.protocol.quote import reserved_shapes, segments_quote
+from dds.protocol.space import Disk, Widening
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
 
 NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # enough for any upgrade
 PUT_AGAIN: Final = "put it again with --dedup off to store it in the current default class"
 TOO_LARGE: Final = f"its segments are too large for the default geometry: {PUT_AGAIN}"
+NO_ROOM: Final = "it is upgraded when more nodes have room: 'dds top' shows whose disk is the limit"
 NEEDS_RULES: Final = "it can be upgraded on its present nodes once the ledger follows rules 9"
 
 
@@ -122,22 +124,32 @@ def without_consent(found: HomeTerms) -> list[Narrow]:
     ]
 
 
-def plan_upgrades(found: HomeTerms, nodes: int, *, more_spares: bool = False, in_place: bool = False) -> UpgradePlan:
-    """`nodes`: the registered storage nodes. The flags are those of `upgrade_class`."""
+def plan_upgrades(
+    found: HomeTerms, nodes: int, *, more_spares: bool = False, in_place: bool = False, widening: Widening | None = None
+) -> UpgradePlan:
+    """`nodes`: the registered storage nodes, whose disks `widening` has. The flags are those of `upgrade_class`."""
     plan, books = UpgradePlan(), found.books
+    widening = widening or Widening([Disk(number, LIGHT_BYTES_MAX) for number in range(nodes)], Rules.V10)
     for note in found.notes:
         if note.class_name == SMALL_CLASS and note.cid not in found.needs and not found.terms[note.cid].is_over:
             plan.waiting[note] = "cannot be upgraded until its manifest can be read"
     for narrow in narrow_segments(found):
-        entry, notes, default = narrow.entry, narrow.contents, default_class(nodes, narrow.sized_by)
-        if books is not None and default is not None and entry.loss_tolerance < default.geometry.m:
-            holders, losses = len(entry.assignments), entry.loss_tolerance
-            best = upgrade_class(nodes, holders, losses, narrow.sized_by, more_spares=more_spares, in_place=in_place)
-            step = (TOO_LARGE if in_place else NEEDS_RULES) if best is None else _step(books, narrow, best)
-            if isinstance(step, Step):
-                plan.steps.append(step)
-            else:
-                plan.waiting.update(dict.fromkeys(notes, f"stored to survive the loss of {entry.loss_tolerance} nodes; {step}"))
+        entry, size = narrow.entry, data_bytes(narrow.entry.stripes)
+        holders, losses = len(entry.assignments), entry.loss_tolerance
+        default = widening.layout(size, narrow.sized_by)
+        if books is None or default is None or losses >= default.usual.m:
+            continue
+        ladder = widening.geometries(size, narrow.sized_by)
+        best = upgrade_class(nodes, holders, losses, narrow.sized_by, more_spares=more_spares, in_place=in_place, ladder=ladder)
+        if best is not None:
+            step = _step(books, narrow, best)
+        else:
+            step = NO_ROOM if not ladder or ladder[0].m <= losses else TOO_LARGE if in_place else NEEDS_RULES
+        if isinstance(step, Step):
+            plan.steps.append(step)
+            widening.take(size)
+        else:
+            plan.waiting.update(dict.fromkeys(narrow.contents, f"stored to survive the loss of {losses} nodes; {step}"))
     return plan
 
 
