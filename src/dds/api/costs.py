@@ -41,8 +41,11 @@ def accepting(home: Home, max_cost: str | int | None, what: str) -> Iterator[Cal
         price = format_tokens(cost)
         unit = "an integer is in base units (10^-12 token) and a string in tokens: " if isinstance(max_cost, int) else ""
         setting = "; accept_quotes = true in config.toml accepts every price" if limit is None else ""
+        warning = f"; {offer.narrowed}" if isinstance(offer, Offer) and offer.narrowed else ""
         raise InputError(
-            f"{what} it costs at most {price}" + ("" if limit is None else f", and max_cost is {format_tokens(limit)}"),
+            f"{what} it costs at most {price}"
+            + ("" if limit is None else f", and max_cost is {format_tokens(limit)}")
+            + warning,
             hint=f'{unit}max_cost="{price.split()[0]}" accepts that{setting}',
             cost=cost,
         )

@@ -10,6 +10,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
+from dds.primitives.errors import InputError
+
 if TYPE_CHECKING:
     from dds.placement.selection import Draw
     from dds.protocol.quote import PutQuote
@@ -77,6 +79,18 @@ class Spent:
     @property
     def total(self) -> int:
         return self.rent + self.fee + self.reserve
+
+
+class Declined(InputError):
+    """With `--json` nothing has shown the offer's warnings, so the error carries them."""
+
+    def __init__(self, offer: Offer) -> None:
+        super().__init__("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+        self.warn(offer.narrowed)
+
+    def warn(self, warning: str) -> None:
+        if warning:
+            self.fields["warning"] = ". ".join(filter(None, (warning, str(self.fields.get("warning", "")))))
 
 
 Confirm = Callable[[Offer], bool]

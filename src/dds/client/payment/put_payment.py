@@ -28,7 +28,7 @@ from dds.client.payment.contracts import default_ids, find_contracts, find_pools
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
 from dds.client.payment.escrowed.puts import for_rules
-from dds.client.payment.offers import Confirm, Offer, Reserved, Spent
+from dds.client.payment.offers import Confirm, Declined, Offer, Reserved, Spent
 from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
 from dds.client.payment.put_payer import Payer, price_has_risen
 from dds.client.payment.put_plan import Demand, Means, Missing, extension_offer, plan_put
@@ -169,7 +169,7 @@ class PutPayment:
         self.is_repeated = bool(uploads)
         offer, contract = await self._quote(data_bytes, uploads, segment)
         if not self.confirm(offer):
-            raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+            raise Declined(offer)
         self.cost_max = amount_left(offer.total)
         if self.cost_max < offer.total:  # an earlier quote was accepted, so its slack must absorb any price rise since
             price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)

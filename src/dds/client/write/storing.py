@@ -21,7 +21,7 @@ from dds.client.payment._space import OtherGeometry, SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.offers import Confirm, Declined, accept
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult, on_network
@@ -227,6 +227,9 @@ class Storing:
                 return await (self._watched(store(choice), choice, choose) if is_watched else store(choice))
             except _TooWide:
                 continue
+            except Declined as error:
+                error.warn(choice.sized if choice.is_narrowed else "")
+                raise
             except OtherGeometry as other:
                 if choice.layout is None:
                     raise  # the caller chose it
@@ -421,7 +424,7 @@ class Storing:
             with surviving_outages():
                 offer = None if payment is None else await payment.offer(packed_bytes)
             if offer is not None and not confirm(offer):
-                raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+                raise Declined(offer)
             async with own_daemon(self._home, self.network) as daemon:
                 result = await daemon.put(
                     source, options, progress, None if offer is None or confirm is accept else offer.total

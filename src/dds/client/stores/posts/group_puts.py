@@ -21,7 +21,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.links import link_text
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment.dependency_offers import quoting_catalog
-from dds.client.payment.offers import Confirm
+from dds.client.payment.offers import Confirm, Declined
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.quoter import Quoter
 from dds.client.results import Payment, Progress, PutOptions, PutResult
@@ -40,7 +40,7 @@ from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import paid_jointly, separately, spending_limit
 from dds.placement.selection import Bend
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, LimitError
+from dds.primitives.errors import DDSError, LimitError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import apportion
 from dds.primitives.units import MIB
@@ -118,7 +118,7 @@ class GroupPuts:
         async with quoting_catalog(self._network, self._catalog, confirm) as asking:
             is_accepted = asking(offer := prices.quote(size))
         if not is_accepted:
-            raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+            raise Declined(offer)
         content, name = held.tree.root.cid, listed_name(put.source)
         member = _Member(put, content, KeptSource(held, name, content + name.encode(), size), offer.total, held.is_repeated)
         with paid_jointly(offer.total) as share:

@@ -21,7 +21,7 @@ from dds.client.discovery.network import Network
 from dds.client.links import link_text
 from dds.client.objects.home_terms import HomeTerms
 from dds.client.payment.dependency_offers import affordable, catalog_pricing, quoting_catalog
-from dds.client.payment.offers import Confirm, Offer, accept
+from dds.client.payment.offers import Confirm, Declined, Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_terms import PutTerms
 from dds.client.payment.quoter import Prices, Quoter
@@ -176,7 +176,7 @@ class Posting:
         ends_ms, size = prices.terms.until_ms, packed_bytes_max(prices.geometry, new.tree.dag_bytes, len(new.tree.positions))
         offer = prices.quote(size) if is_paid else None
         if offer is not None and not confirm(offer):
-            raise InputError("the quote was not accepted: nothing was stored", hint="accept it with --yes")
+            raise Declined(offer)
         if not is_paid:
             async with quoting_catalog(self._network, self._catalog, confirm, _slack_epochs(prices.terms)) as asking:
                 if not (may_pay and await self._is_worth_paying(prices, size, asking)):

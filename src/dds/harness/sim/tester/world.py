@@ -25,12 +25,13 @@ from dds.devnet.shape import Member
 from dds.harness.sim.tester.history import History, Violation
 from dds.harness.sim.virtual.network import Network
 from dds.harness.sim.virtual.process import Machine, Process, resolve
-from dds.ledger.params import HOUR_MS
+from dds.ledger.params import HOUR_MS, Params
 from dds.ledger_host import daemon as ledger_daemon
 from dds.node import daemon as node_daemon
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import GIB
+from dds.protocol.ask_price import default_range
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import (
     ClientConfig,
@@ -158,6 +159,7 @@ class World:
         self.operators = 0  # that share the founding nodes; 0: each has its own
         self.witnesses = 0  # so many of the first nodes; 0: WITNESSES
         self.archives = 0  # of the founding nodes, the last so many are archive nodes
+        self.capacities: dict[int, int] = {}  # by number, of the nodes with a disk of their own size and default asks
         self.steps: list[asyncio.Task[None]] = []  # that overlap with later ones
         self.steps_begun = self.steps_running = 0
         self.skipped_epochs: list[range] = []
@@ -187,6 +189,9 @@ class World:
         members = [self.new_node() for _ in range(nodes)]
         genesis = make_genesis(founder.home, NETWORK, members, capacity_bytes=CAPACITY_BYTES, epoch_ms=HOUR_MS, production=True)
         genesis = structs.replace(genesis, params=structs.replace(genesis.params, **params))
+        if self.capacities:
+            sized = (structs.replace(each, capacity_bytes=self.capacities[at]) for at, each in enumerate(genesis.nodes))
+            genesis = structs.replace(genesis, nodes=tuple(sized))
         config = LedgerConfig(host=self.ledger.machine.ip, port=PORT)
         files = create_ledger_home(self.ledger.machine.disk, structs.replace(genesis, rules=rules), config)
         address = f"{id_text(load_or_create_key(files.key_file).public)}@{self.ledger.machine.ip}:{PORT}"
@@ -234,6 +239,11 @@ class World:
             dht_bootstrap=tuple(each for each in self._settings.dht_bootstrap if each != member.address),
             ledger=self._settings.ledger,
         )
+        if (number := self.nodes.index(host)) in self.capacities:
+            config = replace(config, capacity_bytes=self.capacities[number])
+            if number < self.founding_nodes:  # `node join` does this for the others
+                lowest, highest = default_range(Params().price_start, 0, 1)
+                config = replace(config, ask_price_min=lowest, ask_price_max=highest)
         write_node_config(host.home.node.config_file, with_roles(config, member.roles))
 
     def reconfigure(self, host: Host, /, **settings: Any) -> None:

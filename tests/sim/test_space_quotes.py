@@ -1,0 +1,113 @@
+"""What a put's quote says about space, on the real programs in virtual time. Megabytes stand for terabytes."""
+
+import asyncio
+import shutil
+from random import Random
+
+import pytest
+
+from dds.harness.sim.tester.small_segments import use_small_segments
+from dds.ledger.records import NODES, number_key
+from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+MB = 10**6
+TB = 10**12
+
+
+async def disks(world, sizes, **named):
+    world.capacities = dict(enumerate(sizes))
+    v = await village(world, len(sizes), with_content=False, capacity_bytes_min=MB, **named)
+    v.photos = lambda count, seed: v.users.write(
+        {f"{each}.jpg": Random(f"{seed}{each}").randbytes(MB // 2) for each in range(2 * count)}, "photos"
+    )
+    v.promised = lambda: [v.ledger._replica.find(NODES, number_key(each)).promised_bytes for each in range(len(sizes))]
+    return v
+
+
+async def geometries(v, put):
+    return {(each["k"], each["n"]) for each in (await v.dds(v.home, "stat", put["content"]))["segments"] if each["k"] > 1} or {
+        (1, each["n"]) for each in (await v.dds(v.home, "stat", put["content"]))["segments"]
+    }
+
+
+def says(result, words):
+    return any(words in each for each in result["notes"])
+
+
+async def small_disks_beside_large_ones(world, is_owner_away):
+    use_small_segments(world.history)
+    v = await disks(world, [200 * MB] * 4 + [3 * MB] * 3)
+    await v.dds(v.home, "renew", "--auto", 1, "--yes")
+    first = await v.dds(v.home, "put", v.photos(1, "first"), "--yes")
+    assert await geometries(v, first) == {(2, 6)} and not says(first, "too little space")
+
+    archive = v.photos(16, "archive")
+    explained = await v.dds(v.home, "put", archive, "--explain")
+    asked = await world.dds(v.home, "put", archive)
+    assert (explained["k"], explained["m"]) == (1, 2) and says(explained, "too little space")
+    assert not asked.ok and "too little space" in asked.stderr
+    put = await v.dds(v.home, "put", archive, "--yes")
+    assert await geometries(v, put) == {(1, 3)} and says(put, "at its usual 2+4 fragments, so it is stored at 1+2")
+
+    for host in world.nodes[4:]:
+        await v.dds(host, "node set", "--capacity", "200MB")
+    await world.pass_epochs(4 if is_owner_away else 2)
+    if not is_owner_away:
+        await v.dds(v.home, "tier upgrade", "--yes")
+    assert await geometries(v, put) == {(2, 6)}
+    await v.dds(v.home, "get", put["content"], "-o", out := world.root / "out")
+    assert (out / "7.jpg").read_bytes() == (archive / "7.jpg").read_bytes()
+
+
+@pytest.mark.parametrize("is_owner_away", [False, True])
+def test_a_put_takes_a_weaker_geometry_where_only_that_fits_and_widens_when_there_is_room(tmp_path, is_owner_away):
+    play(small_disks_beside_large_ones, tmp_path, is_owner_away)
+
+
+async def a_network_fills_up(world):
+    use_small_segments(world.history)
+    v = await disks(world, [12 * MB] * 4)
+    balance = (await v.dds(v.home, "wallet show"))["balance"]
+    huge = v.photos(17, "huge")
+    for options, where in ((), "on the network"), (("--class", "custom", "-k", 1, "-m", 3), "in class custom (1+3)"):
+        refused = await world.dds(v.home, "put", huge, "--yes", *options)
+        assert refused.status == 4 and "would fit " + where in refused.stderr, refused.stderr
+    assert "would fit" in (await v.dds(v.home, "put", huge, "--explain"))["no_offer"]
+    assert says(await v.dds(v.home, "market quote", "17MB"), "would fit")
+    assert not any(v.promised()) and (await v.dds(v.home, "wallet show"))["balance"] == balance
+
+    archive = v.photos(9, "archive")
+    assert not says(await v.dds(v.home, "put", archive, "--yes"), "kept for repairs")
+    more = v.photos(3, "more")
+    asked = await world.dds(v.home, "put", more)
+    assert not asked.ok and "kept for repairs" in asked.stderr
+    assert says(await v.dds(v.home, "put", more, "--yes"), "kept for repairs")
+
+    # Only what is new needs space, even if the folder has another name by now.
+    await asyncio.to_thread(shutil.move, archive, moved := world.root / "moved")
+    (moved / "caption.txt").write_text("At the lake")
+    await v.dds(v.home, "put", moved, "--yes")
+
+
+def test_a_put_that_cannot_fit_pays_nothing_and_one_that_takes_the_room_for_repair_says_so(tmp_path):
+    play(a_network_fills_up, tmp_path)
+
+
+async def large_disks(world, rules, geometry):
+    v = await disks(world, [4 * TB] * 10, rules=rules)
+    put = await v.dds(v.home, "put", v.photos(2, "first"), "--yes")
+    assert await geometries(v, put) == {geometry}
+    default = (await v.dds(v.home, "plan"))["default"]
+    assert (default["k"], default["nodes"]) == geometry
+    await v.dds(v.home, "publish", v.users.write({"index.html": b"Hello"}, "site"), "--name", "blog", "--yes")
+    await v.dds(v.home, "renew", put["content"], "--term", "60d", "--yes")
+    await v.dds(v.home, "catalog sync")
+    await v.dds(world.founder, "get", put["content"], "-o", world.root / "out")
+
+
+@pytest.mark.parametrize(("rules", "geometry"), [(NEWEST, (3, 9)), (Rules.V10, (4, 9))])
+def test_large_disks_get_more_parity_once_all_programs_know_it(tmp_path, rules, geometry):
+    play(large_disks, tmp_path, int(rules), geometry)
