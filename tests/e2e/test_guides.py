@@ -14,6 +14,7 @@ import pytest
 
 from dds.primitives.money import TOKEN
 from dds.runtime.ports import free_ports
+from dds.storage.homes.home import load_node_config
 from dds.storage.node_state.head_file import HeadFile
 from tests.e2e.devnet_cli import wait_until
 from tests.e2e.typist import Machine, Page
@@ -23,7 +24,6 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
 EVERYWHERE = {
     "dds service install": "dds service install --user",  # root's units would go to /etc
-    "500GiB": "10GiB",
     "1TiB": "11GiB",
 }
 # A node's doctor also judges this machine's free disk and speed, so there a failed check (status 1) is accepted.
@@ -200,11 +200,11 @@ def recover_the_node(village: Village, node: Machine) -> Machine:
     before = node.dds.json("node", "status")
     node.dds.run("service", "stop")
     new = village.machine("new-node", INVITATION=node.words["INVITATION"])
-    new.words["10GiB"] = "11GiB"  # as it was changed to
     hand_over("node-keys.age", node, new)
     page.follow(new, "A node's machine is lost")
     after = new.dds.json("node", "status")
     assert (after["state"], after["id"], after["paid"]["number"]) == ("running", before["id"], before["paid"]["number"])
+    assert load_node_config(new.dds.home / "node/node.toml").capacity_bytes == 11 << 30, "as on the ledger"
     return new
 
 

@@ -379,6 +379,7 @@ async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, po
         await page.get_by_role("link", name="Network").click()
         await expect(page.get_by_text("ECHO").first).to_be_visible()
         await expect(page.get_by_role("heading", name="region-")).to_have_count(3)
+        await expect(page.get_by_role("img", name="not usable")).to_have_count(6)
         await page.screenshot(path=tmp_path / "network.png")
     finally:
         dds.heal()

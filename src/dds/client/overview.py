@@ -19,11 +19,13 @@ from dds.client.payment.books import find_all
 from dds.client.session import ClientSession, open_client
 from dds.ledger.months import month_epochs, month_price
 from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDINGS, number_key
+from dds.ledger_client._space import read_spaces
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.primitives.text import and_more
 from dds.primitives.units import KIB
+from dds.protocol._space_report import Space
 from dds.protocol._verdict import STATES, STORE, Finding, Verdict
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.runtime.metrics import read_page
@@ -92,6 +94,7 @@ class Picture:
     segments: Mapping[str, int] | None = None
     endangered: Sequence[ContentHealth] = ()
     notes: Sequence[str] = ()
+    spaces: Sequence[Space] = ()  # by the ledger: of the storage nodes, then of the archive nodes, if they are enough
 
 
 @dataclass
@@ -100,6 +103,7 @@ class _Looked:
 
     epoch: int | None = None
     pay: dict[str, Pay] = field(default_factory=dict)
+    spaces: Sequence[Space] = ()
     contents: Mapping[str, int] | None = None
     segments: Mapping[str, int] | None = None
     endangered: Sequence[ContentHealth] = ()
@@ -155,6 +159,7 @@ class Observer:
             segments=looked.segments,
             endangered=looked.endangered,
             notes=[*([problem.message] if problem else []), *looked.notes],
+            spaces=looked.spaces,
         )
 
     async def _connect(self) -> UnavailableError | None:
@@ -236,6 +241,7 @@ class Observer:
         try:
             if address := self._home.client_config().ledger:
                 found.epoch, found.pay = await _pay(client, address, nodes)
+                found.spaces = await read_spaces(client.network.ledger(address))
         except DDSError as error:
             found.notes = [f"cannot query the ledger: {error.message}"]
         try:

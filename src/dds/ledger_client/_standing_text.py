@@ -77,7 +77,7 @@ def standing_checks(
         *_serving(standing),
         _uptime(standing, params, epoch, rules),
         _bond(operator, offered_bytes, params, epoch),
-        _pool(node),
+        _pool(node, params, price),
         _ask(node, params, price),
     ]
 
@@ -225,10 +225,17 @@ def _bond(operator: Operator | None, offered_bytes: int, params: Params, epoch: 
     return Check("bond", "ok", text)
 
 
-def _pool(node: Node) -> Check:
+def _pool(node: Node, params: Params, price: int) -> Check:
+    from dds.ledger.rent import collateral
+
     text = f"{short_tokens(node.pool_free)} free, {short_tokens(node.pool_locked)} locked for shares"
     if node.pool_free == 0:
         return Check("pool", "fail", f"{text}; new shares need free collateral", "dds stake fund NODE AMOUNT")
+    room = max(0, node.capacity_bytes - node.promised_bytes)
+    if node.pool_free < (need := collateral(params, room, price)):
+        found = f"{text}; that covers {human_bytes(room * node.pool_free // need)} of the {human_bytes(room)} that is unused"
+        todo = f"add {short_tokens(need - node.pool_free, up=True)} with 'dds stake fund {node.number} AMOUNT', or offer less"
+        return Check("pool", "warn", found, todo)
     return Check("pool", "ok", text)
 
 

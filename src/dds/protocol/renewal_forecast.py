@@ -28,6 +28,7 @@ from dds.protocol.terms import Budget, LedgerSnapshot
 from dds.wire.ledger import EPOCH_MAX
 
 ROUNDING_UNITS: Final = 4  # the most by which rounding raises one renewal's cost
+SHORTFALL_STEPS: Final = 60  # in which a shortfall is searched for; it is dated to the start of its step
 _Known = tuple[bytes, Segment, SponsorEntry]  # a contract's segment, and its sponsor entry there
 
 
@@ -163,15 +164,20 @@ def held_back(books: LedgerSnapshot, budget: Budget) -> int:
     return 2 * renewal_budget.margin(books.params, budget.limit, max(lane.price for lane in books.chain.lanes))
 
 
-def budget_outlook(books: LedgerSnapshot, budget: Budget) -> BudgetOutlook:
-    params, chain, window = books.params, books.chain, renewal_budget.window_epochs(books.params)
-    bills = {
+def _budget_bills(books: LedgerSnapshot, budget: Budget) -> dict[bytes, _Bill]:
+    params, chain = books.params, books.chain
+    return {
         name: _bill(
             params, chain, each, _known(name, books.segments.items()), renewal_budget.term_epochs(params, each), books.epoch
         )
         for name, each in budget.contracts.items()
         if each.renews and each.cancelled_epoch < 0
     }
+
+
+def budget_outlook(books: LedgerSnapshot, budget: Budget) -> BudgetOutlook:
+    params, chain, window = books.params, books.chain, renewal_budget.window_epochs(books.params)
+    bills = _budget_bills(books, budget)
     busiest = sum(
         sum(due.cost(-(-window // due.epochs)) for due in bill.dues) + bill.unknown_cost(window) for bill in bills.values()
     )
@@ -202,6 +208,28 @@ def after_renewals(books: LedgerSnapshot) -> LedgerSnapshot:
     }
     books = with_ends(replace(books, contracts=payers), ends)
     return books if books.budget is None else with_ends(books, budget_outlook(books, books.budget).ends)
+
+
+def first_shortfall(books: LedgerSnapshot, income: int, epochs: int) -> int | None:
+    """When a renewal of the publisher's first lacks money, if that is within `epochs`. The budget's limit is not considered.
+
+    `income` reaches the account in each epoch, and only a budget can spend it.
+    """
+    ahead, now, budget = after_renewals(replace(books, budget=None)), books.epoch, books.budget
+    if budget is None or not budget.limit:
+        chain = replace_fields(books.chain, epoch=now)
+        bills = [
+            _bill(books.params, chain, each, _known(name, ahead.segments.items()), each.term_epochs, now)
+            for name, each in books.contracts.items()
+            if each.renews and each.cancelled_epoch < 0
+        ]
+        return min((due.end_epoch for bill in bills for due in bill.dues if due.end_epoch < now + epochs), default=None)
+    bills = list(_budget_bills(ahead, budget).values())
+    money, step = budget.balance - held_back(books, budget), max(1, epochs // SHORTFALL_STEPS)
+    for epoch in range(now, now + epochs, step):
+        if sum(bill.cost(epoch + step) for bill in bills) > max(0, money + income * (epoch - now)):
+            return epoch
+    return None
 
 
 def with_ends(books: LedgerSnapshot, ends: Mapping[bytes, Mapping[bytes, int]]) -> LedgerSnapshot:

@@ -55,6 +55,17 @@ def find(roots: Iterable[Path]) -> dict[Path, psutil.Process]:
     return found
 
 
+def running_homes() -> set[Path]:
+    """The homes of all our live nodes and ledger hosts."""
+    found = set()
+    for pid in psutil.pids() if platforms.IS_LINUX else ():
+        with suppress(psutil.Error):
+            process = psutil.Process(pid)
+            if (root := _home_argument(process.cmdline())) and process.uids().real == os.getuid():
+                found.add(Path(root))
+    return found
+
+
 def _may_name(pid: int, roots: Iterable[bytes]) -> bool:
     """Pre-check a command line at a tenth of psutil's cost. Returns True if only psutil can tell."""
     try:

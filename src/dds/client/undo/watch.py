@@ -20,6 +20,7 @@ from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
 from dds.client.undo.large_removals import note_large_removals
+from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import DDSError
 from dds.primitives.text import and_more
 from dds.protocol._verdict import Finding
@@ -31,7 +32,7 @@ from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.catalog_mode import catalog_mode
-from dds.storage.homes.home import Home, private_directory
+from dds.storage.homes.home import Home, load_node_config, private_directory
 from dds.storage.homes.keyfile import load_key
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ RETRY_MS: Final = 10 * 60_000  # after a check that failed or was interrupted
 INCOMPLETE_RETRY_MS: Final = DAY_MS // 4
 INCOMPLETE_MS_MAX: Final = 3 * DAY_MS  # then the owner is told
 CONTENT_EVERY_MS: Final = 3_600_000
+AHEAD_EVERY_MS: Final = 3 * 3_600_000
 DUE: Final = "daily-check"  # names of times in the catalog
 INCOMPLETE_SINCE: Final = "daily-check-incomplete"
 
@@ -60,16 +62,20 @@ class Watch:
         self._home = home
         self._client = client
         self._content_ms = 0
+        self._ahead_ms = 0
+        self._ahead: dict[str, list[Finding]] = {}  # by source, until it is delivered
         self._removals: object = None  # their stamp at the last look
         self._failures: dict[str, str] = {}
 
     async def check(self, catalog: Catalog, now_ms: int) -> None:
-        """Run the daily check if it is due."""
-        if catalog.refusal or not await asyncio.to_thread(self._is_due, catalog, now_ms):
+        """Run the daily check and the forecast, if they are due."""
+        if catalog.refusal:
             return
-        with try_lock(self._home.root / "daily-check.lock", shared=False) as is_held:
-            if is_held:
-                await self._check(catalog, now_ms)
+        if await asyncio.to_thread(self._is_due, catalog, now_ms):
+            with try_lock(self._home.root / "daily-check.lock", shared=False) as is_held:
+                if is_held:
+                    await self._check(catalog, now_ms)
+        await self._look_ahead(catalog, now_ms)
 
     def _is_due(self, catalog: Catalog, now_ms: int) -> bool:
         """A time more than a day ahead comes from a wrong clock."""
@@ -105,8 +111,38 @@ class Watch:
             sender = load_key(home.node.key_file).public if home.node.key_file.exists() else b""
             alerts = Alerts(home.alerts_dir, sender)
             alerts.failures = self._failures
-            await alerts.tell(settings, await asyncio.to_thread(self._findings, catalog, now_ms))
+            ahead = self._ahead
+            await alerts.tell(settings, await asyncio.to_thread(self._findings, catalog, now_ms) | ahead)
             self._failures = alerts.failures
+            if not self._failures and ahead is self._ahead:  # another program of the home may have a newer forecast soon
+                self._ahead = {}
+
+    async def _look_ahead(self, catalog: Catalog, now_ms: int) -> None:
+        """Forecast money and space, if that is due and somebody listens."""
+        home = self._home
+        if abs(now_ms - self._ahead_ms) < AHEAD_EVERY_MS or not channels_of(await asyncio.to_thread(home_settings, home)):
+            return
+        if not (home.config_file.exists() and home.client_config().ledger):
+            return
+        self._ahead_ms = now_ms - AHEAD_EVERY_MS + RETRY_MS
+        if await asyncio.to_thread(has_content, home, catalog):
+            async with self._client() as client:
+                self._ahead = await self._forecast(client, catalog, now_ms)
+            self._ahead_ms = now_ms
+
+    async def _forecast(self, client: ClientSession, catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
+        from dds.client.payment._runway import money_findings
+        from dds.ledger_client._space import space_findings
+
+        ledger, node_file, found = client.network.configured_ledger(), self._home.node.config_file, {}
+        if ledger is None:
+            return {}
+        if not (node_file.exists() and STORAGE_ROLES.intersection(load_node_config(node_file).roles)):  # else the node tells
+            found["space"] = await space_findings(ledger)
+        seen = await look(client.network, catalog, ledger, now_ms, LIST_PATIENCE_S, health=False, summed=True)
+        if seen.terms.books is not None:
+            found["money"] = await money_findings(ledger, self._home, seen.terms.books)
+        return found
 
     def _findings(self, catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
         if (removals := catalog.deleted.stamp()) != self._removals:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
@@ -23,6 +24,7 @@ from dds.ledger.records import NUMBERS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import about_tokens, format_tokens, largest
+from dds.protocol._space_report import Space
 from dds.storage.homes.home import Home
 
 FRESH_S: Final = 4.0  # minimum time between polls of the nodes, however many viewers there are
@@ -51,6 +53,7 @@ class Figures:
                 nodes = [_node(row, unit_of) for row in found.nodes]
                 notes = [_ADDRESS.sub("its address", note) for note in found.notes]
                 self._network = {"name": found.network, "nodes": nodes, "more": found.not_asked, "notes": notes}
+                self._network["spaces"] = [_space(each, found.nodes) for each in found.spaces]
                 self._fresh_until_s = loop.time() + FRESH_S
         return self._network
 
@@ -123,6 +126,11 @@ def _about(amount: int | None, unit_of: int = 0) -> str | None:
 
 def _node(row: NodeRow, unit_of: int) -> Json:
     return {**asdict(row), "pay": None if row.pay is None else {**asdict(row.pay), "month": _about(row.pay.month, unit_of)}}
+
+
+def _space(space: Space, rows: Sequence[NodeRow]) -> Json:
+    text = {"limit": space.limit_text({row.id: row.name for row in rows})}
+    return {**asdict(space), "text": text, "findings": [asdict(each) for each in space.findings()]}
 
 
 def _segment(segment: SegmentStat) -> Json:

@@ -311,11 +311,14 @@ class Monitor(Part):
                 self._is_unheard = True
 
     async def _find_notices(self) -> None:
+        from dds.ledger_client._space import space_findings as network_space_findings
         from dds.node._monitor.notices import vote_notices
 
         try:
             if self._ledger is not None:
                 self._notices["votes"] = await vote_notices(self._ledger)
+                if self._node.stores:  # otherwise the home's watch tells its owner
+                    self._notices["space"] = await network_space_findings(self._ledger)
         except DDSError as error:
             event(_log, logging.INFO, "cannot check for notices", error=error)
 

@@ -262,6 +262,11 @@ class NodeHome:
         return self.root / "store.moved"
 
     @property
+    def proposal_file(self) -> Path:
+        """Holds a capacity that the operator did not choose, until the node registers."""
+        return self.root / "proposed-capacity"
+
+    @property
     def shrinking_file(self) -> Path:
         """Exists until the node has handed over what exceeds a lowered capacity."""
         return self.root / "shrinking"

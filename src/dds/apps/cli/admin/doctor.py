@@ -198,6 +198,7 @@ def check_contents(home: Home) -> Iterator[Check]:
     yield from check_sources(earlier)
     if books is not None:
         yield from check_contracts(books, StandingTerms(home.terms_dir))
+        yield from run_async(check_money(home, books))
     if kept := damaged_copies(home.catalog_file):
         found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
         yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")
@@ -262,6 +263,21 @@ async def note_lost_contents(home: Home, catalog: Catalog, of: HomeTerms | None 
             async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
                 return (await terms_of(catalog, ledger, home.identity().public, found, wall_clock_ms)).books
     return None
+
+
+async def check_money(home: Home, books: LedgerSnapshot) -> list[Check]:
+    """Another check reports a ledger that does not answer."""
+    import asyncio
+    from contextlib import suppress
+
+    from dds.client.payment._runway import money_findings
+    from dds.ledger_client.client import open_ledger
+
+    config = home.client_config()
+    with suppress(DDSError, TimeoutError):
+        async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
+            return [Check("money", "warn", each.found, each.todo) for each in await money_findings(ledger, home, books)]
+    return []
 
 
 def check_node(session: Session, home: Home) -> Iterator[Check]:

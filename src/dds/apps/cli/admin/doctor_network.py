@@ -14,13 +14,16 @@ from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
 from dds.client.discovery.network import Network, open_network
 from dds.ledger_client._poll import read_poll
+from dds.ledger_client._space import read_spaces
 from dds.ledger_client._witness_health import read_witness_health
+from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, short_id
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
 from dds.protocol.connectivity import knows_too_few
 from dds.protocol.reach import sole_relays
 from dds.storage.homes.home import ClientConfig, Home
@@ -47,6 +50,7 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
                 if config.ledger:
                     with suppress(DDSError):  # other checks report an unreachable ledger
                         checks += await check_rules(network.ledger(config.ledger_access))
+                        checks += await check_space(network.ledger(config.ledger_access))
                 return bool(network.answered), checks + await check_quorum(network, config)
             reason = "no node is known"
     except DDSError as error:
@@ -87,6 +91,16 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
         todo = f"a put needs {NODES_MIN} nodes; invite more: dds network invite --gift 200"
         return Check("nodes", "warn", found, todo)
     return Check("nodes", "ok", found)
+
+
+async def check_space(ledger: LedgerClient) -> list[Check]:
+    """A full network is no fault of this machine, so it is only a warning. Raises DDSError."""
+    checks = []
+    for space in await read_spaces(ledger):
+        name = "archive" if space.role == "asn" else "space"
+        usual = f"{human_bytes(space.used_bytes)} of {human_bytes(space.usable_bytes)} is stored; {space.repair_text()}"
+        checks += [Check(name, "warn", each.found, each.todo) for each in space.findings()] or [Check(name, "ok", usual)]
+    return checks
 
 
 def check_relays(records: Sequence[NodeRecord]) -> list[Check]:

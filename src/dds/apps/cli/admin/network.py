@@ -33,7 +33,13 @@ AdvertiseOption = Annotated[
     ),
 ]
 PortOption = Annotated[int | None, typer.Option(min=1, max=65_535, help="The node's TCP and UDP port. [default: 4001]")]
-CapacityOption = Annotated[str | None, typer.Option(metavar="SIZE", help="Disk space that the node offers. [default: 20GiB]")]
+CapacityOption = Annotated[
+    str | None,
+    typer.Option(
+        metavar="SIZE",
+        help="Disk space that the node offers. [default: 80 % of the free space, if your tokens cover the stake]",
+    ),
+]
 RegionOption = Annotated[str | None, typer.Option(help="Region that this machine is in. [default: local]")]
 OperatorOption = Annotated[
     str | None, typer.Option(help="Operator name; use the same one on all your machines. [default: the account]")
@@ -74,14 +80,17 @@ def create(
     replicated one, the network uses that ledger.
     """
     from dds.apps.cli.admin.network_ledger import run_ledger
-    from dds.apps.cli.admin.network_node import NodeOptions, label, plan_node, run_node
+    from dds.apps.cli.admin.network_node import NodeOptions, label, plan_node, run_node, takes_proposal
+    from dds.ledger.params import Params
 
     name, units = label("the network's name", name), positive_tokens(supply)
     common = max(0, units - max(units // FOUNDER_PART, FOUNDER_UNITS_MIN)) if fund is None else parse_tokens(fund)
     home = session.open_home(create=True)
-    planned = plan_node(session, home, name, NodeOptions(advertise, port, capacity, region, operator))
-    run_ledger(session, home, planned, ledger_port, units, common)
-    node = run_node(session, home, planned, yes=True)
+    options = NodeOptions(advertise, port, capacity, region, operator)
+    planned, is_proposed = plan_node(session, home, name, options), takes_proposal(home, options)
+    least = replace(planned, capacity_bytes=Params().capacity_bytes_min)  # joining fits a proposal to the founder's tokens
+    run_ledger(session, home, least if is_proposed else planned, ledger_port, units, common)
+    node = run_node(session, home, planned, yes=True, is_proposed=is_proposed)
     session.say(f"members must reach this machine: open or forward TCP {ledger_port}, and TCP and UDP {node['port']}")
     session.say(
         "storing requires at least three nodes; to invite more, run: "
@@ -133,22 +142,31 @@ def join(
     node: Annotated[
         bool, typer.Option("--node", help="Also start a storage node, check that it is reachable, and stake for it.")
     ] = False,
-    archive: Annotated[
-        bool, typer.Option("--archive", help="The node stores only archived content. It asks less, and serves fewer reads.")
-    ] = False,
     advertise: AdvertiseOption = None,
     port: PortOption = None,
     capacity: CapacityOption = None,
     region: RegionOption = None,
     operator: OperatorOption = None,
     yes: YesOption = False,
+    archive: Annotated[
+        bool, typer.Option("--archive", help="The node stores only archived content. It asks less, and serves fewer reads.")
+    ] = False,
 ) -> None:
     """Join a network with an invitation.
 
     This connects the home for reading and storing. With --node it also runs a storage node that earns tokens. Join again with a
     newer invitation to update the home's addresses.
     """
-    from dds.apps.cli.admin.network_node import NodeOptions, existing_node, label, node_key, plan_node, run_node, update_node
+    from dds.apps.cli.admin.network_node import (
+        NodeOptions,
+        existing_node,
+        label,
+        node_key,
+        plan_node,
+        run_node,
+        takes_proposal,
+        update_node,
+    )
     from dds.client.discovery.invitations import merged, remember_hosts, require_same_network, survey
     from dds.storage.homes.home import ClientConfig, write_client_config
 
@@ -169,7 +187,8 @@ def join(
         remember_hosts(merged(daemon, found, own), found)
         update_node(session, home, merged(daemon, found, own))
     data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
-    data["node"] = None if planned is None else run_node(session, home, planned, yes=yes)
+    is_proposed = takes_proposal(home, options)
+    data["node"] = None if planned is None else run_node(session, home, planned, yes=yes, is_proposed=is_proposed)
     kind = "an archive" if archive else "a storage"
     session.result(data, f"joined {invitation.network}" + (f" with {kind} node" if node else ""))
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import shutil
 import socket
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -19,6 +18,7 @@ from dds.apps.cli.common.ledger_session import with_ledger
 from dds.apps.cli.common.linux_only import require_linux
 from dds.apps.cli.common.node_home import warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity, prospects_json
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
 from dds.apps.cli.nodes.node_join import Terms, join_ledger
 from dds.apps.cli.nodes.node_standing import tell_missing
@@ -37,6 +37,7 @@ from dds.protocol.dialback import NOT_TRIED
 from dds.protocol.reach import RELAY_OFFERED
 from dds.runtime.services import node_service
 from dds.storage.disk.config_file import checked
+from dds.storage.disk.fileops import FileOps
 from dds.storage.homes.addresses import parse_host_port
 from dds.storage.homes.home import (
     Home,
@@ -126,9 +127,14 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
         config = replace(config, nat="fallback") if config.nat == "off" else config
     if is_new or options.advertise or options.port:
         config = _with_address(config, options)
+    if options.capacity is not None:
+        config = replace(config, capacity_bytes=session.size(options.capacity))
+    elif takes_proposal(home, options):
+        proposed_bytes, proposal = propose_capacity(home.root, home.node)
+        config = replace(config, capacity_bytes=proposed_bytes)
+        session.say(proposal)
     config = replace(
         config,
-        capacity_bytes=config.capacity_bytes if options.capacity is None else session.size(options.capacity),
         region=label("--region", options.region or config.region),
         operator=label("--operator", options.operator or config.operator),
     )
@@ -136,11 +142,18 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
         require_free_port(config.host, config.port, "--port", ("TCP", "UDP"))
     if is_new:
         warn_of_hazard(session, home.root)
-    if is_new and (free := shutil.disk_usage(home.root).free) < config.capacity_bytes:
+    if is_new and (free := FileOps().free_bytes(home.root)) < config.capacity_bytes:
         session.say(
             f"warning: the node offers {human_bytes(config.capacity_bytes)}, but its disk has only {human_bytes(free)} free"
         )
     return config
+
+
+def takes_proposal(home: Home, options: NodeOptions) -> bool:
+    """Whether a storage node is being set up whose capacity nobody has chosen."""
+    if options.capacity is not None or (before := existing_node(home)) is None:
+        return options.capacity is None
+    return STORAGE_ROLES.isdisjoint(before.roles) and before.capacity_bytes == NodeConfig("node", "").capacity_bytes
 
 
 def public_host(config: NodeConfig) -> str:
@@ -187,7 +200,7 @@ def require_free_port(host: str, port: int, option: str, kinds: tuple[str, ...] 
             raise ConfigError(f"cannot listen on {check.found}", hint=f"choose another port with {option}")
 
 
-def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) -> dict[str, object]:
+def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool, is_proposed: bool = False) -> dict[str, object]:
     """Configure, start and register the node on the network that the home is connected to; returns its JSON description."""
     known, key, before = home.client_config(), node_key(home), existing_node(home)
     others = tuple(each for each in known.bootstrap if not each.startswith(id_text(key.public)))
@@ -203,6 +216,10 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) ->
             hint="omit those options; to change the capacity, run: dds node set --capacity SIZE",
         )
     own = f"{id_text(key.public)}@{local_address(config.host, config.port)}"
+    if is_proposed:
+        note_proposal(home.node, config.capacity_bytes)
+    elif "capacity" in session.given:
+        home.node.proposal_file.unlink(missing_ok=True)
     update_node(session, home, config)
     write_client_config(home.config_file, replace(known, bootstrap=(own, *others)))
     pid = node_service(home).start()
@@ -217,6 +234,9 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool) ->
         standing = join_ledger(session, Terms(yes=yes))
         tell_missing(session, standing)
         data |= standing.to_dict()
+        joined = load_node_config(home.node.config_file)  # joining may have lowered a proposed capacity
+        number = None if standing.node is None else standing.node.number
+        data |= {"capacity_bytes": joined.capacity_bytes, "prospects": prospects_json(session, joined, number)}
     if reach is not None:
         if reach.way == RELAY_OFFERED:  # members relay for it only now that it is registered
             reach = run_async(_dial_back(config, key))

@@ -33,7 +33,7 @@ def top(
 ) -> None:
     """Watch nodes and the health of your content live.
 
-    Shows each node's space, traffic and pay. Press q to quit.
+    Shows how much content fits, which disks limit that, and each node's space, traffic and pay. Press q to quit.
     """
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported

@@ -12,12 +12,14 @@ from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.overview import NodeRow, Picture
+    from dds.protocol._space_report import Space
 
 HEAD: Final = (
     "node",
     "state",
     "verdict",
     "used",
+    "usable",
     "capacity",
     "in /s",
     "out /s",
@@ -29,7 +31,9 @@ HEAD: Final = (
     "region",
     "operator",
 )
-RIGHT: Final = frozenset({"used", "capacity", "in /s", "out /s", "to repair", "repaired", "shares", "30 days", "missed"})
+RIGHT: Final = frozenset(
+    {"used", "usable", "capacity", "in /s", "out /s", "to repair", "repaired", "shares", "30 days", "missed"}
+)
 DISPENSABLE: Final = (
     "operator",
     "capacity",
@@ -40,6 +44,7 @@ DISPENSABLE: Final = (
     "shares",
     "in /s",
     "out /s",
+    "usable",
     "used",
     "to repair",
     "verdict",
@@ -52,7 +57,7 @@ def lines_of(picture: Picture, width: int | None = None, height: int | None = No
     """Lay out the screen. None means no limit on that dimension."""
     width = None if width is None else max(WIDTH_MIN, width)
     head = [part for line in _summary(picture) for part in _wrapped(line, width)]
-    nodes = _nodes(picture.nodes, width)
+    nodes = _nodes(picture.nodes, width, picture.spaces)
     if picture.not_asked:
         nodes.append(f"and {picture.not_asked:,} nodes that were not queried")
     if height is not None:
@@ -81,7 +86,20 @@ def _summary(picture: Picture) -> list[str]:
         lines.append(f"  {_health(each.health)} {each.live}/{each.fragments}  {printable(each.name)}")
     if len(hurt) > ENDANGERED_MAX:
         lines.append(f"  and {len(hurt) - ENDANGERED_MAX:,} more: dds list")
-    return [*lines, *(f"note: {printable(note)}" for note in picture.notes)]
+    lines += [f"note: {printable(note)}" for note in picture.notes]
+    return [*lines, *(line for space in picture.spaces for line in _space(space, rows))]  # a low terminal cuts these first
+
+
+def _space(space: Space, rows: Sequence[NodeRow]) -> list[str]:
+    title = "archive " if space.role == "asn" else "content "
+    low = "; NEARLY FULL" if space.findings() else ""
+    return [
+        f"{title}  {human_bytes(space.used_bytes)} of {human_bytes(space.usable_bytes)} usable{low}",
+        f"  repair  {space.repair_text()}",
+        f"  default {space.geometry}, {space.nines:.1f} nines",
+        f"  limit   {printable(space.limit_text({row.id: row.name for row in rows}))}",
+        f"  growth  one more disk of {space.additions_text()}",
+    ]
 
 
 def _health(health: str) -> str:
@@ -99,11 +117,12 @@ def _counts(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{count:,} {name}" for name, count in counts.items() if count)
 
 
-def _nodes(rows: Sequence[NodeRow], width: int | None) -> list[str]:
+def _nodes(rows: Sequence[NodeRow], width: int | None, spaces: Sequence[Space]) -> list[str]:
     """Lay out the node table, dropping columns that are empty or do not fit."""
     from rich.cells import cell_len
 
-    cells = [_cells(row) for row in rows]
+    usable = {disk.node: disk.usable_bytes for space in reversed(spaces) for disk in space.disks}
+    cells = [_cells(row) | {"usable": _size(usable.get(row.id))} for row in rows]
     head = [name for name in HEAD if name in ("node", "state") or any(each[name] for each in cells)]
     gone = [name for name in DISPENSABLE if name in head]
     while True:

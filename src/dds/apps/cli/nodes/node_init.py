@@ -11,6 +11,8 @@ import typer
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.node_home import warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
+from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity
+from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text, id_text
@@ -50,7 +52,10 @@ def init(
         str | None,
         typer.Option(help="Failure domain shared with nearby nodes. [default: the /24 or /48 of the public address, or local]"),
     ] = None,
-    capacity: Annotated[str, typer.Option(metavar="SIZE", help="Disk space that the node may use.")] = "20GiB",
+    capacity: Annotated[
+        str | None,
+        typer.Option(metavar="SIZE", help="Disk space that the node may use. [default: 80 % of the free space, if it stores]"),
+    ] = None,
     upload: Annotated[str, typer.Option(metavar="RATE", help="Upload limit, such as 10Mbit or 2MB/s; 0 means no limit.")] = "0",
     download: Annotated[str, typer.Option(metavar="RATE", help="Download limit; 0 means no limit.")] = "0",
     memory: Annotated[str, typer.Option(metavar="SIZE", help="Memory limit for transfers in progress.")] = "64MiB",
@@ -114,7 +119,6 @@ def init(
         region=region,
         operator=operator,
         subnet=subnet or _subnet(host, advertise or ()),
-        capacity_bytes=session.size(capacity),
         upload_bytes_per_s=parse_rate(upload),
         download_bytes_per_s=parse_rate(download),
         memory_bytes_max=session.size(memory),
@@ -129,8 +133,17 @@ def init(
         iroh_relays=tuple(relay or ()),
     )
     config = with_roles(config, roles)
+    proposal = ""
+    if capacity is not None:
+        config = replace(config, capacity_bytes=session.size(capacity))
+    elif not STORAGE_ROLES.isdisjoint(roles):
+        proposed_bytes, proposal = propose_capacity(home.root, node)
+        config = replace(config, capacity_bytes=proposed_bytes)
     private_directory(node.root)
     write_node_config(node.config_file, config, chosen={_KEYS.get(name, name) for name in session.given})
+    if proposal:
+        note_proposal(node, config.capacity_bytes)
+        session.say(proposal)
     key = load_or_create_key(node.key_file, node.store_dir)
     is_connected = connect_home(home, config, key.public)
     dialled = config.advertised[0] if config.advertised else format_address(dialled_host(host), config.port)
@@ -147,6 +160,8 @@ def init(
         return
     session.say(f"the stake is paid from account {account_text(home.identity().public)}, unless you pass --wallet")
     session.say(f"start and register it with: {command_hint('node run --join', session)}")
+    if not STORAGE_ROLES.isdisjoint(roles):
+        session.say("before it stakes, that shows how much of the capacity the network can use, and what it earns")
 
 
 def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:

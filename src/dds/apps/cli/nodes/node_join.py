@@ -2,14 +2,14 @@
 
 By default it stakes the bond that the operator's nodes need together, and collateral for the node's full capacity at the
 current price ceiling. Unless a price is given, the node's ask follows its free space. A node that is already registered
-is left unchanged.
+is left unchanged. A capacity that was only proposed shrinks to what the operator can stake for.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -18,23 +18,23 @@ from dds.apps.cli.common.ledger_text import parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price, price_now
+from dds.apps.cli.nodes._capacity import is_proposal, prospects_json, tell_prospects
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
 from dds.placement.roles import SSN, STORAGE_ROLES, only_archives, usual_ask
 from dds.primitives.errors import ConfigError, LedgerRefused
 from dds.primitives.ids import account_text, short_id
-from dds.primitives.money import TOKEN, format_tokens, mul_div_ceil, parse_tokens
-from dds.primitives.units import GIB, human_bytes
+from dds.primitives.money import format_tokens, parse_tokens
+from dds.primitives.units import human_bytes
 from dds.protocol._ledger_words import ask_text, node_text, roles_text
+from dds.protocol._offer import affordable_capacity
+from dds.protocol._offer import bond_needed as bond_needed
+from dds.protocol._offer import pool_needed as pool_needed
 
 if TYPE_CHECKING:
-    from dds.ledger.params import Params
     from dds.ledger.records import Node, Operator
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import NodeConfig
-
-TIB: Final = GIB << 10
-POOL_STEP: Final = TOKEN // 100  # the proposed collateral is a multiple of this
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,7 +78,8 @@ def join(
     """
     found = join_ledger(session, Terms(bond, pool, ask, term, payout, wallet, yes))
     assert found.node is not None, "it is registered now"
-    session.result(found.to_dict(), f"{node_text(found.node)}: {roles_text(found.node.roles)}\nearns  {found.text()}")
+    data = {**found.to_dict(), "prospects": prospects_json(session, load(session)[1], found.node.number)}
+    session.result(data, f"{node_text(found.node)}: {roles_text(found.node.roles)}\nearns  {found.text()}")
     tell_missing(session, found)
 
 
@@ -104,12 +105,21 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
 
     async def work(desk: LedgerSession) -> NodeStanding:
         found = await read_standing(desk.client, config, key.public)
+        is_open = is_proposal(files, config) and not STORAGE_ROLES.isdisjoint(config.roles)
         if found.node is None:
             asking = await _with_asking_range(desk, config, terms)
+            if is_open and terms.bond is None and terms.pool is None:
+                asking = await _within_means(desk, asking, terms)
             await _register(desk, asking, key, terms)
-            if asking != config:
-                write_node_config(files.config_file, asking)
-            found = await read_standing(desk.client, config, key.public)
+            found = await read_standing(desk.client, asking, key.public)
+        else:
+            asking = config
+        if is_open and found.node is not None:  # also after an interruption, or on a new machine with the node's key
+            asking = replace(asking, capacity_bytes=found.node.capacity_bytes)
+        if asking != config:
+            write_node_config(files.config_file, asking)
+            found = await read_standing(desk.client, asking, key.public)
+        files.proposal_file.unlink(missing_ok=True)
         return found
 
     return with_ledger(session, work, wallet=terms.wallet, node=config)
@@ -144,24 +154,51 @@ async def with_default_range(desk: LedgerSession, config: NodeConfig) -> NodeCon
     return replace(config, ask_price_min=lowest, ask_price_max=highest)
 
 
-async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
+async def _asked(desk: LedgerSession, config: NodeConfig, terms: Terms) -> int:
+    if terms.ask is not None:
+        return await asked_price(desk, terms.ask, sorted(set(config.roles)))
+    return config.ask_price_min or price_now(await desk.chain(), config.roles)
+
+
+async def _operator(desk: LedgerSession) -> tuple[Operator | None, int]:
+    """The staker's entry, and the bytes that its nodes offer."""
     from dds.ledger.records import NODES, OPERATORS, number_key
+
+    operator: Operator | None = await desk.client.find(OPERATORS, await desk.staker())
+    siblings = await desk.find_many(NODES, [number_key(number) for number in (operator.nodes if operator else ())])
+    return operator, offered_bytes(siblings)
+
+
+async def _within_means(desk: LedgerSession, config: NodeConfig, terms: Terms) -> NodeConfig:
+    """Lower a proposed capacity until bond and collateral cover all of it."""
+    from dds.apps.cli.money.gifts import balance_of
+
+    params, price, wanted = await desk.params(), await _asked(desk, config, terms), config.capacity_bytes
+    (operator, offered), balance = await _operator(desk), await balance_of(desk, desk.key)
+    bonded = operator.bond if operator else 0
+    size = affordable_capacity(params, wanted, price, balance, bonded=bonded, offered_bytes=offered)
+    size = size or params.capacity_bytes_min  # so that the error names the least that is missing
+    if size < wanted:
+        stake = max(0, bond_needed(params, offered + wanted) - bonded) + pool_needed(params, wanted, price)
+        desk.session.say(
+            f"{human_bytes(wanted)} would need a stake of {format_tokens(stake)}, and the account has "
+            f"{format_tokens(balance)}, so the node offers {human_bytes(size)}; for more later: dds node set --capacity SIZE"
+        )
+    return replace(config, capacity_bytes=size)
+
+
+async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, terms: Terms) -> None:
     from dds.ledger_client.registered_nodes import network_spelling
     from dds.wire.ledger import CONSENT_TAG, REGIONS_MAX, Bond, RegisterNode
 
     if await desk.left(lambda body: isinstance(body, RegisterNode) and body.node_id == key.public):
         return  # the stake was paid before that was sent, so do not pay it again
-    params, chain = await desk.params(), await desk.chain()
-    roles = sorted(set(config.roles))
-    price = (
-        await asked_price(desk, terms.ask, roles) if terms.ask is not None else config.ask_price_min or price_now(chain, roles)
-    )
+    params, roles, price = await desk.params(), sorted(set(config.roles)), await _asked(desk, config, terms)
     epochs = parse_span(terms.term or TERM_DEFAULT, params)
     payout = await desk.payout(terms.payout)
-    operator: Operator | None = await desk.client.find(OPERATORS, await desk.staker())
-    siblings = await desk.find_many(NODES, [number_key(number) for number in (operator.nodes if operator else ())])
+    operator, offered = await _operator(desk)
     stores = not STORAGE_ROLES.isdisjoint(roles)
-    offered = offered_bytes(siblings) + config.capacity_bytes * stores
+    offered += config.capacity_bytes * stores
     bonded = operator.bond if operator else 0
     bond = parse_tokens(terms.bond) if terms.bond is not None else max(0, bond_needed(params, offered) - bonded)
     pool = parse_tokens(terms.pool) if terms.pool is not None else pool_needed(params, config.capacity_bytes * stores, price)
@@ -170,6 +207,11 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     offer += f", rising to {ask_text(config.ask_price_max, params)} as it fills" if stores and config.ask_price_max else ""
     stake = f"{format_tokens(bond)} as the operator's bond and {format_tokens(pool)} as collateral"
     desk.session.say(f"node {short_id(key.public)} offers {offer}")
+    await tell_prospects(desk, config, None)
+    if stores:
+        _warn_of_shortfall(
+            desk, bond_needed(params, offered) - bonded - bond, pool_needed(params, config.capacity_bytes, price) - pool
+        )
     await desk.warn_of_draining(bond + pool)
     confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)
     region = await network_spelling(desk.client, config.region)
@@ -187,16 +229,38 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     desk.session.say(f"staked: {stake}")
 
 
-async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes: bool) -> None:
-    """Add what the operator's bond and the node's collateral lack for a larger capacity."""
+def _warn_of_shortfall(desk: LedgerSession, bond: int, pool: int, node: object = "NODE") -> None:
+    if bond > 0:
+        todo = f"add {format_tokens(bond)} with: dds stake bond AMOUNT"
+        desk.session.say(f"warning: the bond is too small for this capacity, so the node is selected less often; {todo}")
+    if pool > 0:
+        todo = f"add {format_tokens(pool)} with: dds stake fund {node} AMOUNT"
+        desk.session.say(f"warning: the collateral may run out before the capacity does; {todo}")
+
+
+async def _lacking(desk: LedgerSession, node: Node, capacity_bytes: int) -> tuple[Operator, int, int]:
+    """The node's operator, and the bond and collateral that this capacity lacks."""
     from dds.ledger.records import NODES, OPERATORS, number_key
-    from dds.wire.ledger import Bond, FundPool
 
     params, operator = await desk.params(), await desk.client.find(OPERATORS, node.operator)
     assert operator is not None, "it has a node"
     others = await desk.find_many(NODES, [number_key(number) for number in operator.nodes if number != node.number])
     bond = max(0, bond_needed(params, offered_bytes(others) + capacity_bytes) - operator.bond)
-    pool = max(0, pool_needed(params, capacity_bytes, node.ask_price) - node.pool_free - node.pool_locked)
+    return operator, bond, max(0, pool_needed(params, capacity_bytes, node.ask_price) - node.pool_free - node.pool_locked)
+
+
+async def tell_worth(desk: LedgerSession, node: Node, config: NodeConfig) -> None:
+    """After a change of capacity: what the network can use of it, and what stake it lacks."""
+    await tell_prospects(desk, config, node.number)
+    _, bond, pool = await _lacking(desk, node, config.capacity_bytes)
+    _warn_of_shortfall(desk, bond, pool, node.number)
+
+
+async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes: bool) -> None:
+    """Add what the operator's bond and the node's collateral lack for a larger capacity."""
+    from dds.wire.ledger import Bond, FundPool
+
+    operator, bond, pool = await _lacking(desk, node, capacity_bytes)
     if not bond + pool:
         return
     stake = " and ".join(f"{format_tokens(each)} more {name}" for name, each in (("bond", bond), ("collateral", pool)) if each)
@@ -211,18 +275,6 @@ async def stake_for(desk: LedgerSession, node: Node, capacity_bytes: int, *, yes
     if pool:
         await desk.send(FundPool(node.number, pool))
     desk.session.say(f"staked: {stake}")
-
-
-def bond_needed(params: Params, offered: int) -> int:
-    """Return the bond for this many bytes of one operator. With less, its nodes' selection weight shrinks."""
-    return max(params.bond_min, mul_div_ceil(offered, params.bond_need_per_tib, TIB))
-
-
-def pool_needed(params: Params, capacity_bytes: int, price: int) -> int:
-    """Return the collateral for a full node at the highest possible price."""
-    from dds.ledger import rent
-
-    return -(-rent.collateral(params, capacity_bytes, price * params.price_ceiling_multiple) // POOL_STEP) * POOL_STEP
 
 
 async def _require_money(desk: LedgerSession, bond: int, pool: int, what: str = "joining") -> None:

@@ -6,6 +6,7 @@ operator's wallet may be on another machine.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 
@@ -16,13 +17,14 @@ from dds.apps.cli.common.ledger_text import parse_price, parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
-from dds.apps.cli.nodes.node_join import with_default_range
+from dds.apps.cli.nodes._capacity import prospects_json
+from dds.apps.cli.nodes.node_join import tell_worth, with_default_range
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger_client._witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES, only_archives
 from dds.primitives.amounts import duration_text, parse_monthly, parse_rate
-from dds.primitives.errors import ConfigError, InputError, LedgerRefused
+from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused
 from dds.primitives.units import GIB, MIB, human_bytes
 from dds.protocol._ledger_words import ask_text, roles_text
 
@@ -126,10 +128,17 @@ def set_node(
         )
     if changed != config:
         write_node_config(files.config_file, changed)
-    data = {"roles": changed.roles, "capacity_bytes": changed.capacity_bytes, "node": node, "advertised": changed.advertised}
+    data: dict[str, object] = {
+        "roles": changed.roles,
+        "capacity_bytes": changed.capacity_bytes,
+        "node": node,
+        "advertised": changed.advertised,
+    }
     excess_bytes = 0 if node is None or capacity is None else max(0, node.promised_bytes - changed.capacity_bytes)
     if excess_bytes:
         write_atomic(files.shrinking_file, b"%d" % changed.capacity_bytes)
+    if capacity is not None and node is not None:
+        data["prospects"] = prospects_json(session, changed, node.number)
     text = [f"the node offers {human_bytes(changed.capacity_bytes)}; roles: {roles_text(changed.roles)}"]
     session.result({**data, **line, "excess_bytes": excess_bytes}, text + _line_text(changed) * bool(line))
     if excess_bytes:
@@ -138,7 +147,11 @@ def set_node(
     elif not config.ledger and changed.capacity_bytes < config.capacity_bytes:
         session.say("without a ledger, the node keeps any data beyond that, and only accepts no more")
     if capacity is not None:
+        files.proposal_file.unlink(missing_ok=True)
         _warn_beyond_limits(session, files, changed.capacity_bytes)
+    if capacity is not None and (entry := node) is not None and not STORAGE_ROLES.isdisjoint(changed.roles):
+        with suppress(DDSError):  # the change is made, and `dds doctor` reports a missing stake too
+            with_ledger(session, lambda desk: tell_worth(desk, entry, changed), node=config)
     if 0 < changed.monthly_traffic_bytes < TRAFFIC_BYTES_USEFUL and traffic is not None:
         session.say(f"warning: an idle node may use up a cap below {human_bytes(TRAFFIC_BYTES_USEFUL)}")
     if any(0 < line.get(name, 0) < Requirements().bandwidth_bytes_per_s_min for name in READ_AT_START):

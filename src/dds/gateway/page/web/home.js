@@ -169,13 +169,14 @@ const nodeRow = (node) => [
 ];
 
 const drawNetwork = (place) => keepDrawn(place, NETWORK_MS, async () => {
-  const { name, nodes, more, notes } = await ask("network"), regions = byRegion(nodes);
+  const { name, nodes, more, notes, spaces } = await ask("network"), regions = byRegion(nodes);
   const answering = (some) => `${some.filter((node) => node.state === "running").length} of ${some.length}`;
   return [
     el("h1", null, `Network ${shown(name)}`),
-    tiles([answering(nodes), "nodes online"], [regions.length, "regions"], [bytesText(sum(nodes, "used_bytes")), `used of ${bytesText(sum(nodes, "capacity_bytes"))}`],
+    tiles([answering(nodes), "nodes online"], [regions.length, "regions"], [bytesText(sum(nodes, "used_bytes")), `on disks of ${bytesText(sum(nodes, "capacity_bytes"))}`],
       [sum(nodes, "repairs"), "repairs in progress"], [sum(nodes, "repaired"), "repairs done"]),
-    [...notes, `Space and repairs are reported by the nodes themselves.${more ? ` Not queried: ${count(more, "node")}.` : ""}`].map((note) => quiet(note)),
+    spaces.map((space) => spaceView(space, nodes)),
+    [...notes, `Each node's space and repairs below are reported by the node itself.${more ? ` Not queried: ${count(more, "node")}.` : ""}`].map((note) => quiet(note)),
     regions.map(([region, here]) => el("section", null, el("h2", null, `${region}: ${answering(here)} online`),
       table(["Node", "State", "Space", "Repairs", "Monthly earnings"], here.map(nodeRow)))),
   ];
