@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dds.ledger.versions import Rules
 from dds.primitives.amounts import duration_text
 from dds.primitives.ids import short_id
 from dds.primitives.money import MILLION, mul_div_ceil, short_tokens
@@ -78,7 +79,7 @@ def standing_checks(
         _uptime(standing, params, epoch, rules),
         _bond(operator, offered_bytes, params, epoch),
         _pool(node, params, price),
-        _ask(node, params, price),
+        _ask(node, params, price, rules),
     ]
 
 
@@ -239,13 +240,19 @@ def _pool(node: Node, params: Params, price: int) -> Check:
     return Check("pool", "ok", text)
 
 
-def _ask(node: Node, params: Params, price: int) -> Check:
+def _ask(node: Node, params: Params, price: int, rules: int) -> Check:
+    from dds.ledger.rules.supply_price import empty_ask
+
     text = f"the node asks {ask_text(node.ask_price, params)}; the market pays {ask_text(price, params)}"
-    if node.ask_price > price:
+    is_filling_in = rules >= Rules.V11
+    if (empty_ask(node) if is_filling_in else node.ask_price) > price:
+        effect = (
+            "it gets new data only where others do not suffice" if is_filling_in else "it gets no new data at the market price"
+        )
         return Check(
             "ask",
             "warn",
             text,
-            "it gets no new data at the market price; to lower its price: dds node set --price 'AMOUNT ECHO'",
+            f"{effect}; to lower its price: dds node set --price 'AMOUNT ECHO'",
         )
     return Check("ask", "ok", text)

@@ -5,11 +5,13 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from dds.ledger.records import Node
+from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 
 STEPS: Final = 10  # a change is worth a transaction once it reaches this fraction of the range
-# By default a full node asks this multiple of an empty one's price. It is also a contract's default price limit: with a
-# higher multiple, anyone who filled the network for a few days could stop all renewals.
+# By default a full node asks this multiple of an empty one's price; ledger/rules/supply_price.py relies on that. Before rules
+# 11 it is also a contract's default price limit: with a higher multiple, a full network would stop all renewals.
 FULL_MULTIPLE: Final = 2
 FILLING_PPM_MIN: Final = 10_000  # a put that takes less of a node than this is not expected to move its ask
 
@@ -37,12 +39,28 @@ def default_range(market_price: int, used_bytes: int, capacity_bytes: int) -> tu
     return lowest, FULL_MULTIPLE * lowest
 
 
-def own_rise_ppm(stored_bytes: int, nodes: int, capacities: Collection[int]) -> int:
-    """How far a put of `stored_bytes` may itself raise the price, if nodes have the default range. `capacities`: of some of
-    the `nodes`. The smallest fills first, and on a small network its ask sets the price.
+def joining_range(market_price: int, peers: Collection[Node]) -> tuple[int, int]:
+    """The default range among these peers: what they ask on average, but starting at half to all of the market price.
+
+    The price follows the emptier nodes. A range derived from it alone would be lower for each generation of nodes.
     """
-    least = min(filter(None, capacities), default=0)
-    filling = stored_bytes * MILLION // (least * max(1, nodes)) if least else 0
+    capacity = sum(each.capacity_bytes for each in peers)
+    used = sum(min(each.promised_bytes, each.capacity_bytes) for each in peers)
+    asked = sum(each.ask_price * each.capacity_bytes for each in peers) // capacity if capacity else market_price
+    lowest, _ = default_range(asked, used, capacity)
+    return default_range(min(market_price, max(lowest, -(-market_price // FULL_MULTIPLE))), 0, 1)
+
+
+def own_rise_ppm(stored_bytes: int, nodes: int, capacities: Collection[int], rules: int = Rules.V10) -> int:
+    """How far a put of `stored_bytes` may itself raise the price, if nodes have the default range. `capacities`: of some of
+    the `nodes`. Before rules 11, the smallest fills first, and on a small network its ask sets the price.
+    """
+    sizes = sorted(filter(None, capacities))
+    if not sizes:
+        return 0
+    # Rules 11: the price follows all nodes, but it takes two to keep it low, so the largest counts as the second largest.
+    typical = sum(min(each, sizes[-2:][0]) for each in sizes) // len(sizes) if rules >= Rules.V11 else sizes[0]
+    filling = stored_bytes * MILLION // (typical * max(1, nodes))
     if filling < FILLING_PPM_MIN:
         return 0
     # Selection is uneven, so a node may get twice its share; and its ask may already be a step behind.

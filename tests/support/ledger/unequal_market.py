@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from dds.ledger.genesis import Genesis
 from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.money import TOKEN
-from dds.protocol.ask_price import default_range, next_price
+from dds.protocol.ask_price import default_range, joining_range, next_price
 from dds.wire.ledger import CONSENT_TAG, Bond, RegisterNode, SetAsk
 from tests.support.ledger.ledger_committee import POOL
 from tests.support.ledger.ledger_storage import PRICE, Storage, key_of
@@ -40,7 +40,7 @@ class UnequalMarket(Storage):
         """A node of Anna's joins with the default range. Returns its number."""
         number, key = len(self.nodes), key_of(f"newcomer {len(self.nodes)}")
         peers = [self.node(each) for each in self.storing]
-        asks = default_range(self.price, sum(each.promised_bytes for each in peers), sum(each.capacity_bytes for each in peers))
+        asks = joining_range(self.price, peers)
         consent = key.sign_tagged(CONSENT_TAG, self.state.chain.network, self.anna.public)
         self.ok(self.anna, Bond(bond, ["r"]))
         offer = size, self.anna.public, asks[0], TERM_MAX, POOL

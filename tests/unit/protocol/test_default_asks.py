@@ -1,12 +1,17 @@
 """What a member's gift buys on four nodes of 500 GiB, with fixed asks and with those that new nodes have."""
 
+import pytest
+from msgspec.structs import replace
+
 from dds.client.payment.put_terms import PRICE_HEADROOM
 from dds.ledger import rent
 from dds.ledger.params import Params
+from dds.ledger.records import Node
 from dds.ledger.rules import market
-from dds.primitives.money import TOKEN
+from dds.ledger.versions import Rules
+from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import GIB
-from dds.protocol.ask_price import default_range, next_price
+from dds.protocol.ask_price import default_range, joining_range, next_price, own_rise_ppm, price_for
 
 PARAMS, NODES, CAPACITY = Params(), 4, 500 * GIB
 FOUR_MONTHS, STEP = 4 * 720, 10 * GIB  # epochs; what each node takes in an epoch
@@ -38,3 +43,29 @@ def test_a_mostly_empty_network_keeps_its_price_and_a_full_one_renews_within_the
 def test_joining_a_full_network_does_not_raise_the_range():
     lowest, highest = default_range(PARAMS.price_start, 0, 0)
     assert default_range(highest, CAPACITY, CAPACITY) == (lowest, highest)
+
+
+def peers(*disks: tuple[int, int]) -> list[Node]:
+    """Nodes of (capacity, used bytes) that follow the first default range."""
+    asks = default_range(PARAMS.price_start, 0, 0)
+    empty = Node(0, b"n" * 32, b"o" * 32, b"p" * 32, ("ssn",), "r", "s", 0, 0)
+    return [
+        replace(empty, capacity_bytes=size, promised_bytes=used, ask_price=price_for(*asks, used, size)) for size, used in disks
+    ]
+
+
+def test_a_newcomer_gets_its_peers_range_although_the_emptiest_of_them_set_the_price():
+    unequal = peers((CAPACITY, 0), (CAPACITY, 0), *[(CAPACITY, CAPACITY)] * 3)
+    assert joining_range(PARAMS.price_start, unequal) == default_range(PARAMS.price_start, 0, 0)
+
+
+@pytest.mark.parametrize(("ask", "lowest"), [(1, 500), (10**9, 1000)])
+def test_a_peers_extreme_ask_keeps_a_newcomers_range_near_the_price(ask, lowest):
+    assert joining_range(1000, [replace(each, ask_price=ask) for each in peers((CAPACITY, 0))]) == (lowest, 2 * lowest)
+
+
+def test_a_small_disk_inflates_a_quote_only_under_earlier_rules():
+    sizes = [CAPACITY] * 4 + [GIB]
+    assert own_rise_ppm(5 * GIB, 5, sizes, Rules.V10) == MILLION
+    assert own_rise_ppm(5 * GIB, 5, sizes, Rules.V11) == 0
+    assert own_rise_ppm(2 * CAPACITY, 5, sizes, Rules.V11) == MILLION

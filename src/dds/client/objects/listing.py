@@ -22,13 +22,12 @@ from dds.client.objects.dependencies import Dependencies, stored_until
 from dds.client.objects.expiry import held_until_ms
 from dds.client.objects.home_terms import HomeTerms, Term, all_contents
 from dds.client.payment.books import find_all
-from dds.client.payment.renewal_budget import budget_problem
+from dds.client.payment.renewal_budget import budget_problem, limit_text
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES, anchor_bytes
 from dds.ledger.records import NODES, Holding, number_key, room_of
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
-from dds.primitives.money import format_tokens
 from dds.primitives.units import CHUNK_BYTES
 from dds.protocol._references import POSTS_NAME, Role, puts
 from dds.protocol.repair.policy import live_count
@@ -157,7 +156,7 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         notes.append(f"health was last checked on {date_text(min(looked))}")
     budget = None if found.books is None else found.books.budget
     if found.books is not None and budget is not None and budget.limit:
-        is_on = f"automatic renewal is on, for at most {format_tokens(budget.limit)} per month ('dds renew --auto' changes it)"
+        is_on = f"automatic renewal is on, {limit_text(budget.limit)} ('dds renew --auto' changes it)"
         notes.append(budget_problem(found.books, budget) or is_on)
     return HomeList(
         rows, sum(row.size_bytes for row in rows), month, notes, renew_limit=None if budget is None else budget.limit

@@ -107,7 +107,7 @@ class PutPayment:
     class_name: str
     geometry: Geometry
     term: str  # "30d", or a number of epochs; empty: the contract's usual term
-    price_max: int | None  # per MiB-epoch; None: the contract's limit, or a multiple of the quoted price
+    price_max: int | None  # per MiB-epoch; None: the contract's limit if it has one, or a multiple of the quoted price
     confirm: Confirm
     claims: EscrowClaims = field(default_factory=EscrowClaims)  # shared by the session's puts
     standing: StandingTerms | None = None  # the usual terms of this home's contracts
@@ -240,7 +240,8 @@ class PutPayment:
         demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None, missing)
         means = self._payer.means(contract, balance, self._left)
         nodes = self.ledger.numbers
-        self._payer.terms, offer, self.missing = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values())
+        plan = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values(), self.ledger.upgrade.version)
+        self._payer.terms, offer, self.missing = plan
         return replace(offer, narrowed=warning), contract
 
     async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:

@@ -61,7 +61,7 @@ class Means(NamedTuple):
     balance: int
 
 
-def plan_put(asked: PutTerms, demand: Demand, means: Means, nodes: int, capacities: Collection[int]) -> PutPlan:
+def plan_put(asked: PutTerms, demand: Demand, means: Means, nodes: int, capacities: Collection[int], rules: int) -> PutPlan:
     """`capacities`: of the nodes, in bytes. Raises as `PutTerms.offer`."""
     terms = asked
     geometry = demand.geometry
@@ -69,7 +69,7 @@ def plan_put(asked: PutTerms, demand: Demand, means: Means, nodes: int, capaciti
     data_bytes = demand.data_bytes or 0
     whole = list(segments_of(geometry, data_bytes) if demand.segments is None else map(reserved_shapes, demand.segments))
     new = whole if missing is None else _segments(geometry, missing.packed_bytes, missing.section_bytes)
-    rise_ppm = own_rise_ppm(sum(map(stored_bytes, new)), nodes, capacities)
+    rise_ppm = own_rise_ppm(sum(map(stored_bytes, new)), nodes, capacities, rules)
     if terms.funds is not None and (rise_ppm or demand.data_bytes is None):
         terms = terms.allowing_rise(rise_ppm, up_to_limit=demand.has_price_limit)
     if missing is None:
@@ -83,7 +83,7 @@ def plan_put(asked: PutTerms, demand: Demand, means: Means, nodes: int, capaciti
     storing = cost(new)
     saved = cost(whole).total - storing.total
     if saved <= missing.reuse_cost:
-        return plan_put(asked, replace(demand, missing=None), means, nodes, capacities)
+        return plan_put(asked, replace(demand, missing=None), means, nodes, capacities, rules)
     extending = missing.reuse_cost_max * terms.price // max(1, terms.price_now)
     repacking = cost(_segments(geometry, missing.repack_bytes)).total
     bound = _adding(terms, storing, min(saved, extending + repacking))

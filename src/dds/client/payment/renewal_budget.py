@@ -15,8 +15,10 @@ from typing import Final
 from dds.client.payment.books import find_all, has_budgets, read_books
 from dds.erasure.geometry import CUSTOM_CLASS, contract_class
 from dds.ledger.months import month_price
+from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, contract_id
 from dds.ledger.rent import quote_rent
+from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
@@ -97,7 +99,9 @@ async def warn_of_draining(ledger: LedgerClient, key: SigningKey, catalog_file: 
 
 
 def _ample_limit(books: LedgerSnapshot) -> int:
-    """Return a default limit, rounded up to a power of ten."""
+    """Return a default limit: none from rules 11 on, since it would end content. Before, a power of ten."""
+    if books.rules >= Rules.V11:
+        return NO_LIMIT
     least = month_price(max(lane.price for lane in books.chain.lanes), AMPLE_BYTES_MIN, books.params)
     needed = max(least, AMPLE_FACTOR * budget_outlook(books, books.budget).limit_needed if books.budget else 0)
     return min(AMOUNT_MAX, int(10 ** len(str(needed))))
@@ -125,6 +129,10 @@ async def _read_with_custom(
     ]
     custom = {name: each for name, each in zip(names, await find_all(ledger, CONTRACTS, names), strict=True) if each}
     return replace(books, budget=replace(books.budget, contracts={**books.budget.contracts, **custom}))
+
+
+def limit_text(limit: int) -> str:
+    return "with no monthly limit" if limit == NO_LIMIT else f"for at most {format_tokens(limit)} per month"
 
 
 def budget_state(books: LedgerSnapshot) -> Funded:

@@ -23,7 +23,7 @@ from dds.apps.cli.content.publish import run_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
-from dds.primitives.money import format_tokens, parse_tokens
+from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
@@ -176,9 +176,8 @@ def run(
             if client.network.configured_ledger() is not None:
                 session.say(_paying_for_reads(read_units))
             if limit:
-                session.say(
-                    f"the ledger renews all you store, also offline: at most {format_tokens(limit)} a month (--renew-limit)"
-                )
+                most = "no monthly limit" if limit == AMOUNT_MAX else f"at most {format_tokens(limit)} a month"
+                session.say(f"the ledger renews all you store, also offline: {most} (--renew-limit)")
             if hosted.store.is_writer and hosted.store.turn > 1:
                 session.say("took over the existing buckets; any other server with this identity now stops")
             if not is_loopback(host):

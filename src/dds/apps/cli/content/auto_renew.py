@@ -137,9 +137,10 @@ def _write_limit(session: Session, limit: int) -> None:
 
 
 def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
+    from dds.client.payment.renewal_budget import limit_text
     from dds.primitives.amounts import YEAR_MS, duration_text
 
-    lines = [f"automatic renewal is on, for at most {format_tokens(limit)} per month from your account"]
+    lines = [f"automatic renewal is on, {limit_text(limit)} from your account"]
     if funded.deposited:
         lines.append(f"set {short_tokens(funded.deposited)} aside for renewals")
     if funded.covered_ms is not None and (funded.covered_ms or not funded.problem):

@@ -137,7 +137,7 @@ async def _with_asking_range(desk: LedgerSession, config: NodeConfig, terms: Ter
 async def with_default_range(desk: LedgerSession, config: NodeConfig) -> NodeConfig:
     """Ask what the node's lane pays. The archive's price may not have had sellers yet, so the storage nodes' bounds it."""
     from dds.ledger.records import NODES, NodeStatus, number_key
-    from dds.protocol.ask_price import default_range
+    from dds.protocol.ask_price import default_range, joining_range
 
     chain = await desk.chain()
     nodes = await desk.find_many(NODES, [number_key(number) for number in range(chain.nodes)])
@@ -145,8 +145,7 @@ async def with_default_range(desk: LedgerSession, config: NodeConfig) -> NodeCon
     def range_of(roles: Sequence[str]) -> tuple[int, int]:
         lanes = STORAGE_ROLES.intersection(roles)
         peers = [each for each in nodes if each and each.status == NodeStatus.ACTIVE and lanes.intersection(each.roles)]
-        used = sum(min(each.promised_bytes, each.capacity_bytes) for each in peers)
-        return default_range(price_now(chain, roles), used, sum(each.capacity_bytes for each in peers))
+        return joining_range(price_now(chain, roles), peers)
 
     lowest, highest = range_of(config.roles)
     if only_archives(config.roles):
