@@ -1,8 +1,10 @@
 """What a put's quote says about space, on the real programs in virtual time. Megabytes stand for terabytes."""
 
 import asyncio
+import io
 import shutil
 from random import Random
+from unittest.mock import patch
 
 import pytest
 
@@ -81,7 +83,10 @@ async def a_network_fills_up(world):
 
     archive = v.photos(9, "archive")
     assert not says(await v.dds(v.home, "put", archive, "--yes"), "kept for repairs")
-    more = v.photos(3, "more")
+    stream = io.TextIOWrapper(io.BytesIO(Random(1).randbytes(3 * MB)))
+    with patch("sys.stdin", stream), patch("dds.protocol.quote.STRIPES_PER_SEGMENT_MAX", 2):  # it reserves whole segments
+        assert says(await v.dds(v.home, "put", "-", "--yes"), "kept for repairs")
+    more = v.photos(1, "more")
     asked = await world.dds(v.home, "put", more)
     assert not asked.ok and "kept for repairs" in asked.stderr
     assert says(await v.dds(v.home, "put", more, "--yes"), "kept for repairs")

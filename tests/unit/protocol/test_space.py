@@ -12,7 +12,7 @@ from dds.ledger.versions import Rules
 from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.units import GIB
 from dds.protocol.nines import geometry_nines
-from dds.protocol.space import Disk, layout, space
+from dds.protocol.space import Disk, Widening, layout, space
 
 TB = 10**12
 TIB = 1024 * GIB
@@ -134,3 +134,18 @@ def test_an_outage_narrows_a_put_only_as_far_as_a_fifth_of_the_nodes_requires():
     assert [geometry(7, each) for each in (0, 1, 2, 4)] == ["2+4", "2+3", "2+3", "2+3"]
     assert [geometry(32, each) for each in (6, 7, 12, 20)] == ["15+10", "12+8", "10+6", "10+6"]
     assert [geometry(20, each, 4 * TB) for each in (2, 3, 10)] == ["9+8", "4+8", "4+8"]
+
+
+def test_a_seventh_node_does_not_make_the_network_smaller_by_its_dearer_geometry():
+    assert layout(disks_of([TB] * 7)).usable_bytes == layout(disks_of([TB] * 6)).usable_bytes
+    taken = puts_until_full(disks_of([TB] * 7))
+    assert len(taken) >= 99 and taken[80] == (2, 4) and taken[-1] == (2, 3)
+
+
+def test_widening_stops_before_the_room_for_repair():
+    widening = Widening(disks_of([TB] * 7, 0.7 * TB), Rules.V11)
+    widened = 0
+    while widening.geometries(GIB, GIB)[:1] == (Geometry(2, 4),):
+        widening.take(GIB)
+        widened += GIB
+    assert widened == pytest.approx(layout(disks_of([TB] * 7, 0.7 * TB)).safe_bytes, rel=0.02)

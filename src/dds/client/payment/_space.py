@@ -5,6 +5,7 @@ Source: docs/manual/classes.md, "Usable space".
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -16,7 +17,7 @@ from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN, role_word, storage_role
 from dds.placement.sizing import width_of
-from dds.primitives.errors import NoSpace
+from dds.primitives.errors import DDSError, NoSpace
 from dds.primitives.units import MIB, human_bytes
 from dds.protocol.space import Layout, safe_space, space
 
@@ -62,6 +63,14 @@ class SpaceCheck:
         self.notes[:] = filter(None, [warning])
         self.counts.claim((new_bytes or 0) * self._geometry.n // self._geometry.k)
         return warning
+
+    async def check_stream(self, stored_bytes: int) -> None:
+        """A stream's quote cannot know whether it will take the room for repair, so its result says that it has."""
+        if stored_bytes > self._geometry.stripe_bytes:
+            self.counts.forget()
+            with suppress(DDSError):  # the put has succeeded
+                found = await self.counts.layout(self.network, self.ledger, self._role, 0, 0)
+                self.notes[:] = [REPAIR_ROOM_NOTE] if found is not None and found.safe_bytes == 0 else []
 
     @property
     def _geometry(self) -> Geometry:

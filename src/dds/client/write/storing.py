@@ -434,6 +434,8 @@ class Storing:
                 notes = await asyncio.to_thread(renaming_notes, self._catalog, result.content, name, is_held=True)
                 result = replace(result, notes=[*result.notes, *notes])
         if payment is not None and payment.space is not None:
+            if packed_bytes is None:
+                await payment.space.check_stream(result.content_bytes)
             result = replace(result, notes=[*result.notes, *payment.space.notes])
         if options.class_name == SMALL_CLASS and options.ack == "all":
             result = replace(result, losses_survived=result.parity)
