@@ -2,8 +2,9 @@
 
 The real daemon runs against a real ledger host under production parameters. Each share has 64 fragments of 1 MiB, and belongs
 to a 10+6 segment among 100 nodes, of which one has announced an absence. Store (full_store.py) and ledger are written in
-bulk, without manifests. `python -m benchmarks large-node` uses 0.4 and 4 TB (5 GB of disk); `python -m benchmarks.large_node
-1000` uses that many shares.
+bulk, without manifests, and the node begins with a checkpoint of that ledger.
+`python -m benchmarks large-node` uses 0.4 and 4 TB (5 GB of disk); `python -m benchmarks.large_node 1000` uses that
+many shares.
 """
 
 from __future__ import annotations
@@ -27,10 +28,11 @@ from msgspec.structs import replace
 from benchmarks import full_store
 from benchmarks.rows import Row, print_head, print_rows
 from benchmarks.scale import exponent
+from dds.engines.checkpoints import take
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger import inventory
-from dds.ledger.genesis import Genesis, GenesisNode, GenesisOperator, new_genesis
+from dds.ledger.genesis import Genesis, GenesisNode, GenesisOperator, genesis_bytes, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, STANDINGS, Absence, Assignment, Holding, Segment, SponsorEntry, Standing, number_key
 from dds.ledger.state import State
@@ -49,8 +51,11 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import NodeConfig, NodeHome, private_directory, write_node_config
 from dds.storage.homes.keyfile import create_key
+from dds.storage.ledger_state.checkpoint_file import written
+from dds.storage.ledger_state.node_copy import LedgerCopies
 from dds.storage.node_state.holder_files import DIRECTORY, HolderFiles
 from dds.storage.node_state.repair_state import load_repair_notes
+from dds.wire.ledger_api import sign_head
 from dds.wire.segment import leaf_count_of
 
 SIZES: Final = (6_000, 60_000)
@@ -103,6 +108,7 @@ async def _measure(directory: Path, shares: int) -> Cost:
     full_store.fill(files.store_dir, segments)
     _fill_ledger(replica, Neighbours(HolderFiles(files.root / DIRECTORY)), segments)
     gc.enable()
+    _begin_copy(replica, LedgerCopies(files.root))
     async with AsyncExitStack() as stack:
         stack.callback(replica.close)
         port = await LedgerHost(HOST_KEY, EmbeddedEngine(replica), genesis).start(stack)
@@ -143,8 +149,8 @@ def _genesis() -> Genesis:
             operator=operator,
             payout=operator,
             roles=("ssn",),
-            region=f"region {number % 8}",
-            subnet=f"subnet {number}",
+            region=f"region-{number % 8}",
+            subnet=f"subnet-{number}",
             capacity_bytes=1 << 42,
             ask_price=PARAMS.price_start,
             term_epochs_max=10_000,
@@ -195,6 +201,17 @@ def _fill_ledger(replica: Replica, neighbours: Neighbours, segments: Sequence[Se
     assert head is not None
     store.commit(dataclasses.replace(head, root=staged.root), staged.changes, staged.leaves(), None, ())
     replica.start_over()
+
+
+def _begin_copy(replica: Replica, copies: LedgerCopies) -> None:
+    """No blocks lead to a state that was written in bulk, so the node could not replay it from the genesis."""
+    replica.apply(1, replica.time_ms, [])
+    replica.commit()
+    genesis = genesis_bytes(replica.genesis)
+    with written(copies.download_path()) as writer:
+        take(replica.store, genesis, lambda head: sign_head(HOST_KEY, replica.head_of(head)), writer)
+    copies.genesis_file.write_bytes(genesis)
+    copies.begin(replica.height)
 
 
 def _queue_us(length: int) -> float:

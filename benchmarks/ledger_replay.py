@@ -2,6 +2,7 @@
 
 A child process runs the real programs in virtual time, with production parameters and one stored file. This one replays the
 blocks of its idle epochs as a node does, with real signature checks and disk writes, and each block in a reply of its own.
+The child also prints what the host sends in the last epoch, which passes without leaps.
 """
 
 from __future__ import annotations
@@ -10,12 +11,13 @@ import asyncio
 import os
 import subprocess
 import sys
+from collections import Counter
 from contextlib import closing
 from pathlib import Path
 from random import Random
 from tempfile import TemporaryDirectory
 from time import process_time
-from typing import Final
+from typing import Any, Final
 
 from dds.engines.replay import ReplayedState, create_state
 from dds.engines.replica import Replica
@@ -31,6 +33,7 @@ def record(root: Path, nodes: int) -> None:
     """Takes over the process."""
     from dds.harness.sim.tester import run, world
     from dds.harness.sim.tester.users import Users, require
+    from dds.harness.sim.virtual.network import Connection
     from dds.harness.sim.virtual.system import load_product, patch
     from dds.ledger.rules.upgrade import NEWEST
     from dds.transport.open_files import need_open_files
@@ -44,11 +47,21 @@ def record(root: Path, nodes: int) -> None:
         await asyncio.sleep(1)
         require(await network.pay(owner.account))
         require(await network.dds(home, "put", users.write({"": Random(1).randbytes(1_200_000)}, "photo"), "--yes"))
-        await network.pass_epochs(FIRST_IDLE_EPOCH + EPOCHS)
+        await network.pass_epochs(FIRST_IDLE_EPOCH + EPOCHS - 1)
+        sent.clear()
+        await asyncio.sleep(world.HOUR_S)
+        os.write(1, f"the idle host sends {24 * sent['ledger'] / 1e6:.0f} MB a day\n".encode())
+
+    sent, send = Counter[str](), Connection._send
+
+    def counted(connection: Connection, size: int, deliver: Any) -> None:
+        sent[connection._process.machine.name] += size
+        send(connection, size, deliver)
 
     load_product()
     need_open_files(0, 16_384)
     patch(world, WITNESSES=nodes)
+    patch(Connection, _send=counted)
     patch(run.Run, play=story)
     violation = run.play(1, root, run.Options()).violation
     os.write(2, violation.encode())
