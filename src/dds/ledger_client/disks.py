@@ -7,10 +7,11 @@ from typing import Final, NamedTuple
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
 from dds.ledger.rules.market import wide_ask_max
-from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable
+from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable, is_vetted
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
 from dds.primitives.ids import NodeID
+from dds.protocol._placeable import Place
 from dds.protocol.space import Disk
 
 FIRST_PAGE_NODES: Final = 24  # one request settles a network up to class standard
@@ -24,12 +25,16 @@ class Offered(NamedTuple):
     is_complete: bool  # all nodes were read
 
 
-def disk_of(node: Node, standing: Standing, params: Params, role: str = SSN) -> Disk | None:
-    """None if the node has another role, is leaving or has left, or has been offline for so long that it counts as gone."""
+def disk_of(node: Node, standing: Standing, params: Params, role: str = SSN, epoch: int | None = None) -> Disk | None:
+    """None if the node has another role, is leaving or has left, or has been offline for so long that it counts as gone.
+
+    Without the `epoch`, it counts as vetted.
+    """
     if node.status != NodeStatus.ACTIVE or role not in node.roles or not node.term_epochs_max or is_gone(standing, params):
         return None
     is_online = not is_unavailable(standing, params) and node.pool_free > 0
-    return Disk(node.number, node.capacity_bytes, node.promised_bytes, is_online=is_online)
+    place = Place(node.subnet, node.operator.hex(), node.region, epoch is None or is_vetted(node, standing, params, epoch))
+    return Disk(node.number, node.capacity_bytes, node.promised_bytes, is_online=is_online, place=place)
 
 
 def is_selectable(node: Node, standing: Standing, chain: Chain, params: Params, rules: int, role: str) -> bool:
@@ -62,7 +67,7 @@ async def read_offered(
         rules = (upgrade or Upgrade()).version
         for node, found in zip(page[::2], page[1::2], strict=True):
             standing = found or Standing()
-            if node is None or (disk := disk_of(node, standing, params, role)) is None:
+            if node is None or (disk := disk_of(node, standing, params, role, chain.epoch)) is None:
                 continue
             if registered_by is None or node.genesis or node.registered_epoch <= registered_by:
                 is_online = disk.is_online and is_selectable(node, standing, chain, params, rules, role)

@@ -27,6 +27,7 @@ from dds.placement.sizing import (
 )
 from dds.primitives.units import K_MAX, SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.protocol._deaths import LINK_BYTES_PER_S
+from dds.protocol._placeable import Place, assured_level, level_of, placeable
 from dds.protocol.nines import geometry_nines
 
 KEPT_PART: Final = 50  # of each disk counts for nothing: it is for catalogs, and for remainders that no share fits into
@@ -49,6 +50,7 @@ class Disk(NamedTuple):
     used_bytes: int = 0
     bytes_per_s: int = LINK_BYTES_PER_S  # its uplink
     is_online: bool = True  # and it takes new shares
+    place: Place | None = None
 
     @property
     def offered_bytes(self) -> int:
@@ -79,7 +81,7 @@ class Layout:
     usual: Geometry  # and if all were empty
     ladder: tuple[Geometry, ...]  # `fitting`, and the weaker defaults
     narrower: tuple[Geometry, ...]  # `fitting`, and those to which an outage may narrow it
-    free_bytes: int  # the largest put that fits now, however weak its geometry; it may exceed the usable space
+    possible: tuple[Geometry, ...]  # all that a put of any size may take now
     usable_bytes: int  # in all; another disk never lowers it
     safe_bytes: int | None  # more at `geometry`, while the loss of any one node can be repaired; None without a spare node
     filled: dict[int, int]  # by number, the bytes on each disk when the usable space is used up
@@ -87,8 +89,19 @@ class Layout:
     load_bytes: int  # that the parity follows: `held_bytes`, or 0 before rules 11
 
     @property
+    def free_bytes(self) -> int:
+        """The largest put that fits now, however weak its geometry; it may exceed the usable space."""
+        online = [each for each in self.disks if each.is_online]
+        spaces = {each: space(each, (disk.free_bytes for disk in online)) for each in self.possible}
+        most = 0
+        for each in sorted(spaces, key=lambda each: -spaces[each]):
+            most = max(most, _placeable(each, online)) if spaces[each] > most else most
+        return most
+
+    @property
     def fits(self) -> bool:
-        return self.data_bytes <= self.free_bytes > 0
+        online = [each for each in self.disks if each.is_online]
+        return any(_holds(each, online, max(1, self.data_bytes)) for each in self.possible)
 
     @property
     def needs_repair_room(self) -> bool:
@@ -143,14 +156,14 @@ def layout(
     permitted = _distinct((*ladder, best.geometry))
     defaults = _distinct((*permitted, *overloaded))
     free = [each.free_bytes for each in disks]
-    fitting = [each for each in defaults if space(each, free) >= max(1, data_bytes)]
+    fitting = [each for each in defaults if _holds(each, disks, max(1, data_bytes))]
     chosen = _strongest(disks, permitted, fitting, data_bytes, best) if fitting else _nearest(disks, defaults, data_bytes)
     is_past_safety = bool(fitting) and safe_space(fitting[0], disks) == 0  # what is stored needs its room for repair too
     below = [each for each in ladder if each.n < chosen.n and each.m <= chosen.m]
     with_room = sum(map(bool, free))
     sized = [class_of(each, object_bytes).geometry for each in (chosen, *below)]
     narrower = outage_geometries(max(with_room, chosen.n), _distinct(sized))
-    online = [each.free_bytes for each in disks if each.is_online]
+    online = [each for each in disks if each.is_online]
     name, geometry = _online(narrower, online, data_bytes, width_max, held_bytes)
     is_complete = sum(each.free_bytes > 0 for each in disks if each.is_online) == with_room
     return Layout(
@@ -162,7 +175,7 @@ def layout(
         usual=class_of(ladder[0], object_bytes).geometry,
         ladder=tuple(_distinct(sized)),
         narrower=tuple(narrower),
-        free_bytes=max(space(each, online) for each in (defaults if is_complete else narrower)),
+        possible=tuple(defaults if is_complete else narrower),
         usable_bytes=best.usable_bytes,
         safe_bytes=0 if is_past_safety else safe_space(geometry, disks),
         filled=_filled(disks, ladder[0], best),
@@ -208,28 +221,43 @@ def depends_on_speeds(disks: Sequence[Disk], rules: int) -> bool:
 
 def space(geometry: Geometry, sizes: Iterable[int]) -> int:
     """The content that fits into disks of these sizes at one geometry."""
-    return geometry.k * _level(sizes, geometry.n)
+    return geometry.k * level_of(sizes, geometry.n)
 
 
 def safe_space(geometry: Geometry, disks: Sequence[Disk]) -> int | None:
     """How much more fits while the others can take over any one disk's shares; None if the network has no spare node."""
-    sizes = sorted(each.offered_bytes for each in disks)
+    by_size = sorted(disks, key=_size)
+    sizes = [each.offered_bytes for each in by_size]
     without_largest = space(geometry, sizes[:-1])
     if without_largest * SPARE_PART < space(geometry, sizes) or not without_largest:
         return None
     used_bytes = sum(each.used_bytes for each in disks) * geometry.k // geometry.n
-    return max(0, min(without_largest - used_bytes, space(geometry, (each.free_bytes for each in disks))))
+    return max(0, min(_repairable(geometry, by_size) - used_bytes, space(geometry, (each.free_bytes for each in disks))))
 
 
-def _level(sizes: Iterable[int], width: int) -> int:
-    """The most bytes for each of `width` shares. A disk holds one share of a segment, so it is of no use beyond that level."""
-    ordered = sorted(sizes, reverse=True)
-    rest = sum(ordered)
-    for larger, size in enumerate(ordered[:width] if len(ordered) >= width else ()):
-        if size * (width - larger) <= rest:
-            return rest // (width - larger)
-        rest -= size
-    return 0
+def _placeable(geometry: Geometry, disks: Sequence[Disk]) -> int:
+    return placeable(geometry, tuple(each.free_bytes for each in disks), tuple(each.place for each in disks))
+
+
+def _holds(geometry: Geometry, disks: Sequence[Disk], data_bytes: int) -> bool:
+    """Whether a put finds nodes to its end. Only one that comes close to the limit needs the costly estimate."""
+    free = [each.free_bytes for each in disks]
+    if data_bytes <= geometry.k * assured_level(free, geometry.n):
+        return True
+    return data_bytes <= space(geometry, free) and data_bytes <= _placeable(geometry, disks)
+
+
+def _repairable(geometry: Geometry, by_size: Sequence[Disk]) -> int:
+    """The content at which empty disks can still replace the largest. Vetting is ignored, since it ends."""
+    sizes = tuple(each.offered_bytes for each in by_size)
+    places = tuple(each.place and each.place._replace(is_vetted=True) for each in by_size)
+    total = space(geometry, sizes)
+    without_largest = space(geometry, sizes[:-1])
+    assured = geometry.k * assured_level(sizes[:-1], geometry.n)
+    if assured == without_largest:
+        return assured
+    reached = min(placeable(geometry, sizes[:-1], places[:-1]), placeable(geometry, sizes, places) * without_largest // total)
+    return max(assured, reached)
 
 
 class _Filling(NamedTuple):
@@ -252,7 +280,7 @@ def _fillings(disks: Sequence[Disk], *, is_light: bool) -> Iterator[_Filling]:
         largest = by_size[: following - 1]
         speed = sum(speeds[: following - 1])
         for geometry, held_bytes_max in OPTIONS[nodes][: 1 if is_light else None] if nodes <= len(disks) else ():
-            stored = geometry.n * _level((each.offered_bytes for each in largest), geometry.n)
+            stored = geometry.n * level_of((each.offered_bytes for each in largest), geometry.n)
             borne = stored if is_light else min(stored, held_bytes_max * speed // LINK_BYTES_PER_S)
             yield _Filling(borne * geometry.k // geometry.n, stored * LINK_BYTES_PER_S // speed, geometry, largest)
 
@@ -277,7 +305,7 @@ def _strongest(
     step = max(data_bytes, best.usable_bytes // STEP_PART)
 
     def reach(geometry: Geometry) -> int:
-        level = _level(free, geometry.n)
+        level = level_of(free, geometry.n)
         added = min(step, level * geometry.k)
         left = [each - min(each, level) * added // (level * geometry.k) for each in free]
         return used_bytes + added + max(space(each, left) for each in defaults) + step // ROUNDING_PART
@@ -300,22 +328,22 @@ def _nearest(disks: Sequence[Disk], defaults: Sequence[Geometry], data_bytes: in
 
 
 def _online(
-    narrower: Sequence[Geometry], free: Sequence[int], data_bytes: int, width_max: int, held_bytes: int
+    narrower: Sequence[Geometry], disks: Sequence[Disk], data_bytes: int, width_max: int, held_bytes: int
 ) -> DefaultClass:
     """The widest for which enough nodes are online, with the spares that it usually has; or else the narrowest."""
-    usual = default_class(len(free), held_bytes=held_bytes)
+    usual = default_class(len(disks), held_bytes=held_bytes)
     for each in map(class_of, narrower):
-        has_spares = len(free) > each.geometry.n if each.name == WIDE_CLASS else usual and usual.geometry.n >= each.geometry.n
-        if has_spares and each.geometry.n <= width_max and space(each.geometry, free) >= data_bytes:
+        has_spares = len(disks) > each.geometry.n if each.name == WIDE_CLASS else usual and usual.geometry.n >= each.geometry.n
+        if has_spares and each.geometry.n <= width_max and _holds(each.geometry, disks, data_bytes):
             return each
-    return class_of(narrower[-1] if any(free) else narrower[0])
+    return class_of(narrower[-1] if any(each.free_bytes for each in disks) else narrower[0])
 
 
 def _filled(disks: Sequence[Disk], usual: Geometry, best: _Filling) -> dict[int, int]:
     """Puts fill the disks at the usual geometry first, and the larger ones then as far as the best filling does."""
-    level = _level((each.offered_bytes for each in disks), usual.n)
+    level = level_of((each.offered_bytes for each in disks), usual.n)
     if usual.k * level < best.usable_bytes:
-        level = max(level, _level((each.offered_bytes for each in best.disks), best.geometry.n))
+        level = max(level, level_of((each.offered_bytes for each in best.disks), best.geometry.n))
     return {each.number: min(each.offered_bytes, level) for each in disks}
 
 
