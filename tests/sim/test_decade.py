@@ -19,6 +19,7 @@ def test_a_short_decade_loses_nothing_and_is_plotted(tmp_path: Path, capsys: pyt
     assert decade.main(["--years", "0.1", "--plot", str(tmp_path / "plot.svg")]) == exits.OK
     said = capsys.readouterr().out
     assert "108 nodes" in said and "shares repaired" in said and "segments registered again" in said
+    assert float(said.split("% at most")[0].split()[-1]) > 60, "the disks fill up"
     assert "seed 1: nothing funded was lost or unfindable" in said
     assert "30+20: " in said and "rooms of 10+10: " in said and "shares above its limit" in said
     assert set(EVENTS) <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
@@ -36,10 +37,18 @@ def test_content_ends_at_the_default_price_limit_without_a_budget(monkeypatch: p
 
 
 def test_a_segment_close_to_its_limit_fails_the_run() -> None:
-    assert "close to its limit" in play(1, Scenario(years=0.1, operators=5, segments=2)).broken
+    assert "close to its limit" in play(1, Scenario(years=0.1, operators=5, segments=2, rules=10)).broken
 
 
-@pytest.mark.parametrize("wrong", [["--years", "0"], ["--years", "nan"], ["--rules", "99"], ["--plot", "/no/such/plot.svg"]])
+@pytest.mark.parametrize(
+    "wrong",
+    [
+        *(["--years", "0"], ["--years", "nan"], ["--rules", "99"], ["--plot", "/no/such/plot.svg"]),
+        *(["--disks", each] for each in ("1,2", "1,2,0", "1,2,nan", "1,2,x", "1,2,101")),
+        ["--disks", "1,2,3", "--rules", "10"],
+        ["--disks", "1,2,3", "--nodes", "3"],
+    ],
+)
 def test_bad_options_are_refused_before_the_run(wrong: list[str]) -> None:
     with pytest.raises(SystemExit) as ended:
         decade.main(wrong)
@@ -49,4 +58,4 @@ def test_bad_options_are_refused_before_the_run(wrong: list[str]) -> None:
 def test_ten_nodes_of_three_operators_repair_on_slow_links_without_their_witnesses(capsys: pytest.CaptureFixture[str]) -> None:
     assert decade.main(["--years", "0.25", "--nodes", "10", "--operators", "3", "--link", "20 Mbit/s"]) == exits.OK
     said = capsys.readouterr().out
-    assert "shares repaired without a quorum" in said and "rooms of 4+5: " in said
+    assert "shares repaired without a quorum" in said and "rooms of 3+6: " in said

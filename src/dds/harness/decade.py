@@ -11,6 +11,9 @@ import sys
 import time
 from collections import Counter
 from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from math import inf
 from pathlib import Path
 from statistics import median_low
 from typing import Final
@@ -19,7 +22,7 @@ from dds.apps.cli.common import exits
 from dds.harness.sim.decade.decade import Report, play
 from dds.harness.sim.decade.health import Sample
 from dds.harness.sim.decade.plot import plot
-from dds.harness.sim.decade.scenario import NODES_PER_OPERATOR, Scenario
+from dds.harness.sim.decade.scenario import DISK_SPREAD, NODES_PER_OPERATOR, Scenario
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.versions import Rules
@@ -42,6 +45,7 @@ def summary(report: Report) -> str:
     fined = [fine for fine in report.fines if fine] or [0]
     rows = {
         "network": f"{scenario.nodes} nodes of {scenario.operators} operators, rules {scenario.rules}, {report.epoch:,} epochs",
+        "disks": _disks(report),
         "happened": _counted(report.counts),
         "refused": _counted(report.refusals) or "nothing",
         "price": f"{min(prices):,} to {max(prices):,}",
@@ -62,6 +66,12 @@ def summary(report: Report) -> str:
 
 
 _PICKS: Final[Sequence[tuple[str, Callable[[Sequence[int]], int]]]] = (("least", min), ("median", median_low), ("most", max))
+
+
+def _disks(report: Report) -> str:
+    sizes = f"{min(report.disk_bytes) / 1e9:,.0f} to {max(report.disk_bytes) / 1e9:,.0f} GB"
+    used = report.used_parts or (0.0,)
+    return f"{sizes}; of the usable space, {median_low(used):.0%} was used in the median and {max(used):.0%} at most"
 
 
 def _shares_of_rent(money: Counter[str]) -> str:
@@ -92,6 +102,14 @@ def _progress() -> Callable[[Sample], None]:
     return tell
 
 
+def _proportions(text: str) -> tuple[float, ...]:
+    with suppress(ValueError):
+        sizes = tuple(map(float, text.split(",")))
+        if all(0 < each < inf for each in sizes) and max(sizes) <= DISK_SPREAD * min(sizes):
+            return sizes
+    raise argparse.ArgumentTypeError(f"give sizes such as 16,8,4,2,2,2,2, the largest at most {DISK_SPREAD} times the smallest")
+
+
 def main(argv: Sequence[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="dds.harness.decade", allow_abbrev=False, description="Simulate unattended years.")
     parser.add_argument(
@@ -100,12 +118,17 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run [1]")
     parser.add_argument("--rules", type=int, default=NEWEST, help=f"the version of the ledger's rules [{NEWEST}]")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write a plot of health and balances to this SVG file")
-    parser.add_argument("--nodes", type=int, default=Scenario().nodes, help="the size of the network [%(default)s]")
+    size = parser.add_mutually_exclusive_group()
+    size.add_argument("--nodes", type=int, default=Scenario().nodes, help="the size of the network [%(default)s]")
+    size.add_argument(
+        "--disks", type=_proportions, default=(), metavar="A,B,...", help="a node for each of these relative sizes [random]"
+    )
     parser.add_argument("--operators", type=int, help="how many share the nodes [one for every four nodes]")
     parser.add_argument(
         "--link", default="0", metavar="RATE", help="each node's uplink, such as 20Mbit; repairs then take time"
     )
     arguments = parser.parse_args(argv)
+    arguments.nodes = len(arguments.disks) or arguments.nodes
     operators = -(-arguments.nodes // NODES_PER_OPERATOR) if arguments.operators is None else arguments.operators
     if not NODES_MIN <= arguments.nodes <= NODES_MAX or not 1 <= operators <= arguments.nodes:
         parser.error(f"--nodes must be {NODES_MIN} to {NODES_MAX}, and each operator needs one")
@@ -122,6 +145,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     if arguments.plot is not None and (arguments.plot.is_dir() or not arguments.plot.parent.is_dir()):
         parser.error(f"--plot: not a file in an existing directory: {arguments.plot}")
     scenario = Scenario(arguments.years, operators, rules=arguments.rules, node_count=arguments.nodes, link_bytes_per_s=link)
+    scenario = replace(scenario, disks=arguments.disks)
+    if scenario.disks and not scenario.is_filled:
+        parser.error(f"--disks needs rules {Rules.V11} or later")
     end_like_ctrl_c()
     try:
         report = play(arguments.seed, scenario, _progress())

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dds.harness.sim.decade.disks import has_room
 from dds.harness.sim.decade.network import Host, Network, Stored
 from dds.harness.sim.decade.scenario import DAY_EPOCHS
 from dds.ledger._outages import OUTAGE_EPOCHS, are_claims_open
@@ -45,7 +46,8 @@ class OutageRepairs:
             sorted(due_indices(row, self._silent, network.ledger.params) - there),
             {host for host, _ in stored.shares},
         )
-        free = (host for host in network.hosts.values() if host.is_online and host not in holders)
+        others = (host for host in network.hosts.values() if host.is_online and host not in holders)
+        free = (host for host in others if has_room(network, host, stored.share_bytes))
         for index, host in zip(missing, free, strict=False):
             days = scenario.conditions.repair_days(scenario.geometry, len(missing)) if scenario.link_bytes_per_s else 0
             if self._running.setdefault((stored.segment_id, index), network.epoch + round(days * DAY_EPOCHS)) <= network.epoch:

@@ -11,6 +11,7 @@ from typing import Final
 
 from dds.harness.sim.decade import scenario as events
 from dds.harness.sim.decade._outages import OutageRepairs
+from dds.harness.sim.decade.disks import disk_sizes, params_of, quote, scale_of
 from dds.harness.sim.decade.health import Health, Sample, Shape
 from dds.harness.sim.decade.network import Network
 from dds.harness.sim.decade.operators import Operators, first_hosts, genesis_entries
@@ -21,7 +22,6 @@ from dds.harness.sim.decade.shares import ShareKeeping
 from dds.harness.sim.ledger import Backup, Ledger
 from dds.harness.sim.upload_run import Violation
 from dds.ledger.genesis import new_genesis
-from dds.ledger.params import Params
 from dds.ledger.records import RENT, Rent
 from dds.wire.ledger import Heartbeat
 
@@ -46,6 +46,8 @@ class Report:
     gains: tuple[int, ...]  # by operator
     fines: tuple[int, ...]
     money: Counter[str]  # by the name of the events that moved it
+    disk_bytes: tuple[int, ...] = ()  # by node, at full scale
+    used_parts: tuple[float, ...] = ()  # of the usable space, at each sample
 
 
 def play(seed: int, scenario: Scenario, on_sample: Callable[[Sample], None] = lambda _: None) -> Report:
@@ -55,11 +57,14 @@ def play(seed: int, scenario: Scenario, on_sample: Callable[[Sample], None] = la
 class Decade:
     def __init__(self, seed: int, scenario: Scenario, on_sample: Callable[[Sample], None]) -> None:
         self.seed, self.scenario, self._on_sample = seed, scenario, on_sample
-        hosts = first_hosts(scenario)
+        rng = Random(seed)  # noqa: S311 - replayable
+        hosts = first_hosts(scenario, disk_sizes(scenario, rng) if scenario.is_filled else ())
+        self._sizes = tuple(host.capacity_bytes * scale_of(scenario) for host in hosts)
+        self._used_parts: list[float] = []
         accounts, operators, nodes = genesis_entries(hosts)
         entries = (*accounts, *genesis_accounts()), tuple(operators), tuple(nodes)
-        self.ledger = Ledger(new_genesis(f"decade-{seed}", Params(), *entries, rules=scenario.rules))
-        self.network = network = Network(scenario, self.ledger, Random(seed))  # noqa: S311 - replayable
+        self.ledger = Ledger(new_genesis(f"decade-{seed}", params_of(scenario), *entries, rules=scenario.rules))
+        self.network = network = Network(scenario, self.ledger, rng)
         self.operators, self.publishers = Operators(network, hosts), Publishers(network)
         self.repairs, self.keeping, self.health = Repairs(network), ShareKeeping(network), Health(network)
         self._outages = OutageRepairs(network)
@@ -67,7 +72,7 @@ class Decade:
         self._backup: Backup | None = None
         self._passed = 0  # a bit for each node that passed the last epoch's audit
         restored = scenario.epoch_of(events.LEDGER_RESTORED)
-        self._events: list[tuple[int, Callable[[], None]]] = [
+        self._events: list[tuple[int, Callable[[], object]]] = [
             (scenario.epoch_of(events.PUBLISHERS_GONE), self._publishers_go),
             (scenario.epoch_of(events.REGION_LOST), self.operators.lose_region),
             (scenario.epoch_of(events.WITNESSES_LOST), self.operators.lose_half_the_witnesses),
@@ -103,6 +108,8 @@ class Decade:
             tuple(self.operators.gains()),
             tuple(self.operators.fines()),
             network.money,
+            self._sizes,
+            tuple(self._used_parts),
         )
 
     def _step(self, epoch: int) -> None:
@@ -123,7 +130,7 @@ class Decade:
             self.publishers.put_funded()
         rounds, rest = divmod(epoch, self.scenario.round_epochs)
         if not rest:
-            self.publishers.put_for_a_term()
+            self.publishers.fill()
             self.operators.follow_market()
             if rounds % 4 == 0:
                 self.operators.collect_pay()
@@ -171,4 +178,6 @@ class Decade:
         health = self.health.take_spare_min(), self.health.spare_mean
         sample = Sample(self.network.epoch, *health, price, min(gains), median_low(gains), *self.publishers.funds())
         self.samples.append(sample)
+        if shown := quote(self.network):
+            self._used_parts.append(shown.used_bytes / shown.usable_bytes)
         self._on_sample(sample)

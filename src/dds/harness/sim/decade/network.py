@@ -9,16 +9,20 @@ from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from random import Random
+from typing import Final
 
 from dds.harness.sim.decade.scenario import Scenario
 from dds.harness.sim.ledger import Ledger
 from dds.harness.sim.upload_run import Violation
+from dds.ledger import rent
 from dds.ledger.events import Event
 from dds.ledger.machine import INTERNAL, TxResult
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import AnyBody, StripeRun, tx_name
 from dds.wire.rooms import Room
+
+CAPACITY_BYTES: Final = 1 << 40  # of equal disks
 
 
 @dataclass(slots=True, eq=False)
@@ -32,6 +36,7 @@ class Host:
     number: int = -1  # on the ledger
     is_online: bool = True
     is_dead: bool = False
+    capacity_bytes: int = CAPACITY_BYTES
 
 
 @dataclass(slots=True)
@@ -55,6 +60,10 @@ class Stored:
     @property
     def m(self) -> int:
         return self.stripes[0].m
+
+    @property
+    def share_bytes(self) -> int:
+        return rent.stripes_bytes(self.stripes, 0)
 
     def indices(self, *, online: bool = False) -> set[int]:
         return {index for host, index in self.shares if host.is_online or not online}

@@ -1,33 +1,33 @@
 """Honest operators and their nodes: outages, deaths and replacements, asks that follow the market, and collecting pay.
 
-An operator replaces a dead node, but never retires the dead one on the ledger.
+An operator replaces a dead node with one of the same size, but never retires the dead one on the ledger.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
 from dds.harness.sim.decade import scenario as rates
-from dds.harness.sim.decade.network import Host, Network
+from dds.harness.sim.decade.network import CAPACITY_BYTES, Host, Network
 from dds.harness.sim.decade.scenario import Scenario
 from dds.harness.sim.ledger import key_of
 from dds.ledger.genesis import GenesisAccount, GenesisNode, GenesisOperator
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, EARNINGS, NODES, NUMBERS, OPERATORS, number_key
 from dds.primitives.money import TOKEN
+from dds.protocol.ask_price import default_range, price_for
 from dds.wire.ledger import CONSENT_TAG, CollectPay, RegisterNode, ReportRollback, SetAsk
 
 BALANCE: Final = 1_000 * TOKEN
 BOND: Final = 2 * Params().bond_min
 POOL: Final = TOKEN
-CAPACITY_BYTES: Final = 1 << 40
 TERM_EPOCHS_MAX: Final = rates.LIFE_EPOCHS
 
 
-def first_hosts(scenario: Scenario) -> list[Host]:
+def first_hosts(scenario: Scenario, sizes: Sequence[int] = ()) -> list[Host]:
     operators = [key_of(f"operator {number}") for number in range(scenario.operators)]
     return [
         Host(
@@ -36,6 +36,7 @@ def first_hosts(scenario: Scenario) -> list[Host]:
             f"region-{at % rates.REGIONS}",
             at < min(rates.WITNESSES, len(operators)),
             at,
+            capacity_bytes=sizes[at] if sizes else CAPACITY_BYTES,
         )
         for at in range(scenario.nodes)
     ]
@@ -51,7 +52,7 @@ def genesis_entries(hosts: list[Host]) -> tuple[list[GenesisAccount], list[Genes
             roles=tuple(_roles(host)),
             region=host.region,
             subnet=_subnet(host),
-            capacity_bytes=CAPACITY_BYTES,
+            capacity_bytes=host.capacity_bytes,
             ask_price=Params().price_start,
             term_epochs_max=TERM_EPOCHS_MAX,
             pool=POOL,
@@ -129,6 +130,7 @@ class Operators:
 
     def _replace(self, dead: Host) -> None:
         host = Host(key_of(f"node {self._born}"), dead.operator, self._moved.get(dead.region, dead.region), dead.is_witness)
+        host.capacity_bytes = dead.capacity_bytes
         self._born += 1
         self._register(host)
         self._begin(host)
@@ -136,7 +138,7 @@ class Operators:
     def _register(self, host: Host) -> None:
         network, account = self.network, host.operator.public
         consent = host.key.sign_tagged(CONSENT_TAG, network.ledger.chain.network, account)
-        offer = CAPACITY_BYTES, account, self._ask(), TERM_EPOCHS_MAX, POOL
+        offer = host.capacity_bytes, account, self._ask(host, self._used_bytes()), TERM_EPOCHS_MAX, POOL
         network.send(host.operator, RegisterNode(host.key.public, consent, _roles(host), host.region, _subnet(host), *offer))
         found = network.ledger.find(NUMBERS, host.key.public)
         host.number = -1 if found is None else found.number
@@ -173,14 +175,24 @@ class Operators:
 
     # -- money --------------------------------------------------------------------------------------------------------------
 
-    def _ask(self) -> int:
+    def _used_bytes(self) -> dict[Host, int]:
+        nodes = {host: self.network.ledger.find(NODES, number_key(host.number)) for host in self.living if host.number >= 0}
+        return {host: node.promised_bytes for host, node in nodes.items() if node is not None}
+
+    def _ask(self, host: Host, used: dict[Host, int]) -> int:
+        """About the market's level if the node is as full as the network; the default range follows its free space."""
         network = self.network
-        return round(network.scenario.market_level(network.epoch) * (1 + network.rng.uniform(-1, 1) * rates.ASK_SPREAD))
+        level = round(network.scenario.market_level(network.epoch) * (1 + network.rng.uniform(-1, 1) * rates.ASK_SPREAD))
+        if not network.scenario.is_filled:
+            return level
+        lowest, highest = default_range(level, sum(used.values()), sum(each.capacity_bytes for each in used))
+        return price_for(lowest, highest, used.get(host, 0), host.capacity_bytes)
 
     def follow_market(self) -> None:
+        used = self._used_bytes()
         for host in self.living:
             if host.is_online and host.number >= 0:
-                self.network.send(host.key, SetAsk(host.number, self._ask(), CAPACITY_BYTES, TERM_EPOCHS_MAX))
+                self.network.send(host.key, SetAsk(host.number, self._ask(host, used), host.capacity_bytes, TERM_EPOCHS_MAX))
 
     def collect_pay(self) -> None:
         """Collect the nodes' pay. The frequency does not change the total."""

@@ -3,6 +3,7 @@ for one term.
 
 The owners of a site, a catalog and a bucket set a renewal budget, and a fourth publisher endows. All use the default geometry
 and price limit. The customer is the market's demand, without which prices do not fall, and shows whether puts still work.
+From rules 11 on it puts until a quote names a weaker geometry or needs the room for repair.
 Before rules 8 there are no budgets and no rooms: the owners fill escrows and raise their price limits, and every segment is
 10+6.
 """
@@ -16,8 +17,9 @@ from dds.client.stores.posts.choice import ROOM_BYTES as POSTS_LOG_BYTES
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.erasure.geometry import STANDARD, Geometry, contract_class, stored_bytes, stripe_shapes
 from dds.erasure.rooms import blank_segment
+from dds.harness.sim.decade.disks import quote
 from dds.harness.sim.decade.network import Network, Stored
-from dds.harness.sim.decade.scenario import MONTH_EPOCHS
+from dds.harness.sim.decade.scenario import LEDGER_RESTORED, MONTH_EPOCHS
 from dds.harness.sim.ledger import key_of
 from dds.harness.sim.rollback import register_held
 from dds.ledger import rent
@@ -25,7 +27,7 @@ from dds.ledger.genesis import GenesisAccount
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, RESERVATIONS, SEGMENTS, contract_id, reservation_id
 from dds.ledger.versions import Rules
-from dds.placement.sizing import DefaultClass, default_class
+from dds.placement.sizing import DefaultClass
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, TOKEN
@@ -89,13 +91,17 @@ class Publishers:
         self.network = network
         self._is_budgeted = network.scenario.rules >= Rules.V8
         self._wanted = _funded_parts(network.scenario.segments)  # puts that are still to be made
+        self._classes = {part: self._first_class(part) for part in {*self._wanted, Part(CUSTOMER)}}
         self._owned = [self._contract(part) for part in self._wanted if part.publisher in OWNERS]
         self._made = 0
 
+    def _first_class(self, part: Part) -> DefaultClass:
+        """The default on the first day."""
+        found = quote(self.network, object_bytes=0 if part.room else part.data_bytes) if self._is_budgeted else None
+        return DefaultClass(found.class_name, found.geometry) if found else DefaultClass("standard", STANDARD)
+
     def _class(self, part: Part) -> DefaultClass:
-        nodes = self.network.scenario.nodes
-        found = default_class(nodes, 0 if part.room else part.data_bytes) if self._is_budgeted else None
-        return found or DefaultClass("standard", STANDARD)
+        return self._classes[part]
 
     def _contract(self, part: Part) -> bytes:
         name, geometry = self._class(part)
@@ -143,9 +149,22 @@ class Publishers:
     def unstored(self) -> int:
         return len(self._wanted)
 
-    def put_for_a_term(self) -> None:
+    def put_for_a_term(self) -> bool:
         self._set_limit()
-        self._put(Part(CUSTOMER), self.network.epoch + self.network.scenario.term_epochs - OPEN_EPOCHS)
+        return self._put(Part(CUSTOMER), self.network.epoch + self.network.scenario.term_epochs - OPEN_EPOCHS)
+
+    def fill(self) -> None:
+        """The customer's puts of one round."""
+        scenario = self.network.scenario
+        if not scenario.is_filled:
+            self.put_for_a_term()
+            return
+        # Room remains for the put that the restore undoes, and for registering it again.
+        is_near_restore = abs(self.network.epoch - scenario.epoch_of(LEDGER_RESTORED)) <= scenario.term_epochs
+        geometry = self._class(Part(CUSTOMER)).geometry
+        while (found := quote(self.network, geometry.segment_bytes)) and found.fits and found.geometry == geometry:
+            if found.needs_repair_room or not self.put_for_a_term() or is_near_restore:
+                break
 
     def register_lost(self) -> None:
         """The customer learns of the restore, and registers what the ledger has lost without uploading it again."""
@@ -195,7 +214,7 @@ class Publishers:
 
     def _register(self, stored: Stored, contract: bytes) -> bool:
         network, key, width = self.network, KEYS[stored.publisher], stored.k + stored.m
-        if not network.send(key, Reserve(contract, 1, width, stored.m, rent.stripes_bytes(stored.stripes, 0))).ok:
+        if not network.send(key, Reserve(contract, 1, width, stored.m, stored.share_bytes)).ok:
             return False
         known = network.ledger.find(CONTRACTS, contract)
         assert known is not None

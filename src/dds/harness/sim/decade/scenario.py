@@ -13,6 +13,7 @@ from typing import Final
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import EPOCHS_PER_YEAR, Params
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.versions import Rules
 from dds.placement.sizing import STANDARD_NODES_MIN, default_class
 from dds.protocol._deaths import Conditions
 from dds.protocol.durability import waits_of
@@ -23,6 +24,8 @@ MONTH_EPOCHS: Final = 30 * DAY_EPOCHS
 
 NODES_PER_OPERATOR: Final = 4
 STORED_BYTES: Final = 10**12  # the simulated segments are a sample of so much
+DISK_SPREAD: Final = 100  # the largest disk is up to so many times the smallest
+FUNDED_PART: Final = 0.6  # of the space that leaves room for repair; the customer fills the rest
 REGIONS: Final = 6
 WITNESSES: Final = 12  # operators whose first node is a witness too
 LIFE_EPOCHS: Final = EPOCHS_PER_YEAR  # a node's mean lifetime; it dies without notice
@@ -54,10 +57,16 @@ class Scenario:
     link_bytes_per_s: int = 0  # a repair takes as long as such links need if the network stores STORED_BYTES; 0: no time
     life_epochs: int = LIFE_EPOCHS
     is_as_modelled: bool = False  # as protocol/_deaths.py assumes: no outage or disaster, and a replacement after a week
+    disks: tuple[float, ...] = ()  # the nodes' sizes in any unit; without them, the seed draws them
 
     @property
     def nodes(self) -> int:
         return self.node_count or self.operators * NODES_PER_OPERATOR
+
+    @property
+    def is_filled(self) -> bool:
+        """Whether the disks are unequal, and the customer fills them. Otherwise they are equal and nearly empty."""
+        return self.rules >= Rules.V11 and not self.is_as_modelled
 
     @property
     def has_spares(self) -> bool:
