@@ -253,7 +253,8 @@ class Reader:
             anchor = await self._anchor_stat(stat.content)
             needed = [] if anchor is None else [*needed, *anchor.segments]
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in needed]
-        nodes, subnets = len(self.network.storing_nodes()), map(live_by_subnet, needed)
+        nodes = min(map(self.network.lane_size, {each.class_name for each in needed}), default=0)
+        subnets = map(live_by_subnet, needed)
         speed = await self._measured_speed(held_bytes)
         nines = stated_nines(segments, params, nodes, subnets, held_bytes, speed)
         return replace(stat, nines=nines, measured_upload_bytes_per_s=speed)

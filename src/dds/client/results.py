@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, STANDARD
+from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, ARCHIVES, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
@@ -77,10 +77,10 @@ def noted_geometry(options: PutOptions) -> tuple[int | None, int | None]:
 
 
 def on_network(options: PutOptions, config: ClientConfig) -> PutOptions:
-    """Fill in this network's geometry for class archive, so that whoever continues the put need not know it."""
+    """Fill in class archive's fixed geometry, unless the put has one, so that whoever continues the put need not know it."""
     if options.class_name != ARCHIVE_CLASS or options.k is not None:
         return options
-    k, m = ARCHIVES[config.archive]
+    k, m = ARCHIVES.get(config.archive, ARCHIVE)
     return replace(options, k=k, m=m)
 
 

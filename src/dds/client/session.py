@@ -25,11 +25,12 @@ from dds.client.resources import open_session
 from dds.client.results import ContentStat as ContentStat
 from dds.client.results import Entry as Entry
 from dds.client.results import GetResult as GetResult
-from dds.client.results import HomeStat, Progress, PutOptions, on_network
+from dds.client.results import HomeStat, Progress, PutOptions
 from dds.client.results import PutResult as PutResult
+from dds.client.results import on_network as on_network
 from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.writer import ContentWriter
-from dds.erasure.geometry import class_geometry
+from dds.erasure.geometry import ARCHIVES, class_geometry
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance
@@ -71,7 +72,8 @@ class ClientSession(ContentWriter):
         """Return each object's class, its read count and its recommended class."""
         from dds.client.maintenance.tiering.status import TierReporter
 
-        reporter = TierReporter(self.network, self._catalog, self._home.client_config().archive_after_days)
+        config = self._home.client_config()
+        reporter = TierReporter(self.network, self._catalog, config.archive_after_days, ARCHIVES.get(config.archive))
         return [row async for row in reporter.all()]
 
     @upkeep
@@ -99,6 +101,7 @@ class ClientSession(ContentWriter):
         from dds.client.maintenance.tiering.move import Move, Target
         from dds.client.objects.home_terms import load_terms
         from dds.client.payment.put_payment import PutPayment
+        from dds.client.write.archive_choice import archive_options
 
         self._catalog.check_writable()
         await self.network.keep_current()
@@ -111,7 +114,7 @@ class ClientSession(ContentWriter):
                 hint="only its publisher can move it; list this home's content with: dds tier status",
             )
         config, key = self._home.client_config(), self.network.key
-        options = on_network(PutOptions(class_name=class_name, k=k, m=m), config)
+        options = await archive_options(PutOptions(class_name=class_name, k=k, m=m), self.network, config, note.size_bytes)
         target, address = Target(class_name, class_geometry(class_name, options.k, options.m)), config.ledger
         with quoted(confirm, may_pay_for_reads=True) as limiting:
             payment = needed = None

@@ -297,7 +297,8 @@ class ContentWriter(Reader):
 
         config = self._home.client_config()
         ledger = self.network.ledger(config.ledger_access)
-        return AutoTiering(self.network, self._catalog, ledger, ARCHIVES[config.archive], config.archive_after_days, progress)
+        archive = ARCHIVES.get(config.archive)
+        return AutoTiering(self.network, self._catalog, ledger, archive, config.archive_after_days, progress)
 
     async def post(self, name: str, data: bytes, options: PutOptions, confirm: Confirm = accept) -> PutResult | None:
         """Like `put` of a file with this name, from memory, if this session has the log of posts open and the log takes it.

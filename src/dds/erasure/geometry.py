@@ -50,7 +50,7 @@ class Geometry(NamedTuple):
 STANDARD: Final = Geometry(10, 6)
 HOT: Final = Geometry(10, 10)
 ARCHIVE: Final = Geometry(16, 16)
-ARCHIVE_SMALL: Final = Geometry(6, 6)  # for networks with fewer than 32 archive nodes, such as devnets
+ARCHIVE_SMALL: Final = Geometry(6, 6)  # for fewer than 32 archive nodes before rules 11, or without a ledger
 SMALL_GEOMETRIES: Final = tuple(  # weakest first; placement/sizing.py says which are defaults now
     Geometry(*each) for each in ((1, 2), (2, 2), (3, 3), (2, 3), (4, 4), (2, 4), (5, 5), (4, 5), (3, 5), (8, 6), (6, 6))
 )
@@ -71,6 +71,10 @@ SIZED_CLASSES: Final = {  # chosen by the network's disks
     WIDE_CLASS: (WIDE_SHORT, *WIDE_LADDER, *HEAVY_WIDE),
 }
 ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # by their names in a network's configuration
+ARCHIVE_NARROWEST: Final = Geometry(2, 4)
+ARCHIVE_GEOMETRIES: Final = tuple(  # from rules 11 on, the archive nodes' disks choose among these
+    each for each in (STANDARD, *SIZED_CLASSES[SMALL_CLASS], *SIZED_CLASSES[WIDE_CLASS]) if each.m >= ARCHIVE_NARROWEST.m
+)
 
 
 def custom_geometry(k: int, m: int) -> Geometry:
@@ -108,7 +112,7 @@ def default_contracts() -> list[str]:
 
 
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:
-    """The geometry of a storage class. `k` and `m` apply to "custom", "small", "wide" and "archive", which has two variants.
+    """The geometry of a storage class. `k` and `m` apply to "custom", "small", "wide" and "archive".
 
     Raises:
         InputError: an unknown class, or k and m are not allowed for it or out of bounds.
@@ -119,8 +123,8 @@ def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geo
         return custom_geometry(k, m)
     if k and m and (k, m) in SIZED_CLASSES.get(name, ()):
         return Geometry(k, m)
-    if name == ARCHIVE_CLASS and (k, m) in ARCHIVES.values():
-        return Geometry(*ARCHIVES[f"{k}+{m}"])
+    if k and m and name == ARCHIVE_CLASS and (k, m) in ARCHIVE_GEOMETRIES:
+        return Geometry(k, m)
     if k is not None or m is not None:
         raise InputError(f"class {name} has a fixed k and m", hint="use class custom to choose them")
     if name not in CLASSES:

@@ -49,6 +49,7 @@ from dds.ledger.turns import losers, repairer
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import Offered, read_offered
+from dds.ledger_client.lanes import read_lanes
 from dds.ledger_client.own_copy import lagging
 from dds.node.keep._narrow_rooms import NarrowRooms, may_be_narrow
 from dds.node.keep.garbage_collector import GarbageCollector
@@ -59,6 +60,7 @@ from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.placement.roles import ASN
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.protocol.archive import Lanes, is_archiving
 from dds.protocol.space import Widening
 from dds.protocol.tiering import wants_move
 from dds.runtime.logs import event
@@ -83,6 +85,7 @@ class NodeTiering(Part):
         self.due: dict[SegmentID, None] = {}  # segments for this node to move, oldest first
         self._attempts = Counter[bytes]()  # by lease
         self._offered: tuple[int, Offered] | None = None  # the established nodes, with the epoch
+        self._lanes: tuple[int, Lanes | None] = -1, None  # with the epoch in which they were read
         self._rooms, self._is_in_place = NarrowRooms(ledger), False
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
@@ -139,6 +142,7 @@ class NodeTiering(Part):
         }
         agreed = {each for each, entry in heard.items() if _is_agreed(entry, chain.epoch)}
         free = await self._free({each: heard[each] for each in wanted | agreed}, chain, params)
+        free -= await self._weakened({each: heard[each] for each in free}, chain.epoch)
         for segment_id in agreed & free:
             if len(self.due) < WAITING_MAX and await self._is_ours(segment_id, heard[segment_id], chain.epoch, params):
                 self.due[segment_id] = None
@@ -198,6 +202,13 @@ class NodeTiering(Part):
                 entries[each], consent, contracts[consent.contract], budgets[consent.contract, consent.widens], chain, params
             )
         }
+
+    async def _weakened(self, entries: Mapping[SegmentID, Segment], epoch: int) -> set[SegmentID]:
+        """Return the segments that would have fewer nines in the archive. The lanes may have changed since the consent."""
+        if epoch != self._lanes[0] and any(map(is_archiving, entries.values())):
+            self._lanes = epoch, await read_lanes(self._ledger)
+        lanes = self._lanes[1]
+        return {each for each, entry in entries.items() if lanes is not None and lanes.consent_obstacle(entry)}
 
     async def _is_ours(self, segment_id: SegmentID, entry: Segment, epoch: int, params: Params) -> bool:
         own, last = self._node.key.public, None if entry.tiering is None else entry.tiering.lease

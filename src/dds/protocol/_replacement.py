@@ -8,7 +8,16 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
-from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CLASSES, SIZED_CLASSES, STANDARD, Geometry, contract_class
+from dds.erasure.geometry import (
+    ARCHIVE_CLASS,
+    ARCHIVE_GEOMETRIES,
+    ARCHIVE_SMALL,
+    CLASSES,
+    SIZED_CLASSES,
+    STANDARD,
+    Geometry,
+    contract_class,
+)
 from dds.ledger.records import Course, Segment, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
@@ -45,7 +54,7 @@ def form_of(books: LedgerSnapshot, entry: Segment, class_name: str) -> Form:
 
 def stored_geometry(class_name: str, first: StripeRun, usual: Sequence[Geometry]) -> Geometry:
     """Very little data is stored as copies, which do not show the k of their class."""
-    classes = {name: [each] for name, each in CLASSES.items()} | {ARCHIVE_CLASS: list(ARCHIVES.values())}
+    classes = {name: [each] for name, each in CLASSES.items()} | {ARCHIVE_CLASS: [ARCHIVE_SMALL, *ARCHIVE_GEOMETRIES]}
     known = SIZED_CLASSES.get(class_name) or classes.get(class_name) or usual
     return next((each for each in known if each.m == first.m and first.k == 1), Geometry(first.k, first.m))
 

@@ -38,6 +38,7 @@ class Wish:
     held_bytes: int = 0  # by each node, beside this content
     link_bytes_per_s: int = LINK_BYTES_PER_S
     is_link_measured: bool = False  # otherwise it is assumed
+    archive_waits: Waits | None = None  # among the archive nodes; None: `waits`
 
     def conditions(self, geometry: Geometry) -> Conditions:
         nodes = max(self.waits.network_nodes or NETWORK_NODES_MAX, geometry.n)
@@ -83,6 +84,8 @@ def options(wish: Wish, archive: Geometry = ARCHIVE) -> list[Option]:
 
 
 def option(wish: Wish, class_name: str, geometry: Geometry) -> Option:
+    if class_name == ARCHIVE_CLASS and wish.archive_waits is not None:
+        wish = replace(wish, waits=wish.archive_waits)
     segments, given = -(-wish.size_bytes // geometry.segment_bytes), wish.conditions(geometry)
     loss = -math.expm1(-losses_per_year({geometry: segments}, given) * wish.years)
     return Option(

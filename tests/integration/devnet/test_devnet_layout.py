@@ -259,7 +259,7 @@ def test_status_lists_every_parameter_that_differs_from_production(devnet: Devne
     listed = json.loads(capsys.readouterr().out)["parameters"]
     assert {"scope": "ledger", "name": "down_epochs", "value": 4, "production": 24, "nodes": []} in listed
     assert {"scope": "node", "name": "read_price", "value": 7, "production": 1_862, "nodes": ["node-01"]} in listed
-    assert {"scope": "home", "name": "archive", "value": "6+6", "production": "16+16", "nodes": []} in listed
+    assert {"scope": "home", "name": "accept_quotes", "value": True, "production": False, "nodes": []} in listed
 
     assert run(command) == 0
     lines = capsys.readouterr().out.splitlines()

@@ -87,7 +87,8 @@ def test_classes_and_numbers_must_fit_together() -> None:
         ("custom", None, 2),
         ("custom", 4, None),
         ("standard", 10, 6),
-        ("archive", 10, 6),
+        ("archive", 2, 3),
+        ("archive", 11, 6),
         ("", None, None),
     ):
         with pytest.raises(InputError):

@@ -307,6 +307,12 @@ class Network:
         directory = self._directory
         return [*directory.with_role(STORAGE_ROLES), *(node for node in directory.bootstrap if node not in self._nodes)]
 
+    def lane_size(self, class_name: str) -> int:
+        """Count the storing nodes, except those that could not replace a holder of this class."""
+        others = set(self._directory.with_role(STORAGE_ROLES))
+        others.difference_update(self._directory.with_role(frozenset((storage_role(class_name),))))
+        return len(self.storing_nodes()) - len(others)
+
     @property
     def is_small(self) -> bool:
         return len(self.storing_nodes()) <= SMALL_NETWORK_NODES_MAX

@@ -29,7 +29,7 @@ async def follow_move(network: Network, catalog: Catalog, ledger: LedgerClient, 
     """
     cached = await asyncio.to_thread(catalog.segment, segment_id)
     known = None if cached is None else open_segment(cached.encoding_raw, segment_id, network.name)
-    if cached is None or known is None or known.record.root() == entry.segment_root:
+    if cached is None or known is None or sha256(known.record.encode()) == entry.encoding_hash:
         return False
     if any(each.state == Holding.FREED for each in entry.assignments):
         return False

@@ -34,6 +34,7 @@ from dds.ledger.records import Segment as LedgerSegment
 from dds.ledger.records import room_of
 from dds.primitives.cid import CID, DAG_PB, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError
+from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
 from dds.protocol.repair.policy import live_count
 from dds.runtime.tasks import gather_all
@@ -136,6 +137,7 @@ class ContentStatistics:
     cached: KnownSegment | None = field(default=None, kw_only=True)  # None: fetch every index, however many
     _entries: dict[SegmentID, LedgerSegment] = field(default_factory=dict, init=False)  # of a large object
     _census: dict[SegmentID, SegmentStat] = field(default_factory=dict, init=False)
+    _hashes: dict[SegmentID, bytes] = field(default_factory=dict, init=False)  # of the records whose holders were asked
 
     async def run(self) -> ContentStat:
         """Raises NotFoundError, NotEnoughFragments or FormatError if this manifest is unusable."""
@@ -198,7 +200,7 @@ class ContentStatistics:
         except DDSError as error:
             return replace(stat, findings=[*stat.findings, f"cannot determine who pays for it: {error.message}"])
         pairs = () if self._is_repeated or stat.class_name == LOGGED_CLASS else zip(stat.segments, paid, strict=True)
-        if moved := [each.segment for each, entry in pairs if entry is not None and len(entry.assignments) != each.n]:
+        if moved := [each.segment for each, entry in pairs if entry is not None and self._has_moved(each, entry)]:
             with suppress(DDSError):
                 for segment_id in moved:
                     await self.blocks.avoid(rows[segment_id])
@@ -212,6 +214,11 @@ class ContentStatistics:
         if len(paid) == 1 and (room := room_of(paid[0])) is not None:
             stat = replace(stat, room=room.kind, room_bytes=room.log_bytes or None)
         return replace(stat, segments=segments, shared_bytes=sum(known) if len(known) == len(segments) else None)
+
+    def _has_moved(self, stat: SegmentStat, entry: LedgerSegment) -> bool:
+        """A move between the lanes may keep the geometry."""
+        is_other = self._hashes.get(stat.segment, entry.encoding_hash) != entry.encoding_hash
+        return len(entry.assignments) != stat.n or (is_other and entry.former is not None and entry.room is None)
 
     def _with_sponsors(self, segment: SegmentStat, entry: LedgerSegment) -> SegmentStat:
         shares = self.shares[segment.segment]
@@ -248,6 +255,7 @@ class ContentStatistics:
                 segment.entries = None
         if (manifest := self.blocks.found.manifest).class_name == LOGGED_CLASS:
             return segment, await _post_stat(self.network, manifest.content, segment)
+        self._hashes[row.segment_id] = sha256(segment.record.encode())
         if counted is not None and segment.record.root() == self._entries[row.segment_id].segment_root:
             return segment, replace(counted, class_name=segment.record.class_name)
         return segment, await segment_stat(self.network, segment)

@@ -594,6 +594,6 @@ class Put:
             parity=losses,
             fatal_losses=fatal_losses(zip((each.k for each in shapes), places, strict=True)),
             unread_files=self.unread.files,
-            nines=stated_nines(health, params, len(self.network.storing_nodes()), subnets, held_bytes),
+            nines=stated_nines(health, params, self.network.lane_size(self.options.class_name), subnets, held_bytes),
         )
         return with_changes(result, self._built)

@@ -24,10 +24,11 @@ from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, Declined, accept
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts
-from dds.client.results import Progress, PutOptions, PutResult, on_network
+from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.anchor_source import Filler, has_rooms
+from dds.client.write.archive_choice import choose_with_archive
 from dds.client.write.changing_source import with_changes
-from dds.client.write.class_choice import Choice, Explanation, choose_class, explain_put, fit_network, narrow, widen
+from dds.client.write.class_choice import Choice, Explanation, explain_put, fit_network, narrow, widen
 from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
 from dds.client.write.inherited_term import inherited_term_notes
 from dds.client.write.job import job_of
@@ -46,7 +47,6 @@ from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.private import Keys
 from dds.erasure.geometry import (
     ARCHIVE_CLASS,
-    ARCHIVES,
     SMALL_CLASS,
     STANDARD,
     WIDE_CLASS,
@@ -544,9 +544,8 @@ class Storing:
         policy = load_policy(self._home)
         policy = policy if with_rules else replace(policy, rules=())
         config = self._home.client_config()
-        has_archive = len(self.network.candidates(ARCHIVE_CLASS)) >= ARCHIVES[config.archive].n
-        choice = await choose_class(source, options, policy, has_archive=has_archive)
-        choice = replace(choice, options=on_network(choice.options, config))
+        with surviving_outages(), self._watching_size(options):
+            choice = await choose_with_archive(source, options, policy, self.network, config, self._counts)
         data_bytes = choice.facts.size_bytes if data_bytes is None else data_bytes
         if not (config.ledger and counting):  # without a registry, a small network cannot be told from an outage
             known = len(self.network.candidates(FALLBACK_CLASS))

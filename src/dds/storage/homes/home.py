@@ -118,7 +118,7 @@ class ClientConfig:
     simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
     iroh: bool = False  # reach nodes that cannot be dialled over iroh
     iroh_relays: Relays = ()
-    archive: Literal["16+16", "6+6"] = "16+16"  # the geometry of class archive on this network
+    archive: Literal["auto", "16+16", "6+6"] = "auto"  # of class archive; auto: by the archive nodes, from rules 11 on
     lan: bool = False  # discover nodes on the local network, without a bootstrap node
     lan_host: LanHost = ""  # the address of the interface to search on; empty: all
     ack: Literal["all", "fast", "local"] = "all"  # the default of `dds put --ack`

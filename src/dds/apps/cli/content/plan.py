@@ -29,7 +29,7 @@ NINES_MIN: Final = 0.1
 NINES_MOST: Final = 50  # a larger number is meant as a percentage
 NINES_SHOWN_MAX: Final = 20  # no model is accurate beyond this
 NINES_HINT: Final = "a number of nines such as 11, or for example 99.999%"
-NODES_DEFAULT: Final = 32  # the width of class archive
+NODES_DEFAULT: Final = 32  # the width of class archive without a ledger
 NETWORK_NODES_DEFAULT: Final = 100  # assumed if there is no ledger to count them
 REGIONS_MAX: Final = 1_000
 NODES_LOOKED_AT_MAX: Final = 512  # ledger entries read: enough to tell whether a segment fits
@@ -91,18 +91,18 @@ def plan(
     years = _span_ms("--for", span, "y") / YEAR_MS
     life_years = _span_ms("--node-life", node_life, "y") / YEAR_MS
     repair_days = _span_ms("--repair-within", repair_within, "d") / DAY_MS
-    market = _market(session)
-    most, archive_most = NODES_DEFAULT if nodes is None else nodes, None
+    market = _market(session, wanted)
+    most = NODES_DEFAULT if nodes is None else nodes
     if nodes is None and not isinstance(market, str):
-        most, archive_most = (min(NODES_DEFAULT, market.sellers[role]) for role in ("ssn", "asn"))
+        most = min(NODES_DEFAULT, market.sellers["ssn"])
     waits = (
         waits_of(Params(), nodes or NETWORK_NODES_DEFAULT)
         if isinstance(market, str)
-        else waits_of(market.params, nodes or market.nodes)
+        else waits_of(market.params, nodes or market.sellers["ssn"] or market.nodes)
     )
     network_nodes = nodes or (NETWORK_NODES_DEFAULT if isinstance(market, str) else market.sellers["ssn"])
     held_bytes = session.size(held) if held is not None else 0 if isinstance(market, str) else market.held_bytes
-    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, archive_most, waits, held_bytes)
+    wish = Wish(wanted, years, sure, life_years, repair_days, regions, most, None, waits, held_bytes)
     if link is not None:
         wish = replace(wish, link_bytes_per_s=_parse_link(link))
     elif not isinstance(market, str) and (measured := _measured_link(session, market.held_bytes)):
@@ -112,7 +112,11 @@ def plan(
     usual = None if laid_out is None else class_of(laid_out.usual if real is None else laid_out.fitting)
     if usual is not None and not isinstance(market, str):
         wish = replace(wish, nodes_max=max(most, usual.geometry.n))
-    found, default = options(wish, _archive(session)), None if usual is None else option(wish, *usual)
+    archive = (None if isinstance(market, str) else market.archive) or _archive(session)
+    if not isinstance(market, str) and nodes is None:  # only archive nodes hold that class, or replace its holders
+        sellers = market.sellers["asn"]
+        wish = replace(wish, archive_nodes_max=sellers, archive_waits=waits_of(market.params, max(sellers, archive.n)))
+    found, default = options(wish, archive), None if usual is None else option(wish, *usual)
     if default is not None and default.class_name in SIZED_CLASSES and _fits(default, wish):
         found.append(default)
     prices = [None if isinstance(market, str) else _month(each, wanted, market) for each in found]
@@ -186,11 +190,11 @@ def _span_ms(name: str, text: str, unit: str) -> int:
 
 
 def _archive(session: Session) -> Geometry:
-    """Return the geometry of class archive on the home's network."""
+    """Return the geometry of class archive, without a ledger."""
     from dds.erasure.geometry import ARCHIVE, ARCHIVES
 
     try:
-        return ARCHIVES[session.open_home().client_config().archive]
+        return ARCHIVES.get(session.open_home().client_config().archive, ARCHIVE)
     except ConfigError:
         return ARCHIVE  # the home has no network
 
@@ -203,9 +207,10 @@ class Market:
     nodes: int = NETWORK_NODES_DEFAULT  # all of them
     held_bytes: int = 0  # by each, on average
     offered: Offered | None = None  # the storage nodes' disks
+    archive: Geometry | None = None
 
 
-def _market(session: Session) -> Market | str:
+def _market(session: Session, data_bytes: int) -> Market | str:
     """Read the current prices from the home's ledger, or the reason why they are unavailable."""
     import asyncio
 
@@ -213,6 +218,7 @@ def _market(session: Session) -> Market | str:
     from dds.apps.cli.money.market import offers_among
     from dds.ledger.records import NODES, number_key
     from dds.ledger_client.disks import read_offered
+    from dds.ledger_client.lanes import read_archive
 
     async def work(desk: LedgerSession) -> Market:
         async with asyncio.timeout(PRICE_WAIT_S):
@@ -227,6 +233,7 @@ def _market(session: Session) -> Market | str:
                 len(offers),
                 held_bytes,
                 await read_offered(desk.client, enough=NODES_LOOKED_AT_MAX),
+                await read_archive(desk.client, session.open_home().client_config().archive, data_bytes),
             )
 
     try:

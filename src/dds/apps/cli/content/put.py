@@ -76,7 +76,8 @@ def put(
         typer.Option(
             "--class",
             help="Storage class. auto: chosen by 'dds policy show', and fitted to the network's size. "
-            "standard: any 10 of 16 fragments restore the data. hot: 10 of 20. archive: 16 of 32. custom: set "
+            "standard: any 10 of 16 fragments restore the data. hot: 10 of 20. archive: on archive nodes, "
+            "at a lower price. custom: set "
             "by -k and -m.",
         ),
     ] = "auto",

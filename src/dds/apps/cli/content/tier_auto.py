@@ -109,9 +109,12 @@ def auto(
         "boosted": [cid_text(content) for content in boosts.boosted],
         "not_boosted": [{"content": cid_text(content), "reason": reason} for content, reason in boosts.left.items()],
         "read_bytes": done.read_bytes,
+        "waits_for": done.waits_for,
         "budget": None if now is None else fields(now),
     }
     session.result(data, f"automatic tiering is on for {counted(len(done.allowed), 'object')}")
+    if done.waits_for:
+        session.say(f"some of it waits for more archive nodes: {done.waits_for}")
     for content in boosts.boosted:
         session.say(f"{cid_text(content)} is popular: its holders keep it with more parity")
     for content, reason in boosts.left.items():

@@ -142,18 +142,20 @@ def open_contract(
     The term defaults to 30 days. Without --price-max, only the market's ceiling limits the price; before rules 11, the limit is
     twice the current price.
     """
-    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, class_geometry, contract_class
+    from dds.erasure.geometry import ARCHIVE_CLASS, class_geometry, contract_class
     from dds.ledger.price_limit import default_limit
     from dds.ledger.records import UPGRADE, Upgrade, contract_id
+    from dds.ledger_client.lanes import read_archive
     from dds.placement.roles import storage_role
     from dds.storage.client_state.standing_terms import StandingTerms
     from dds.wire.ledger import OpenContract, SetContract
 
-    if class_name == ARCHIVE_CLASS and k is None and m is None:
-        k, m = ARCHIVES[session.open_home().client_config().archive]
-    geometry, units = class_geometry(class_name, k, m), parse_tokens(deposit)
+    named, units = class_geometry(class_name, k, m), parse_tokens(deposit)
 
     async def work(desk: LedgerSession) -> None:
+        geometry = named
+        if class_name == ARCHIVE_CLASS and k is None:
+            geometry = await read_archive(desk.client, session.open_home().client_config().archive)
         params, chain = await desk.params(), await desk.chain()
         epochs = parse_span(term or "30d", params)
         rules = (await desk.client.find(UPGRADE) or Upgrade()).version

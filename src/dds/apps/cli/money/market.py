@@ -145,13 +145,12 @@ def quote(
     ] = None,
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
-    from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES, CUSTOM_CLASS, class_geometry
+    from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, class_geometry
     from dds.ledger_client.disks import read_offered
+    from dds.ledger_client.lanes import read_archive
     from dds.protocol.space import layout
 
     name = class_name or (CUSTOM_CLASS if k is not None or m is not None else "standard")
-    if name == ARCHIVE_CLASS and k is None and m is None:
-        k, m = ARCHIVES[session.open_home().client_config().archive]
     geometry, wanted = class_geometry(name, k, m), session.size(size)
     if not 0 < wanted <= QUOTE_BYTES_MAX:
         raise InputError(f"SIZE must be between 1 byte and {human_bytes(QUOTE_BYTES_MAX)}")
@@ -161,6 +160,8 @@ def quote(
     async def work(desk: LedgerSession) -> tuple[Estimate, Params]:
         chain, params = await desk.chain(), await desk.params()
         chosen = name, geometry
+        if name == ARCHIVE_CLASS and k is None:
+            chosen = name, await read_archive(desk.client, session.open_home().client_config().archive, wanted)
         if class_name is None and name != CUSTOM_CLASS:
             disks, _, rules, _ = await read_offered(desk.client)
             if (default := layout(disks, wanted, rules=rules, object_bytes=wanted)) is not None:

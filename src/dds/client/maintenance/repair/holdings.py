@@ -136,10 +136,12 @@ class _Answers:
         """Return the holders of one encoding. A node with several encodings must prove that its indices belong to this one."""
         segment = self.encodings[encoding_hash]
         found = Holdings(segment.record, segment.encoding, silent=set(self.silent), asked=len(self.asked))
+        # A move between the lanes may keep the fragments, and a node that held them before keeps its earlier record.
+        alike = {each for each, other in self.encodings.items() if other.record.root() == segment.record.root()}
         named = [
-            (index, node, len(hashes) > 1)
+            (index, node, len(hashes) > 1 or encoding_hash not in hashes)
             for node, (hashes, indices) in self._said.items()
-            if encoding_hash in hashes
+            if not alike.isdisjoint(hashes)
             for index in dict.fromkeys(indices)
             if 0 <= index < segment.record.width
         ]

@@ -20,16 +20,18 @@ from dds.client.replicated.heads.anchors import is_anchor
 from dds.client.results import Progress
 from dds.client.transfer.restripe import restripe
 from dds.client.write.widening import named_encoding
-from dds.erasure.geometry import ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
+from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
 from dds.ledger import tiering
 from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment, Tiering
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
-from dds.placement.roles import ASN
+from dds.ledger_client.lanes import read_lanes
+from dds.placement.roles import ASN, SSN
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION
+from dds.protocol.archive import Lanes, class_in, geometry_of
 from dds.protocol.popularity import DAY_MS
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.tiering import ARCHIVED_BYTES_MIN, patience
@@ -41,6 +43,8 @@ ARCHIVE_RENT_PPM: Final = MILLION  # unless the publisher says otherwise, archiv
 NO_WAIT: Final = "no policy rule or archive_after_days archives it; pass --after"
 AUTOMATIC: Final = "it moves to the archive and back automatically"
 SHARED: Final = "it shares a segment with another object that is not to be archived"
+NOT_YET: Final = "the archive cannot take it yet"
+FEWER_NINES: Final = "it would have fewer nines on the {} nodes"
 
 
 @dataclass(slots=True)
@@ -51,16 +55,19 @@ class Consents:
     left: dict[CID, str] = field(default_factory=dict)  # the others, with the reason
     failed: dict[CID, DDSError] = field(default_factory=dict)  # may succeed later
     read_bytes: int = 0
+    waits_for: str = ""  # why the archive cannot take some segment with a new consent yet
 
 
 @dataclass(frozen=True, slots=True)
 class AutoTiering:
-    """A home's automatic tiering. `archive`: that class's geometry. `home_days`: `archive_after_days` in config.toml."""
+    """A home's automatic tiering. `archive`: that class's geometry, if config.toml fixes one. `home_days`: its
+    `archive_after_days`.
+    """
 
     network: Network
     catalog: Catalog
     ledger: LedgerClient
-    archive: Geometry
+    archive: Geometry | None
     home_days: int
     progress: Callable[[Progress], None] = lambda progress: None
 
@@ -101,15 +108,16 @@ class AutoTiering:
         waits = {content: -(-each * DAY_MS // books.params.epoch_ms) for content, each in days.items()}
         waits |= {} if after_epochs is None else dict.fromkeys(chosen, after_epochs)
         done, outcomes = Consents(), dict[SegmentID, str | DDSError]()
+        lanes = await read_lanes(self.ledger) if consented or any(waits.values()) else None
         for segment_id in segments:
             wanted = [waits[user] for user in users[segment_id]]
             try:
                 if segment_id in consented and (after_epochs is None or not all(wanted)):
-                    outcomes[segment_id] = ""
+                    outcomes[segment_id] = await self._refresh(segment_id, books, lanes, done)
                 elif not all(wanted):
                     outcomes[segment_id] = SHARED
                 else:
-                    outcomes[segment_id] = await self._allow(segment_id, books, max(wanted), done)
+                    outcomes[segment_id] = await self._allow(segment_id, books, lanes, max(wanted), done)
             except DDSError as error:
                 outcomes[segment_id] = error
         for content in chosen:
@@ -126,9 +134,17 @@ class AutoTiering:
                 raise InputError("it is in the log of small objects; 'dds tier auto' packs and includes it")
             done = await self.allow([content])
             why = done.failed[content].message if done.failed else done.left.get(content, "")
+            if not why and done.waits_for:
+                return [AUTOMATIC, f"{NOT_YET}: {done.waits_for}"]
         except DDSError as error:
             why = error.message
         return [] if why == NO_WAIT else [f"not under automatic tiering: {why}" if why else AUTOMATIC]
+
+    @upkeep
+    async def allow_again(self, segment_id: SegmentID, after_epochs: int) -> str:
+        """Restore the consent of a segment that this home has re-encoded. Returns the reason if that is impossible."""
+        books = await read_books(self.ledger, self.network.key.public, [segment_id])
+        return await self._allow(segment_id, books, await read_lanes(self.ledger), after_epochs, Consents())
 
     async def forbid(self, contents: Collection[CID] = ()) -> int:
         """Withdraw the consent for these objects, or for all. Returns the number of segments that had one."""
@@ -171,7 +187,37 @@ class AutoTiering:
             for content, note in notes.items()
         }
 
-    async def _allow(self, segment_id: SegmentID, books: LedgerSnapshot, after_epochs: int, done: Consents) -> str:
+    async def _refresh(self, segment_id: SegmentID, books: LedgerSnapshot, lanes: Lanes | None, done: Consents) -> str:
+        """Keep a segment's consent and its wait, with another archive encoding if the one that it names is of no use."""
+        entry = books.segments[segment_id]
+        if entry is None or entry.tiering is None or not self._is_outdated(entry, entry.tiering, lanes):
+            return ""
+        return await self._allow(segment_id, books, lanes, entry.tiering.after_epochs, done)
+
+    def _is_outdated(self, entry: Segment, consent: Tiering, lanes: Lanes | None) -> bool:
+        """Whether the archive cannot take the encoding that the consent names, but could take another."""
+        if lanes is None or entry.role == ASN or consent.boost_until:
+            return False
+        present = geometry_of(entry.stripes)
+        if not lanes.obstacle(present, geometry_of(consent.other.stripes)):
+            return False
+        other = self.archive or lanes.target(present, tiering.data_bytes(entry.stripes))
+        return other is not None and not lanes.obstacle(present, other)
+
+    def _other(self, entry: Segment, lanes: Lanes | None) -> tuple[str, Geometry] | str:
+        """Choose the class and geometry in the other lane, or explain why there is none."""
+        if lanes is None:
+            return ("standard", STANDARD) if entry.role == ASN else (ARCHIVE_CLASS, self.archive or ARCHIVE)
+        present, data_bytes = geometry_of(entry.stripes), tiering.data_bytes(entry.stripes)
+        if entry.role == ASN:
+            back = lanes.target(present, data_bytes, SSN)
+            return FEWER_NINES.format("storage") if back is None else (class_in(SSN, back), back)
+        other = self.archive or lanes.target(present, data_bytes) or lanes.later_target(present, data_bytes)
+        return FEWER_NINES.format("archive") if other is None else (ARCHIVE_CLASS, other)
+
+    async def _allow(
+        self, segment_id: SegmentID, books: LedgerSnapshot, lanes: Lanes | None, after_epochs: int, done: Consents
+    ) -> str:
         """Give consent for one segment. Returns the reason if that is impossible, otherwise an empty string."""
         entry = books.segments[segment_id]
         own = [each.contract for each in entry.sponsors if each.contract in books.contracts] if entry is not None else []
@@ -181,13 +227,16 @@ class AutoTiering:
             return obstacle.message
         if entry.tiering is not None and entry.tiering.boost_until:
             return "" if entry.tiering.after_epochs == after_epochs else "it is boosted; run this again when that has ended"
-        if entry.tiering is not None and not entry.tiering.widens and entry.tiering.contract == own[0]:
-            if entry.tiering.after_epochs == after_epochs:
+        before = own_consent(entry, books)
+        if before is not None and before.contract == own[0] and not self._is_outdated(entry, before, lanes):
+            if before.after_epochs == after_epochs:
                 return ""
-            present, other = entry.tiering.present, entry.tiering.other
+            present, other = before.present, before.other
         else:
+            if isinstance(chosen := self._other(entry, lanes), str):
+                return chosen
+            class_name, geometry = chosen
             stored = await open_stored(self.network, self.ledger, segment_id)
-            class_name, geometry = ("standard", STANDARD) if entry.role == ASN else (ARCHIVE_CLASS, self.archive)
             if why := _unfit(stored.record, geometry):
                 return why
             moved = await restripe(stored, class_name, geometry)
@@ -195,6 +244,8 @@ class AutoTiering:
             done.read_bytes += stored.record.data_bytes
             self.progress(Progress("reading", done.read_bytes, None))
         await self.ledger.submit(self.network.key, AllowMoves(own[0], segment_id, present, other, after_epochs))
+        if lanes is not None and entry.role == SSN:
+            done.waits_for = done.waits_for or lanes.obstacle(geometry_of(present.stripes), geometry_of(other.stripes))
         return ""
 
 

@@ -342,7 +342,11 @@ class Move:
         sizes = sizes_by_index(part.shapes)
         wanted = Wanted(self.target.class_name, len(sizes), self.target.geometry.m, max(sizes))
         taken, sharing = await self._old_holders(part), await self._sharing(part.row.segment_id)
-        sender, reserved = await placing.open(self._source_key(part), 0, wanted, () if self._is_in_place else taken)
+        # The same geometry has the same root in both lanes, and a node keeps only one record for each root.
+        paid, role = part.paid, storage_role(self.target.class_name)
+        is_copied = paid is not None and paid.role != role and list(paid.stripes) == stripe_runs(part.shapes)
+        barred = () if self._is_in_place and not is_copied else taken
+        sender, reserved = await placing.open(self._source_key(part), 0, wanted, barred)
         try:
             sender.room = room = room_of(part.paid)
             closed = await (self._send(blocks, part, sender, total) if room is None else self._blank(room))

@@ -17,20 +17,22 @@ from dds.client.discovery.holders import search_holders
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment
-from dds.client.maintenance.tiering.consent import own_consent
+from dds.client.maintenance.tiering.consent import FEWER_NINES, own_consent
 from dds.client.maintenance.tiering.read_rates import EDGES_ASKED_MAX, NODES_ASKED_AT_ONCE, POPULARITY_TIMEOUT_S, read_rates
 from dds.client.objects.home_terms import needs_of_home
 from dds.client.objects.moved_segments import follow_move
 from dds.client.payment.books import read_books
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
-from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
+from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS, Geometry
 from dds.ledger.records import MOVE_BUDGETS, MoveBudget
-from dds.ledger.tiering import obstacle
-from dds.placement.roles import ASN
+from dds.ledger.tiering import data_bytes, obstacle
+from dds.ledger_client.lanes import read_lanes
+from dds.placement.roles import ASN, SSN, role_word
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.archive import Lanes, class_in, geometry_of
 from dds.protocol.popularity import content_reads, edge_reads, segment_reads
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.tiering import STANDARD, Recommendation, Tier, idle_days, patience, recommend
@@ -79,8 +81,11 @@ class TierStatus:
 class TierReporter:
     """Collects the tiering status of a home's objects."""
 
-    def __init__(self, network: Network, catalog: Catalog, archive_after_days: int) -> None:
+    def __init__(self, network: Network, catalog: Catalog, archive_after_days: int, archive: Geometry | None = None) -> None:
+        """`archive`: that class's geometry, if config.toml fixes one."""
         self._network, self._catalog, self._archive_after_days = network, catalog, archive_after_days
+        self._archive = archive
+        self._lanes: Lanes | None = None  # read once
         self._room = asyncio.Semaphore(NODES_ASKED_AT_ONCE)
 
     async def all(self) -> AsyncIterator[TierStatus]:
@@ -111,13 +116,14 @@ class TierReporter:
                 return {}
             needs = await needs_of_home(self._network, self._catalog, notes)
             books = await read_books(ledger, publisher, [segment for each in needs.values() for segment in each])
+            lanes = self._lanes = self._lanes or await read_lanes(ledger)
         except DDSError as error:
             log.warning("automatic tiering is not shown: %s", error.message)
             return {}
         for segment_id, entry in books.segments.items():
             if entry is not None and entry.former is not None:
                 await follow_move(self._network, self._catalog, ledger, segment_id, entry)
-        return {cid: found for cid, each in needs.items() if (found := _automatic_of(books, budget, each)) is not None}
+        return {cid: found for cid, each in needs.items() if (found := _automatic_of(books, budget, lanes, each)) is not None}
 
     async def _status(self, note: ContentNote, at_edges: int, automatic: Automatic | None) -> TierStatus:
         held = await self.reads(note)
@@ -136,7 +142,31 @@ class TierReporter:
             elif class_name == ARCHIVE_CLASS:
                 class_name = STANDARD.class_name
             advice = Recommendation(class_name, _automatic_text(automatic))
+        elif advice.to != class_name and (advice.to == ARCHIVE_CLASS or _previous_tier(tier) is None):
+            advice = await self._fitted(note, advice)
         return TierStatus(note.cid, note.name, class_name, note.size_bytes, reads, at_edges, idle, wait.days, advice, automatic)
+
+    async def _fitted(self, note: ContentNote, advice: Recommendation) -> Recommendation:
+        """Give a move to the other lane a geometry that keeps the object's nines, or advise against it."""
+        ledger, role = self._network.configured_ledger(), ASN if advice.to == ARCHIVE_CLASS else SSN
+        if ledger is None:
+            return advice
+        try:
+            if (lanes := self._lanes or await read_lanes(ledger)) is None:
+                return advice
+            needs = await needs_of_home(self._network, self._catalog, [note])
+            books = await read_books(ledger, self._network.key.public, needs.get(note.cid, ()))
+        except DDSError as error:
+            return Recommendation(note.class_name, f"its nines after a move are unknown: {error.message}")
+        self._lanes = lanes
+        if not (stripes := [entry.stripes for entry in books.segments.values() if entry is not None]):
+            return Recommendation(note.class_name, "the ledger lists none of its segments")
+        weakest, data_bytes_max = lanes.weakest(map(geometry_of, stripes), role), max(map(data_bytes, stripes))
+        other = (self._archive if role == ASN else None) or lanes.target(weakest, data_bytes_max, role)
+        if other is None or lanes.obstacle(weakest, other, role):
+            return Recommendation(note.class_name, f"{advice.reason}, but {FEWER_NINES.format(role_word(role))}")
+        name = class_in(role, other)
+        return advice if name == STANDARD.class_name else Recommendation(name, advice.reason, *other)
 
     async def reads(self, note: ContentNote) -> int | None:
         """Return the object's reads in thousandths, according to its holders, or None if they could not be asked."""
@@ -215,7 +245,9 @@ class TierReporter:
         return reply if fits else None
 
 
-def _automatic_of(books: LedgerSnapshot, budget: MoveBudget, segments: Collection[SegmentID]) -> Automatic | None:
+def _automatic_of(
+    books: LedgerSnapshot, budget: MoveBudget, lanes: Lanes | None, segments: Collection[SegmentID]
+) -> Automatic | None:
     entries = [entry for each in segments if (entry := books.segments[each]) is not None]
     allowed = [(each, its) for each in entries if (its := own_consent(each, books)) is not None]
     if not allowed:
@@ -223,7 +255,8 @@ def _automatic_of(books: LedgerSnapshot, budget: MoveBudget, segments: Collectio
     found = (obstacle(each, its, books.contracts[its.contract], budget, books.chain, books.params) for each, its in allowed)
     archived, after_epochs = sum(each.role == ASN for each in entries), max(its.after_epochs for _, its in allowed)
     boosted, boost_until = sum(its.is_boosted for _, its in allowed), max(its.boost_until for _, its in allowed)
-    waits_for = next((each.message for each in found if each), "")
+    unsafe = [] if lanes is None else [lanes.consent_obstacle(each) for each, _ in allowed]
+    waits_for = next(filter(None, [*unsafe, *(each.message for each in found if each)]), "")
     return Automatic(len(segments), len(allowed), archived, after_epochs, waits_for, boosted, boost_until)
 
 

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field, replace
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import open_segment
 from dds.client.maintenance.repair.segment import open_stored
+from dds.client.maintenance.tiering.consent import AutoTiering
 from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.maintenance.tiering.upgrade_plan import (
     NODES_ENOUGH,
@@ -32,7 +33,7 @@ from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
-from dds.erasure.geometry import SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
+from dds.erasure.geometry import ARCHIVES, SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, Segment, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -177,6 +178,11 @@ class Upgrader:
         await Move(
             self.network, self.catalog, spool, note, step.target, payment, progress=self.progress, only=step.segment
         ).run()
+        if entry.tiering is not None and entry.tiering.after_epochs:  # the move has ended its consent to archiving
+            archive = ARCHIVES.get(self.home.client_config().archive)
+            await AutoTiering(self.network, self.catalog, self.ledger, archive, 0).allow_again(
+                step.segment, entry.tiering.after_epochs
+            )
 
     async def _finish(self, journal: UpgradeJournal, target: Target | None = None) -> None:
         handover = await asyncio.to_thread(journal.read)

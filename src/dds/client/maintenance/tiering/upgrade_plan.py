@@ -182,7 +182,7 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
         return f"it shares a segment with removed content: {PUT_AGAIN}"
     if entry.tiering is not None and entry.tiering.boost_until:
         return "an upgrade waits until its boost has ended"
-    if entry.tiering is not None and not entry.tiering.widens:
+    if entry.tiering is not None and not entry.tiering.widens and books.rules < Rules.V10:  # it would change its contract
         return "an upgrade would end its automatic tiering"
     if sponsor.contract in books.endowments and books.rules < Rules.V10:
         return "it has an endowment, which an upgrade would not carry over"

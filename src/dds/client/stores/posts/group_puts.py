@@ -203,7 +203,7 @@ class GroupPuts:
             nines=stated_nines(
                 [(shape, shape.n)],
                 payment.terms.params,
-                len(self._network.storing_nodes()),
+                self._network.lane_size(result.class_name),
                 subnets,
                 payment.ledger.numbers.held_bytes,
             ),

@@ -13,6 +13,7 @@ from dds.client.replicated.log.writer import Log
 from dds.client.write.holder_places import places_of
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
+from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.subnet import UNOBSERVED, counted_subnets
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
@@ -42,7 +43,7 @@ class PostNines:
 
     def of(self, log: Log, params: Params) -> float | None:
         """The nines of the post that was appended last."""
-        holders, nodes = log.holders, len(self._network.storing_nodes())
+        holders, nodes = log.holders, self._network.lane_size(FALLBACK_CLASS)
         copies, width = holders.copies, holders.group.width
         inputs = set(holders.preferred), holders.group, self._subnets, params, nodes
         if inputs == self._last[0]:
