@@ -14,6 +14,7 @@ from dds.client.payment.offers import Offer
 from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms
 from dds.erasure.geometry import Geometry, stored_bytes
 from dds.ledger.rent import quote_rent
+from dds.ledger.versions import Rules
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.primitives.units import GIB
@@ -61,7 +62,9 @@ class Means(NamedTuple):
     balance: int
 
 
-def plan_put(asked: PutTerms, demand: Demand, means: Means, nodes: int, capacities: Collection[int], rules: int) -> PutPlan:
+def plan_put(
+    asked: PutTerms, demand: Demand, means: Means, nodes: int, capacities: Collection[int], rules: int = Rules.V10
+) -> PutPlan:
     """`capacities`: of the nodes, in bytes. Raises as `PutTerms.offer`."""
     terms = asked
     geometry = demand.geometry
