@@ -13,12 +13,12 @@ from typing import Final
 from dds.placement.roles import ASN, SSN
 from dds.primitives.units import human_bytes
 from dds.protocol._verdict import STORE, Finding
+from dds.protocol.archive import ARCHIVE_NODES_MIN
 from dds.protocol.space import Disk, Layout, layout
 
 NEW_DISK: Final = -1  # the number of a disk that is not registered
 LOW_PERCENT: Final = 70  # of the space that keeps room for a repair; with more in use, everyone is warned
 USEFUL_PERCENT: Final = 90  # of a disk; if the network can use less, the other disks limit it
-ARCHIVE_NODES_MIN: Final = 7
 NAMED_MAX: Final = 3  # nodes in one sentence
 CODES: Final = {SSN: "network-space", ASN: "archive-space"}
 
