@@ -66,6 +66,7 @@ async def test_a_private_object_goes_to_the_archive_and_back_while_its_creator_i
     source, nodes = write_random(tmp_path / "cold", 300_000, seed=1), dds.nodes()
     link = parse_link(dds.text("put", "--private", *CUSTOM, source))
     content, creator = cid_text(link.cid), Home.open(dds.home)
+    write_client_config(creator.config_file, replace(creator.client_config(), archive="6+6"))  # every archive node gets a share
     config, account = creator.client_config(), parse_id(dds.json("wallet", "show")["account"])
     assert "budget" in dds.error("tier", "auto", code=2)["message"]
     assert dds.json("tier", "auto", "--budget", "1", "--after", "1", "--rent-limit", "200", "-y")["allowed"] == [content]
