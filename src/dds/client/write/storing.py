@@ -69,7 +69,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, NoSpace, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
-from dds.primitives.units import GIB
+from dds.primitives.units import GIB, SLOT_BYTES_MIN
 from dds.protocol._references import Role, anchor_reference
 from dds.protocol.quote import packed_bytes_max
 from dds.protocol.space import Layout
@@ -92,6 +92,7 @@ WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of t
 NARROWER_HINT: Final = "repeat the put: it then chooses a geometry for the nodes that answer"
 
 NO_ROOM_HINT: Final = "some nodes are full: repeat the put, which then chooses a geometry for the space that is left"
+COPIED_BYTES_MAX: Final = (STANDARD.k - 1) * SLOT_BYTES_MIN  # of a file that class standard stores as copies
 CHOICES_MAX: Final = 6
 CONTENT_ROLES: Final = (None, Role.PUT, Role.VERSION, Role.UPLOAD, Role.PACK)  # the others must work on a full network
 STREAM_BYTES: Final = GIB  # a stream cannot change its geometry, so it takes one with this much room,
@@ -183,7 +184,8 @@ class Storing:
             self.network.connections.keep_open()  # the nodes' handshakes overlap the exchanges with the ledger
             known = len(self.network.storing_nodes())
             is_light = all(each.capacity_bytes <= LIGHT_BYTES_MAX for each in self.network.records())
-            if known >= STANDARD_NODES_MIN and is_light:  # skip the count; the reservation checks it too
+            # Seven copies are safe under any load. Skip reading the disks; the reservation checks the nodes too.
+            if known >= STANDARD_NODES_MIN and (is_light or is_small_file(source, COPIED_BYTES_MAX)):
                 try:
                     return await self._fitted(partial(self.choose, source, options, counting=False), partial(put, source))
                 except NotEnoughNodes:
