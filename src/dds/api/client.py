@@ -229,10 +229,7 @@ class Client:
 
     async def abandon(self, source: str | PathLike[str]) -> None:
         """Give up the unfinished put of a path, and stop paying for its data. Raises InputError if it has none, or it runs."""
-        from dds.client.write.unfinished import abandon_put
-
-        client = self._opened()[0]
-        await abandon_put(client.network, client.catalog, local_path(source))
+        await self._opened()[0].abandon(local_path(source))
 
     async def renew(self, *contents: str, term: str = "", max_cost: str | int | None = None) -> list[Renewed]:
         """Extend each object's paid term by `term` ("90d", "5y"; default 30 days). Content that others published is added to

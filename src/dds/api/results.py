@@ -107,6 +107,7 @@ class Stat:
     renews: bool | None  # whether the ledger renews it automatically; None: unpaid network, or unknown
     nines: float | None = None  # durability over a year, from the fragments that are live now
     stored_until: datetime | None = None  # as in HomeContent; for another home's object, without its dependencies
+    room_warning: str | None = None  # nodes lack room for its repairs, now or after a loss; says what to do
 
 
 @dataclass(frozen=True, slots=True)
@@ -304,6 +305,7 @@ def stat_of(stat: core.ContentStat) -> Stat:
         renews=stat.renews,
         nines=stat.nines,
         stored_until=moment(stat.stored_until_ms),
+        room_warning=stat.room_warning,
     )
 
 

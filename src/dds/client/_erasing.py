@@ -16,6 +16,7 @@ from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
 from dds.client.objects._withdrawing import Withdrawal
 from dds.client.objects.erased_segments import limit_erased
+from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
@@ -82,6 +83,7 @@ def _segments_of(entry: Entry) -> list[SegmentID]:
 
 
 @upkeep
+@storing_for(Purpose.UPKEEP)
 async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> Withdrawn:
     """Withdraw the erased objects. One that has been put again is left alone."""
     catalog, result, logged = client.catalog, Withdrawn(), list[CID]()

@@ -235,6 +235,7 @@ class Reader:
 
     async def _with_risks(self, stat: ContentStat, links: Sequence[ContentStat] = ()) -> ContentStat:
         """`links`: other objects without which it cannot be reached."""
+        from dds.client.read._repair_room import with_repair_room
         from dds.client.read.locations import live_by_subnet, with_declared, with_observed
         from dds.erasure.geometry import Geometry
         from dds.ledger.records import PARAMS, SURVEY
@@ -253,11 +254,19 @@ class Reader:
             anchor = await self._anchor_stat(stat.content)
             needed = [] if anchor is None else [*needed, *anchor.segments]
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in needed]
-        nodes = min(map(self.network.lane_size, {each.class_name for each in needed}), default=0)
-        subnets = map(live_by_subnet, needed)
+        lane_nodes = min(map(self.network.lane_size, {each.class_name for each in needed}), default=0)
         speed = await self._measured_speed(held_bytes)
-        nines = stated_nines(segments, params, nodes, subnets, held_bytes, speed)
-        return replace(stat, nines=nines, measured_upload_bytes_per_s=speed)
+
+        def nines_on(nodes: int) -> float | None:
+            return stated_nines(segments, params, nodes, map(live_by_subnet, needed), held_bytes, speed)
+
+        stat = replace(stat, nines=nines_on(lane_nodes), measured_upload_bytes_per_s=speed)
+        if params is not None and (ledger := self._paying_ledger()) is not None:
+            try:
+                return await with_repair_room(stat, needed, ledger, nines_on)
+            except DDSError as error:
+                return replace(stat, findings=[*stat.findings, f"the room for repairs is unknown: {error.message}"])
+        return stat
 
     async def _measured_speed(self, held_bytes: int) -> int | None:
         from dds.client.discovery._speeds import REUSED_MS, measured_repair_speed

@@ -62,6 +62,7 @@ class PutOptions:
     keep_key: bool | None = None  # whether private versions of this path share one key from now on; None: as chosen before
     well_known: bool = False  # include the root's .well-known, as a site does; only with ack "all"
     sized_for: int | None = None  # the new bytes for which a default was chosen; a quote for more may choose again
+    is_part: bool = False  # of an upload that is not finished, so it stays a draft; only for a bucket's pack
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:
@@ -233,6 +234,7 @@ class SegmentStat:
     shared_bytes: int | None = None  # the part of attributed_bytes that several contracts pay for; None: unknown
     used_stripes: list[int] = field(default_factory=list)  # the object's stripes; empty if the index is unreadable
     class_name: str = ""  # as its encoding record states it
+    lacks_room: bool = False  # it has lost fragments that no node has room for
 
 
 @dataclass(frozen=True, slots=True)
@@ -284,6 +286,8 @@ class ContentStat:
         None  # a head, log, index or catalog that it needs and that has fewer nines; `nines` includes all
     )
     measured_upload_bytes_per_s: int | None = None  # of a node, as `nines` uses it; None: it assumes 20 Mbit/s
+    unrepairable_segments: int = 0  # for lack of room, also of what it needs; `nines` assumes that they stay so
+    room_warning: str | None = None  # nodes lack room for its repairs, now or after a loss; says what to do
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,9 +14,11 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.client.discovery.upkeep import upkeep
+from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.payment._read_quoter import ReadConsent
 from dds.client.payment.offers import Confirm, accept
 from dds.client.reader import silent
@@ -154,13 +156,15 @@ class ClientSession(ContentWriter):
             except DDSError as error:
                 findings.append(f"the nines leave out {name}, which cannot be examined: {error.message}")
         weakest = min([stat, *links], key=lambda each: each.nines or 0)
-        nines = (await self._with_risks(stat, links)).nines if links else stat.nines
+        whole = await self._with_risks(stat, links) if links else stat
         log = await self._anchor_stat(stat.content)  # a post's copies include those that former holders are about to delete
         losses = min(each.losses_survived for each in (stat, *links, log) if each)
         return replace(
             stat,
             links_losses_survived=losses,
-            nines=nines,
+            nines=whole.nines,
+            unrepairable_segments=whole.unrepairable_segments,
+            room_warning=whole.room_warning,
             weakest_link=names.get(weakest.content),
             findings=[*stat.findings, *findings],
         )
@@ -313,6 +317,7 @@ class ClientSession(ContentWriter):
         return self._changed(replace(result, notes=[*notes, *result.notes]) if result.contents else result)
 
     @upkeep
+    @storing_for(Purpose.UPKEEP)
     async def remove(
         self,
         contents: Sequence[CID],
@@ -341,6 +346,18 @@ class ClientSession(ContentWriter):
         if await self._log.involves(contents):
             return await self.posts.remove(contents, confirm, remove_stored, which, is_undoable=is_undoable)
         return await remove_stored(contents, confirm)
+
+    async def abandon(self, path: str | Path) -> int:
+        """Give up the unfinished put of a path, and return the number of segments that only it needed.
+
+        Raises:
+            InputError: it has none, or it is running. UnavailableError, RemoteError: the shared catalog or the ledger cannot
+            be read, and nothing has changed.
+        """
+        from dds.client.write.unfinished import abandon_put
+
+        async with self.catalog_sync.releasing():  # this home may be an old copy, and the put finished since
+            return await abandon_put(self.network, self._catalog, path)
 
     @upkeep
     async def compact(

@@ -45,3 +45,8 @@ def is_awaited(standing: Standing | None) -> bool:
 def can_await_absent(k: int, width: int, left: int) -> bool:
     """Rules 9: whether two thirds of the parity are `left`, so that holders on an announced absence keep their shares."""
     return 3 * (width - left) <= width - k
+
+
+def is_in_danger(k: int, n: int, left: int) -> bool:
+    """Whether it is endangered, or has lost its last spare share."""
+    return is_endangered(k, n, left) or left == k < n

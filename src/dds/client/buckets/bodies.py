@@ -39,6 +39,7 @@ class Received:
 
     data: Data = field(default_factory=Data)
     drafts: list[Draft] = field(default_factory=list)
+    unfinished: set[bytes] = field(default_factory=set)  # the packs that need `BucketPacks.finish`
 
 
 class Body:
@@ -60,7 +61,7 @@ class Bodies:
         self._secret, self._index, self._packs, self._logged_bytes_max = secret, index, packs, logged_bytes_max
         self._view = View(index)
 
-    async def receive(self, chunks: AsyncIterable[bytes]) -> Body:
+    async def receive(self, chunks: AsyncIterable[bytes], *, is_part: bool = False) -> Body:
         received, md5 = Received(), hashlib.md5(usedforsecurity=False)
         storing: list[asyncio.Task[None]] = []
         with ExitStack() as drafts:
@@ -71,14 +72,16 @@ class Bodies:
                     rest = memoryview(chunk)
                     while rest := piece.fill(rest):
                         await asyncio.gather(*storing)
-                        storing, piece = [asyncio.create_task(self._keep(piece, received))], piece.next()
+                        storing, piece = [asyncio.create_task(self._keep(piece, received, is_part=True))], piece.next()
                 await asyncio.gather(*storing)
-                await self._keep(piece, received)
-            finally:
+                await self._keep(piece, received, is_part=is_part or bool(storing))
+            except BaseException:
                 await cancel_all(storing)
+                self._packs.give_up(received.drafts)  # the error's traceback may keep them referenced for long
+                raise
         return Body(received, md5.digest())
 
-    async def _keep(self, new: _NewPiece, received: Received) -> None:
+    async def _keep(self, new: _NewPiece, received: Received, *, is_part: bool) -> None:
         data = received.data
         if not new.size:
             return
@@ -86,7 +89,9 @@ class Bodies:
             data.pieces[new.id], data.bodies[new.id] = Piece(new.size), b"".join(new.held)
         else:
             with new.draft as draft:
-                pack = await self._packs.store(draft)
+                pack = await self._packs.store(draft, is_part=is_part)
+            if is_part:
+                received.unfinished.add(draft.content)
             data.packs[draft.content] = pack
             received.drafts.append(draft)
             data.pieces[new.id] = Piece(new.size, 0, draft.content, draft.content if new.size <= CHUNK_BYTES else b"")

@@ -127,11 +127,17 @@ class BucketPacks:
         self._drafts.add(draft)
         return draft
 
+    def give_up(self, drafts: Collection[Draft]) -> None:
+        self._drafts -= set(drafts)
+
     def drafted(self) -> set[bytes]:
         return {draft.content for draft in self._drafts}
 
-    async def store(self, draft: Draft, until_ms: int = 0, *, is_urgent: bool = False, is_layer: bool = False) -> Pack:
+    async def store(
+        self, draft: Draft, until_ms: int = 0, *, is_urgent: bool = False, is_layer: bool = False, is_part: bool = False
+    ) -> Pack:
         """Store a draft, paid at least until `until_ms`. With `is_urgent` it does not queue behind large packs.
+        `is_part`: of an upload that may yet fail; call `finish` before an object names it.
 
         Raises:
             OutOfMoney. As `ClientSession.put`.
@@ -140,7 +146,7 @@ class BucketPacks:
         role = Role.INDEX if is_layer else Role.PACK
 
         async def put(options: PutOptions) -> bool:
-            options = replace(options, until_ms_min=until_ms, role=role, owner=self._name)
+            options = replace(options, until_ms_min=until_ms, role=role, owner=self._name, is_part=is_part)
             await self._internal.store(name, draft, draft.size, options, draft.leaves_max)
             return options.usual is not None
 
@@ -154,6 +160,10 @@ class BucketPacks:
         assert note is not None
         entry = Entry(name, note.size_bytes, note.class_name, note.kind, note.put_ms, tier=(tier.k, tier.m, *(None,) * 4))
         return Pack(draft.size, draft.size, entry, is_narrow)
+
+    async def finish(self, contents: Collection[bytes]) -> None:
+        """See `InternalPacks.finish`."""
+        await self._internal.finish([*map(CID, contents)])
 
     async def end_ms(self, contents: Collection[bytes]) -> int:
         """See `InternalPacks.end_ms`."""

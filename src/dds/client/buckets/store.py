@@ -18,6 +18,7 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterable, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, closing, suppress
 from dataclasses import dataclass
+from functools import partial
 from types import MappingProxyType
 from typing import Any, Final, TypeVar
 
@@ -34,6 +35,7 @@ from dds.client.buckets.points import StorePoints
 from dds.client.buckets.removals import RemovalWatch
 from dds.client.buckets.terms import Terms
 from dds.client.buckets.upkeep import LIMIT_SETTING, Upkeep
+from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Salvage
 from dds.client.results import PutOptions
@@ -349,17 +351,20 @@ class Store(View):
     async def configure_bucket(self, name: str, settings: Mapping[str, bytes | None]) -> Bucket:
         return await self.commit(lambda change: change.configure_bucket(name, settings))
 
+    @storing_for(Purpose.UPKEEP)
     async def delete_bucket(self, name: str) -> None:
         """Delete a bucket and abort its uploads."""
         await self.commit(lambda change: change.delete_bucket(name))
 
     # -- objects ----------------------------------------------------------------------------------------------------------
 
-    async def receive(self, chunks: AsyncIterable[bytes]) -> Body:
-        """Receive a body of any size in bounded memory. Nothing is visible before `put` or `put_part`."""
+    async def receive(self, chunks: AsyncIterable[bytes], *, is_part: bool = False) -> Body:
+        """Receive a body of any size in bounded memory. Nothing is visible before `put` or `put_part`. `is_part`: it is for
+        the latter, so that its space is soon free again if the upload is aborted.
+        """
         self._check_writer()
         with self.health.large_bodies.attempt(proves_health=False):
-            body = await self._bodies.receive(chunks)
+            body = await self._bodies.receive(chunks, is_part=is_part)
         if body.size > self._logged_bytes_max:
             self.health.large_bodies.succeeded()
         return body
@@ -369,6 +374,7 @@ class Store(View):
     ) -> Object:
         received = body.take()
         await self._load_objects(bucket, [key])
+        await self._packs.finish(received.unfinished)
         return await self.commit(lambda change: change.put(bucket, key, received.data, body.md5.hex(), meta, condition))
 
     async def _load_objects(self, bucket: str, keys: Sequence[str]) -> None:
@@ -409,10 +415,7 @@ class Store(View):
         Raises:
             UnavailableError: the ledger no longer keeps them. As `BucketPacks.revive`.
         """
-
-        def packs() -> set[bytes]:  # compaction may move pieces meanwhile
-            return {piece.pack for each in extents if (piece := self.piece(each.piece)) is not None and piece.pack}
-
+        packs = partial(self._packs_of, extents)  # compaction may move pieces meanwhile
         self._check_writer()
         await self._load_pieces(extents)
         if unpaid := await self._packs.unpaid(packs()) & packs():
@@ -420,9 +423,13 @@ class Store(View):
             if await self._packs.unpaid(unpaid) & packs():
                 raise UnavailableError("the data that this write refers to is no longer paid for", hint="upload it again")
 
+    def _packs_of(self, extents: Sequence[Extent]) -> set[bytes]:
+        return {piece.pack for each in extents if (piece := self.piece(each.piece)) is not None and piece.pack}
+
     async def set_meta(self, bucket: str, key: str, meta: Mapping[str, str | None]) -> Object:
         return await self.commit(lambda change: change.set_meta(bucket, key, meta))
 
+    @storing_for(Purpose.UPKEEP)
     async def delete(self, bucket: str, keys: Sequence[str], condition: Condition | None = None) -> None:
         """Delete objects in one commit, unless they have too many pieces for one."""
         await self._load_objects(bucket, keys)
@@ -483,9 +490,12 @@ class Store(View):
         """Complete an upload from part numbers and ETags. A repeated call returns the object, until that is replaced."""
         with suppress(NoSuchUpload):  # the commit tells whether this is a repetition
             numbers, stored = dict(parts), self.parts(bucket, key, upload_id, limit=PARTS_MAX).items
-            await self._require_paid([extent for part in stored if part.number in numbers for extent in part.extents])
+            extents = [extent for part in stored if part.number in numbers for extent in part.extents]
+            await self._require_paid(extents)
+            await self._packs.finish(self._packs_of(extents))
         return await self.commit(lambda change: change.complete_upload(bucket, key, upload_id, parts, meta, condition))
 
+    @storing_for(Purpose.UPKEEP)
     async def abort_upload(self, bucket: str, key: str, upload_id: str) -> None:
         with suppress(BucketError):  # the commit tells
             parts = await self.loader.lookup(lambda: self.parts(bucket, key, upload_id, limit=PARTS_MAX))

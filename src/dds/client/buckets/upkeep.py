@@ -20,6 +20,7 @@ from dds.client.buckets.layers import first_unsorted
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
 from dds.client.buckets.terms import Terms
+from dds.client.payment._headroom import Purpose, storing_for
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
@@ -167,6 +168,7 @@ class Upkeep:
         if is_due or first_unsorted(self._journal.root) < len(self._journal.root.layers):
             await self._checkpoints.make()
 
+    @storing_for(Purpose.UPKEEP)
     async def _release(self) -> None:
         await self._checkpoints.loader.load_failed()  # a repair of the index may need the layers that it has replaced
         if await self._release_unused():
@@ -215,6 +217,7 @@ class Upkeep:
         packs = (pack for content, pack in self._view.packs().items() if content not in self._endowed)
         return self._journal.root.is_narrow or any(pack.is_narrow and pack.live for pack in packs)
 
+    @storing_for(Purpose.REPACK)
     async def _compact(self) -> None:
         widen = self._has_narrow() and await self._packs.can_widen()
         if widen and self._journal.root.is_narrow:

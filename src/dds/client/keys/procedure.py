@@ -23,6 +23,7 @@ from dds.client.keys.succession import SCRATCH, Succession, scratch_client
 from dds.client.keys.switching import switch_home
 from dds.client.objects.home_terms import all_contents
 from dds.client.payment._executor import Executor
+from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.payment._holds import locked
 from dds.client.session import open_client
 from dds.ledger.records import ACCOUNTS
@@ -195,6 +196,7 @@ def _unfinished(ring: Ring, heir: bytes) -> InputError:
 
 
 @upkeep
+@storing_for(Purpose.UPKEEP)
 async def _succeed(
     home: Home,
     network: Network,

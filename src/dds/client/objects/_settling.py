@@ -9,9 +9,11 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
+from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.objects._abandoned import abandoned_drafts
 from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.home_terms import needs_of_home, present_need
 from dds.client.objects.removal import Release
@@ -23,6 +25,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, OverLimit
+from dds.primitives.ids import SegmentID
 from dds.primitives.money import format_tokens
 from dds.protocol._keeping import SLACK_EPOCHS, covered_end, is_broken, is_leaving, running
 from dds.protocol.terms import is_unpaid, paid_until_ms
@@ -31,6 +34,8 @@ from dds.storage.client_state._keeping_records import RESUMABLE_MS
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
+
+GIVE_UP_S: Final = 15.0  # how long a failed put waits for the release of its drafts
 
 told = logging.getLogger(TOLD)
 
@@ -56,7 +61,21 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
             certain = [at for at, is_own in due.items() if is_own or books.rules >= Rules.V9 or not running(books, at)]
             await Release(ledger, network.key, catalog, network, is_shared).run(certain)
             await limit_erased(network, catalog, ledger)
+    with _noting_failure(notes):
+        await release_abandoned(network, catalog, ledger)
     return notes
+
+
+async def release_abandoned(network: Network, catalog: Catalog, ledger: LedgerClient) -> set[SegmentID]:
+    """Release the drafts of failed puts, and return those whose rent has ended. Raises as `Release`.
+
+    It is safe with a stale catalog too: whatever finishes a draft sets a pin, which a catalog learns only with the object.
+    """
+    if not (drafts := await asyncio.to_thread(abandoned_drafts, catalog, network.now_ms())):
+        return set()
+    released = await Release(ledger, network.key, catalog, network, may_be_reused=True).run(drafts)
+    await asyncio.to_thread(lambda: catalog.drafts.forget(drafts & abandoned_drafts(catalog, network.now_ms())))
+    return released
 
 
 @contextmanager
@@ -75,7 +94,8 @@ async def settle_unshared(network: Network, catalog: Catalog, ledger: LedgerClie
     """As `settle`, unless the home's next synchronization does it. Sends nothing if there is nothing to do."""
 
     def is_due() -> bool:
-        return not shares_catalog(catalog) and catalog.keeping.has_work(network.now_ms())
+        now_ms = network.now_ms()
+        return not shares_catalog(catalog) and (catalog.keeping.has_work(now_ms) or bool(abandoned_drafts(catalog, now_ms)))
 
     if ledger is not None and await asyncio.to_thread(is_due):
         for note in await settle(network, catalog, ledger, is_shared=False):
@@ -84,9 +104,19 @@ async def settle_unshared(network: Network, catalog: Catalog, ledger: LedgerClie
 
 @asynccontextmanager
 async def relying(network: Network, catalog: Catalog, ledger: LedgerClient | None) -> AsyncIterator[Hold]:
-    """Wrap an operation that adds references. Afterwards, what it has replaced or kept from being released is released."""
-    async with holding(catalog, is_complete=True) as hold:
-        yield hold
+    """Wrap an operation that adds references. Afterwards, what it has replaced or kept from being released is released.
+    If it fails, so are its drafts, unless a job may resume them.
+    """
+    hold = None
+    try:
+        async with holding(catalog, is_complete=True) as hold:
+            yield hold
+    except (Exception, asyncio.CancelledError):
+        if hold is not None and hold.has_drafts and not hold.users and ledger is not None:
+            with suppress(DDSError, TimeoutError):  # they stay recorded for the next time
+                async with asyncio.timeout(GIVE_UP_S):
+                    await release_abandoned(network, catalog, ledger)
+        raise
     if not hold.users:
         await settle_unshared(network, catalog, ledger)
 

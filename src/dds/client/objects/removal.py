@@ -124,6 +124,7 @@ class Release:
     exclusive: Collection[SegmentID] = ()  # the same, for these segments
     is_asked: bool = False  # by a user, who must be able to stop paying for data whose holders are gone
     silent: set[SegmentID] = field(default_factory=set)  # no holder said whether they are claimed
+    may_be_reused: bool = False  # a put may take the release back, so the segments stay recorded and queued
 
     async def run(self, segments: Collection[SegmentID], going: Collection[CID] = (), which: Which = every) -> set[SegmentID]:
         """Remove these references of `going`, and release what is then unused of `segments`. Returns the segments whose rent
@@ -138,18 +139,19 @@ class Release:
             books = await read_books(self.ledger, self.key.public, sorted(unused), self._now_ms)
             known = await self._known_pins(books, unused, pins)
             ending = {at for at in known if not running(books, at) or live_pins(books, self.key.public, at) <= known[at]}
-            await asyncio.to_thread(catalog.compaction.note_releasing, ending)
+            forgotten = set() if self.may_be_reused else ending
+            await asyncio.to_thread(catalog.compaction.note_releasing, forgotten)
             await Executor(self.ledger, self.key).release(books, known)
 
             def record() -> None:
                 for cid in going:
                     catalog.remove_references(cid, partial(which, cid))
-                for segment in ending:
+                for segment in forgotten:
                     catalog.forget_segment(segment)  # so that a later put does not reuse it
                 kept_ms = {at: epoch_begins_ms(books.params, released_end(books, at)) for at in ending}
                 catalog.removed.note_released(kept_ms, self._now_ms() - paused_ms_max(books))
                 keeping.forget_pins({at: pins.get(at, ()) for at in ending})
-                keeping.unqueue(ending | catalog.terms.needed(segments))
+                keeping.unqueue(forgotten | catalog.terms.needed(segments))
 
             await asyncio.to_thread(catalog.database.batch, "recording a release", record)
         return {at for at in ending if running(books, at)}

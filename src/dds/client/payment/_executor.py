@@ -15,8 +15,9 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace as replace_fields
 
+from dds.client.payment._headroom import Purpose
 from dds.client.payment._holds import Hold
-from dds.client.payment.books import find_all
+from dds.client.payment.books import find_all, read_books
 from dds.client.payment.put_terms import TERM, PutTerms
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger._pins import pins_of
@@ -31,7 +32,7 @@ from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol._keeping import live_pins, running
+from dds.protocol._keeping import is_leaving, live_pins, own_sponsors, running
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.storage.disk.clock import wall_clock_ms
@@ -50,13 +51,16 @@ from dds.wire.ledger import (
     MoveSegments,
     OpenContract,
     Pay,
+    PinDrafts,
     PinSegments,
     Prepay,
     Reencode,
+    RegisterDrafts,
     RegisterHeld,
     RegisterSegments,
     ReleaseSegments,
     Reserve,
+    ReserveUpkeep,
     RestoreEncoding,
     ReviveSegment,
     RevokeKey,
@@ -163,14 +167,19 @@ class Executor:
 
     # -- other payments: these raise LedgerRefused -------------------------------------------------------------------------
 
-    async def reserve(self, terms: PutTerms, class_name: str, width: int, m: int, fragment_bytes_max: int) -> TxDone:
+    async def reserve(
+        self, terms: PutTerms, class_name: str, width: int, m: int, fragment_bytes_max: int, purpose: Purpose = Purpose.CONTENT
+    ) -> TxDone:
         purchase = Reserve(terms.contract, 1, width, m, fragment_bytes_max)
+        if purpose != Purpose.CONTENT and self.ledger.upgrade.version >= Rules.V11:
+            purchase = ReserveUpkeep(terms.contract, 1, width, m, fragment_bytes_max, is_repack=purpose == Purpose.REPACK)
         return await self._buy(
             terms.contract, Pay(purchase, terms.price, 0, term_epochs=terms.drawn_epochs, class_name=class_name)
         )
 
-    async def register(self, terms: PutTerms, entry: SegmentEntry, cost: int) -> TxDone:
-        return await self._buy(terms.contract, Pay(RegisterSegments([entry]), terms.price, cost, term_epochs=terms.epochs))
+    async def register(self, terms: PutTerms, entry: SegmentEntry, cost: int, *, is_draft: bool = False) -> TxDone:
+        purchase = RegisterDrafts([entry]) if is_draft else RegisterSegments([entry])
+        return await self._buy(terms.contract, Pay(purchase, terms.price, cost, term_epochs=terms.epochs))
 
     async def reencode(self, terms: PutTerms, entry: SegmentEntry, cost: int, *, keeps_end: bool) -> TxDone:
         return await self._buy(
@@ -230,22 +239,51 @@ class Executor:
 
     # -- pinning and releasing --------------------------------------------------------------------------------------------
 
-    async def pin(self, hold: Hold, segments: Collection[SegmentID], *, only_unpinned: bool = False) -> None:
+    async def pin(
+        self, hold: Hold, segments: Collection[SegmentID], *, only_unpinned: bool = False, job: bytes | None = None
+    ) -> set[SegmentID]:
         """Rules 9: keep other homes from releasing these segments. One may just have done so: look at the ledger afterwards.
         `only_unpinned` skips those with a pin that this catalog knows, which suffices for an object that it already lists.
+
+        It ends their drafts, unless it is for a put that will do so itself. That names its `job`, and gets the drafts.
         """
         catalog, pin, wanted = hold.catalog, os.urandom(PIN_BYTES), sorted(set(segments) - hold.pinned)
         known = await asyncio.to_thread(catalog.keeping.relied_pins, wanted)
         replaced, dead = dict[SegmentID, list[bytes]](), dict[SegmentID, list[bytes]]()
+        drafts = set[SegmentID]()
         for at, entry in zip(wanted, await find_all(self.ledger, SEGMENTS, wanted), strict=True):
             if entry is not None and entry.room is None:
                 live = [each for each in pins_of(entry, self.key.public) if each in known.get(at, ())]
-                if not (only_unpinned and live):
+                is_draft = entry.draft_of == self.key.public
+                if is_draft and job is not None:
+                    drafts.add(at)
+                if is_draft or not (only_unpinned and live):
                     replaced[at], dead[at] = live, [each for each in known.get(at, ()) if each not in live][REPLACED_PINS_KEPT:]
         await hold.paying({at: [pin, *each] for at, each in replaced.items()})
+        if drafts and job is not None:
+            await hold.drafting(drafts, job)
+            await self._in_batches(partial(PinDrafts, pin), [KnownPins(at, replaced.pop(at)) for at in sorted(drafts)])
         missed = await self._in_batches(partial(PinSegments, pin), [KnownPins(*each) for each in replaced.items()])
         hold.pinned.update(replaced.keys() - {each.segment_id for each in missed})
         await asyncio.to_thread(catalog.keeping.forget_pins, dead)
+        return drafts
+
+    async def finish_drafts(self, segments: Collection[SegmentID], hold: Hold | None) -> None:
+        """Rules 11: give these drafts the full notice. Call it before the content that needs them is acknowledged.
+        `hold`: None for exclusive segments, whose pins no catalog records.
+
+        Raises:
+            UnavailableError: one was released meanwhile, and has ended.
+        """
+        pin = os.urandom(PIN_BYTES)
+        if hold is not None:
+            await hold.paying(dict.fromkeys(segments, (pin,)))
+        await self._in_batches(partial(PinSegments, pin), [KnownPins(at, []) for at in sorted(segments)])
+        books = await read_books(self.ledger, self.key.public, segments, self.clock_ms)  # a release may have come first
+        released = [(at, each) for at in segments if is_leaving(books, [at]) for each in own_sponsors(books, at)]
+        await self.take_back(books, released)
+        if any(at in self.problems or not own_sponsors(books, at) for at in segments):
+            raise UnavailableError("a part of the upload was released before it was finished", hint="upload it again")
 
     async def release(self, books: LedgerSnapshot, known: Mapping[SegmentID, Collection[bytes]]) -> None:
         """End the rent of these segments, except where the ledger has a pin besides the known ones."""

@@ -33,6 +33,7 @@ class Hold:
         self.catalog, self.users = catalog, 0
         self.may_resume = True  # a repetition of the operation may need what it has left unused
         self.pinned: set[SegmentID] = set()  # once is enough, also for all objects of a pack
+        self.has_drafts = False
         self._name, self._lock = "", ExitStack()
         self._segments: dict[SegmentID, Sequence[bytes] | None] = {}
 
@@ -46,6 +47,11 @@ class Hold:
     async def paying(self, pins: Mapping[SegmentID, Sequence[bytes]]) -> None:
         """Call before paying for segments or pinning them, so that this is undone if no object comes to need them."""
         await self._write({at: [*each, *(self._segments.get(at) or ())] for at, each in pins.items()})
+
+    async def drafting(self, segments: Collection[SegmentID], job: bytes) -> None:
+        """Call after `paying`, so that they are released soon if their put is abandoned."""
+        self.has_drafts = True
+        await asyncio.to_thread(self.catalog.drafts.add, segments, job)
 
     async def disown(self, segments: Collection[SegmentID]) -> None:
         """Undo `paying`."""

@@ -7,10 +7,11 @@ Source: docs/spec/ledger.md, "Payments".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Collection, Coroutine, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
 from dds.client.payment._executor import FEES, Executor
+from dds.client.payment._headroom import Purpose
 from dds.client.payment.offers import Offer, Spent
 from dds.client.payment.put_plan import Means
 from dds.client.payment.put_terms import NO_TERMS, PutTerms
@@ -54,6 +55,8 @@ class Payer:
 
     terms: PutTerms = NO_TERMS
     chooses_contract: ClassVar[bool] = True  # any contract can pay for any class
+    purpose: Purpose = Purpose.CONTENT
+    drafts: Collection[bytes] = ()  # the segments that `close` registers as drafts
     reuse_cost = staticmethod(reuse_cost)
 
     def __init__(self, ledger: LedgerClient, key: SigningKey, class_name: str, geometry: Geometry, spent: Spent) -> None:
@@ -90,7 +93,7 @@ class Payer:
         is_wide = self.class_name in DEFAULT_NAMES and geometry in SIZED_CLASSES[WIDE_CLASS]  # a repack names its payer
         name = contract_class(WIDE_CLASS, *geometry) if is_wide else self.class_name
         try:
-            return await self.executor.reserve(self.terms, name, width, m, fragment_bytes_max)
+            return await self.executor.reserve(self.terms, name, width, m, fragment_bytes_max, self.purpose)
         except LedgerRefused as refusal:
             if refusal.refusal == TOO_DEAR:
                 raise price_has_risen() from None
@@ -100,7 +103,7 @@ class Payer:
         """Register or re-encode a segment."""
         cost = quote(self.terms.params, sizes, price, self.terms.epochs).total
         if is_new:
-            return [await self.executor.register(self.terms, entry, cost)]
+            return [await self.executor.register(self.terms, entry, cost, is_draft=entry.segment_id in self.drafts)]
         return [await self.executor.reencode(self.terms, entry, cost, keeps_end=keeps_end)]
 
     async def complete(self, record: EncodingRecord, price: int, rent_paid: int) -> None:

@@ -22,6 +22,7 @@ from typing import Final
 
 from dds.client.payment._executor import FEES as FEES
 from dds.client.payment._executor import new_contract
+from dds.client.payment._headroom import Purpose, purpose
 from dds.client.payment._holds import current_hold
 from dds.client.payment._space import SpaceCheck
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
@@ -128,6 +129,9 @@ class PutPayment:
     missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
     paid: dict[SegmentID, int] = field(default_factory=dict, init=False)  # the stripes so far, as bit masks
     is_repeated: bool = field(default=False, init=False)  # an earlier run had begun to upload
+    job: bytes | None = field(default=None, init=False)  # set by a put that calls `finish_drafts`: whose its drafts are
+    is_drafting: bool = field(default=False, init=False)  # with `job`: new segments become drafts
+    _drafts: set[SegmentID] = field(default_factory=set, init=False)  # stored or reused
     _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
     _absent: SegmentID | None = None  # not on the ledger at the time of the quote
@@ -363,6 +367,7 @@ class PutPayment:
     async def _reserve(self, width: int, m: int, fragment_bytes_max: int) -> bytes:
         needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
         require_within(needed)  # the signer would refuse only the registration, after the upload
+        self._payer.purpose = Purpose.UPKEEP if self.is_dependency else purpose.get()
         done = await self._payer.reserve(needed, self.geometry, width, m, fragment_bytes_max)
         identifier = next(event.evidence for event in done.events if event.name == "reserved")
         self._open.add(identifier)
@@ -400,6 +405,11 @@ class PutPayment:
         if (hold := current_hold()) is not None:  # rules 9 may begin before the block
             pins = [first_pin(reserved.id)] * (max(rules.version, rules.next_version) >= Rules.V9)
             await hold.paying({record.segment_id: [*pins, UNRECORDED] if pins and rules.version < Rules.V9 else pins})
+            if self.is_drafting and self.job is not None and rules.version >= Rules.V11:
+                await hold.drafting([record.segment_id], self.job)
+                if self.job is not None:  # or `finish_drafts` has begun, and would miss it
+                    self._drafts.add(record.segment_id)
+                    self._payer.drafts = self._drafts
         try:
             rent_paid = await self._payer.shielded(self._close(reserved, record, entry))
         except LedgerRefused as refusal:
@@ -478,7 +488,8 @@ class PutPayment:
         async with self.claims.sponsoring:
             self.spent.sponsored += await self._payer.pay_shares(reused)
         if hold is not None and self.ledger.upgrade.version >= Rules.V9:
-            await self._payer.shielded(self._payer.executor.pin(hold, segments))
+            unpinned = set(segments) - self._drafts
+            self._drafts |= await self._payer.shielded(self._payer.executor.pin(hold, unpinned, job=self.job))
             async with self.claims.sponsoring:
                 await self._payer.pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
@@ -533,6 +544,20 @@ class PutPayment:
             await self._payer.pay_shares(paid)
 
     # -- finishing --------------------------------------------------------------------------------------------------------
+
+    async def finish_drafts(self) -> None:
+        """Call before the put is acknowledged. Later segments are no drafts. Raises as `Executor.finish_drafts`."""
+        self.job = None
+        if self._drafts and (hold := current_hold()) is not None:
+            await asyncio.gather(*self._payer.in_flight, return_exceptions=True)  # registrations
+            await self._payer.executor.finish_drafts(self._drafts, hold)
+            await self.keep_drafts()
+
+    async def keep_drafts(self) -> None:
+        """The drafts are no longer this put's: it has ended them, or its caller will."""
+        if self._drafts and (hold := current_hold()) is not None:
+            await asyncio.to_thread(hold.catalog.drafts.forget, self._drafts)
+        self._drafts.clear()
 
     async def fail(self, keep: Collection[bytes] = ()) -> None:
         """Refund what the put did not use. Call it after all of the put's work has stopped. `keep`: reservations to resume.

@@ -17,12 +17,14 @@ from dds.client.objects.home_terms import HomeTerms, load_terms
 from dds.client.objects.removal import Release
 from dds.client.objects.renewal import RenewalResult, Renewed, keep_until
 from dds.client.objects.revival import Reviver
+from dds.client.payment._executor import Executor
 from dds.client.payment.books import read_books
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Blocks
 from dds.client.write.storing import Storing
 from dds.ledger.params import EPOCHS_PER_YEAR
+from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
@@ -48,6 +50,17 @@ class InternalPacks:
         result = await self._storing.put_blocks(name, blocks, size, options, leaves_max=leaves_max)
         self.count(result)
         return result
+
+    async def finish(self, packs: Collection[CID]) -> None:
+        """Give the full notice period to those that were stored as parts. Raises as `Executor.finish_drafts`."""
+        network = self._network
+        if not packs or (ledger := network.configured_ledger()) is None:
+            return
+        with surviving_outages():
+            books = (await self._terms(packs, wanted=packs)).books
+            segments = {} if books is None else books.segments
+            if drafts := [at for at, each in segments.items() if each is not None and each.draft_of == network.key.public]:
+                await Executor(ledger, network.key).finish_drafts(drafts, None)
 
     async def read(self, pack: CID, holders: Sequence[NodeID], size_max: int) -> bytes:
         """Read a whole pack, which this home need not list. Raises as `Reader.get`."""

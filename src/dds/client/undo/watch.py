@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, NoReturn
 from dds.client.alerts.channels import channels_of, home_settings
 from dds.client.alerts.delivery import EVENTS, Alerts
 from dds.client.alerts.notices import read_notices
+from dds.client.objects._abandoned import abandoned_drafts
 from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
@@ -64,13 +65,18 @@ class Watch:
         self._content_ms = 0
         self._ahead_ms = 0
         self._ahead: dict[str, list[Finding]] = {}  # by source, until it is delivered
+        self._release_ms = 0  # not before then
         self._removals: object = None  # their stamp at the last look
         self._failures: dict[str, str] = {}
 
     async def check(self, catalog: Catalog, now_ms: int) -> None:
-        """Run the daily check and the forecast, if they are due."""
+        """Release what failed puts have left, and run the daily check and the forecast, if they are due."""
         if catalog.refusal:
             return
+        if now_ms >= self._release_ms and await asyncio.to_thread(lambda: bool(abandoned_drafts(catalog, now_ms))):
+            self._release_ms = now_ms + RETRY_MS
+            async with self._client() as client, client.catalog_sync.releasing():
+                pass  # it ends by releasing what is due
         if await asyncio.to_thread(self._is_due, catalog, now_ms):
             with try_lock(self._home.root / "daily-check.lock", shared=False) as is_held:
                 if is_held:

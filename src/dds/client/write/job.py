@@ -65,9 +65,14 @@ class Job:
         self._done_bytes = 0
         self._stored_segments = 0
         self._reused = set[SegmentID]()
+        self._unrecorded = list[bytes]()  # reservations
         self._accepted: Offer | None = None
         self._spent_max = 0
         self._deadline = OutageDeadline()
+
+    @property
+    def id(self) -> bytes:
+        return self._id
 
     @property
     def has_segments(self) -> bool:
@@ -147,6 +152,12 @@ class Job:
         self.note = JobNote(self._path, self.keys.key, total_bytes or self.source_bytes, done_bytes, began_ms, now_ms)
         await asyncio.to_thread(self._records.save, self.note)
         await asyncio.to_thread(self.keys.note_choice)
+        await self.reserved()
+
+    async def reserved(self, *reservations: bytes) -> None:
+        self._unrecorded += reservations
+        while self.note is not None and self._unrecorded:
+            await asyncio.to_thread(self._records.reserve, self._id, self._unrecorded.pop())
 
     def sent(self, size_bytes: int) -> None:
         self.sent_bytes += size_bytes

@@ -73,6 +73,7 @@ from dds.protocol._references import Role, puts
 from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
 from dds.protocol.safety import fatal_losses
+from dds.storage.client_state._drafts import DAEMON, NO_JOB
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees._file_cache import Unread
@@ -190,6 +191,8 @@ class Put:
         packer = self._packer = Packer(geometry, self.options.class_name, self)
         source_bytes = block_bytes or 0
         if self.desk is not None:
+            self.desk.job = self.job.id if self.job is not None else DAEMON if self.is_unattended else NO_JOB
+            self.desk.is_drafting = self.options.is_part
             self.desk.fixed_end = 0 if self.job is None else self.job.end_epoch
             if self.survey is not None:
                 stored.surveyed = self.survey.known
@@ -231,7 +234,11 @@ class Put:
             if self._segments.queued_bytes >= HEAP_TRIM_BYTES_MIN:
                 return_freed()
             await reuse.remember()
-            return await finish(built)
+            if self.options.ack == "fast":  # it is acknowledged as soon as the manifest is stored
+                await self._finish_drafts()
+            finished = await finish(built)
+            await self._finish_drafts()
+            return finished
         except BaseException as error:
             self._stop = True
             await self._cancel_all()  # before the refund, since running tasks may still reserve or register
@@ -244,6 +251,10 @@ class Put:
             if self.desk is not None:
                 self.desk.end()
             await reuse.close()
+
+    async def _finish_drafts(self) -> None:
+        if self.desk is not None:
+            await (self.desk.keep_drafts() if self.options.is_part else self.desk.finish_drafts())
 
     def _unknown_version(self, source: Path) -> ContentNote | None:
         """Return the previous version of this source, if this home does not know its segments."""
@@ -464,6 +475,8 @@ class Put:
             self._await(self._finish_soon(segment, closed))
 
     async def _finish_soon(self, segment: int, closed: ClosedSegment) -> None:
+        if self.desk is not None:
+            self.desk.is_drafting = True  # only now, so that a put of one segment needs no further transaction
         if self._attempt is not None:
             await self._attempt.record(self._packer.reused_bytes)
             await self._attempt.job.reused(self._rows)

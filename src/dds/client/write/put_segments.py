@@ -129,6 +129,8 @@ class NewSegments:
         sender.operation = self.operation
         if reserved is not None:
             self._reserved[segment] = reserved
+            if self.job is not None:
+                await self.job.reserved(reserved.id)
         return sender
 
     @property

@@ -17,6 +17,7 @@ from typing import BinaryIO, Final, Protocol, TypeVar
 from dds.client.discovery._pinging import SURVEY_EVERY_S, Survey
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
+from dds.client.payment._headroom import Purpose, purpose
 from dds.client.payment._space import OtherGeometry, SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
@@ -556,7 +557,7 @@ class Storing:
             return await self._narrowed(choice, known, [STANDARD], survey)
         ledger = self.network.ledger(config.ledger_access)
         role = storage_role(choice.options.class_name)
-        is_upkeep = options.role not in CONTENT_ROLES
+        is_upkeep = _is_upkeep(options)
         new_bytes = data_bytes or 0 if new_bytes is None or is_upkeep else new_bytes
         lay_out = partial(
             self._counts.layout, self.network, ledger, role, object_bytes=data_bytes, avoid=options.avoid, is_upkeep=is_upkeep
@@ -606,7 +607,7 @@ class Storing:
             return None
         ledger = self.network.ledger(address)
         payment = open_payment(ledger, self.network.key, options, confirm, self._claims, self._standing)
-        if options.role in CONTENT_ROLES:
+        if not _is_upkeep(options):
             payment.space = SpaceCheck(self.network, ledger, self._counts, options)
         return payment
 
@@ -638,3 +639,8 @@ async def dag_bytes(
     if tree is None:
         tree = await asyncio.to_thread(measure)
     return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)
+
+
+def _is_upkeep(options: PutOptions) -> bool:
+    """Whether the put must work on a full network."""
+    return options.role not in CONTENT_ROLES or purpose.get() != Purpose.CONTENT

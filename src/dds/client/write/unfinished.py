@@ -7,10 +7,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from dds.client.discovery.network import Network
+from dds.client.objects._abandoned import daemons_drafts
 from dds.client.objects.removal import Release
 from dds.client.objects.segment_lock import using_segments
+from dds.client.payment._executor import Executor
+from dds.client.payment.books import find_all
 from dds.client.results import UnfinishedPut
+from dds.ledger.records import RESERVATIONS
 from dds.primitives.errors import InputError
+from dds.primitives.ids import SegmentID
 from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_journal import try_lock
@@ -46,7 +51,8 @@ def stopped_puts(catalog: Catalog, path: str | Path) -> list[JobNote]:
 
 
 async def abandon_put(network: Network, catalog: Catalog, path: str | Path) -> int:
-    """Release what only this path's unfinished put needs, and return the number of those segments.
+    """Release what only this path's unfinished put needs, and return the number of those segments. Call it through
+    `ClientSession.abandon`, which reads the shared catalog first.
 
     Raises:
         InputError: as `stopped_puts`. RemoteError: the ledger is unreachable; it is safe to repeat.
@@ -57,13 +63,23 @@ async def abandon_put(network: Network, catalog: Catalog, path: str | Path) -> i
         if note.key.salt and not await asyncio.to_thread(catalog.jobs.is_disclosed, note.key.salt):
             await asyncio.to_thread(catalog.jobs.retire, note.key.salt, is_revoked=True)  # no later link opens what was sent
         if (ledger := network.configured_ledger()) is not None:
-            segments = await asyncio.to_thread(catalog.jobs.unshared_segments, note.id)
+            segments = await asyncio.to_thread(_only_its_own, catalog, note)
             async with using_segments(catalog):
                 released += len(await Release(ledger, network.key, catalog, network, is_asked=True).run(segments))
+            await asyncio.to_thread(catalog.drafts.forget, segments)
+            made = await asyncio.to_thread(catalog.jobs.reservations, note.id)
+            found = zip(made, await find_all(ledger, RESERVATIONS, made), strict=True)
+            if left_open := [each for each, reservation in found if reservation is not None]:
+                await Executor(ledger, network.key).cancel(left_open)
         await asyncio.to_thread(catalog.jobs.forget, note.id)
         with suppress(OSError):
             catalog.jobs.lock_file(note.id).unlink()
     return released
+
+
+def _only_its_own(catalog: Catalog, note: JobNote) -> set[SegmentID]:
+    own = {*catalog.jobs.unshared_segments(note.id), *catalog.drafts.of(note.id)}
+    return own - catalog.drafts.of_other_jobs(note.id, wall_clock_ms()) - daemons_drafts(catalog)
 
 
 def _is_running(catalog: Catalog, note: JobNote) -> bool:

@@ -94,6 +94,7 @@ class Figures:
         return {
             **{name: getattr(stat, name) for name in names},
             "nines": stat.nines,
+            "room_warning": stat.room_warning,
             "stored_until_ms": stat.stored_until_ms,
             "stored_text": stat.term and until_text(stat, self._client.network.now_ms()),
             "segments": [_segment(each) for each in worst],

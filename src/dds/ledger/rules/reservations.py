@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from dds.erasure.geometry import is_wide_contract
 from dds.ledger import money, rent
 from dds.ledger._headroom import repair_headroom_ppm, reserved_headroom_ppm
-from dds.ledger.danger import is_awaited, is_endangered, needed_shape
+from dds.ledger.danger import is_awaited, is_in_danger, needed_shape
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.records import (
     CONTRACTS,
@@ -292,11 +292,10 @@ def reselect(
 
 
 def _is_in_danger(state: State, segment: Segment) -> bool:
-    """Whether it is endangered, or has lost its last spare share."""
     k, width = needed_shape(segment)
     holders = [each.node for each in segment.assignments[:width] if each.state == Holding.ACTIVE]
     left = sum(not standing_of(state, node).missed_in_row for node in holders)
-    return is_endangered(k, width, left) or left == k < width
+    return is_in_danger(k, width, left)
 
 
 def _prices(state: State, segment: Segment) -> list[int]:

@@ -149,7 +149,7 @@ class Call:
         return found
 
     async def receive(
-        self, algorithm: str, *, is_required: bool = False, also: Hasher | None = None
+        self, algorithm: str, *, is_required: bool = False, also: Hasher | None = None, is_part: bool = False
     ) -> tuple[Body, Checksum | None]:
         """Stores and verifies the body of an object or a part. `also` is updated with it."""
         headers = self.request.headers
@@ -164,7 +164,7 @@ class Call:
                     also.update(data)
                 yield data
 
-        body = await self.store.receive(decoded())
+        body = await self.store.receive(decoded(), is_part=is_part)
         return body, payload.finish(body.md5)
 
     async def document(self, bytes_max: int = SETTING_BYTES_MAX, *, has_own_checksum: bool = True) -> bytes:

@@ -52,7 +52,7 @@ async def upload_part(call: Call) -> Reply:
     at, upload = part_number(call.request), call.store.upload(*_address(call))
     algorithm = metadata.scheme_of(upload.meta)[0]
     default = None if algorithm else checksums.hasher(checksums.DEFAULT)
-    body, checksum = await call.receive(algorithm, is_required=True, also=default)
+    body, checksum = await call.receive(algorithm, is_required=True, also=default, is_part=True)
     meta = metadata.checksum_entry(checksum) | ({metadata.PART_CRC: checksums.encode(default.digest())} if default else {})
     part = await call.store.put_part(*_address(call), at, body, meta)
     headers = {"ETag": quoted(part.etag), **metadata.encryption_of(upload.meta)}

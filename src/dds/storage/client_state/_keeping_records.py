@@ -27,7 +27,7 @@ from dds.storage.disk.fileops import disk_errors
 from dds.wire._pins import UNRECORDED, join_pins, split_pins
 from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Promises, Several, decode_entry, decode_promises, decode_several, encode
 
-RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored stays paid this long, so that a repetition reuses it
+RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored, except drafts, stays paid this long for a repetition
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS refs(cid BLOB PRIMARY KEY, several BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS ref_dates(cid BLOB PRIMARY KEY, promises BLOB) WITHOUT ROWID",
@@ -44,7 +44,12 @@ TRIGGERS: Final = (  # they also see what an older release writes
     "BEGIN DELETE FROM promises WHERE cid = old.cid; DELETE FROM refs WHERE cid = old.cid; END",
     "CREATE TRIGGER IF NOT EXISTS refs_removed AFTER DELETE ON refs BEGIN DELETE FROM ref_dates WHERE cid = old.cid; END",
 )
-AFTER_SALVAGE: Final = ("DELETE FROM pins", "DELETE FROM holds", "DELETE FROM unused")  # a lost object may need the segments
+AFTER_SALVAGE: Final = (  # a lost object may need the segments
+    "DELETE FROM pins",
+    "DELETE FROM holds",
+    "DELETE FROM unused",
+    "DELETE FROM drafts",
+)
 
 
 class KeepingRecords:

@@ -16,6 +16,8 @@ from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
 from dds.storage.client_state import _removed, check_records, put_jobs, secret_records, tombstones
+from dds.storage.client_state._drafts import TABLES as DRAFT_TABLES
+from dds.storage.client_state._drafts import DraftRecords
 from dds.storage.client_state._sources import CHECKED_TABLE, PRESERVED_TABLE, Sources
 from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
@@ -109,6 +111,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *_removed.TABLES,
         *check_records.TABLES,
         *put_jobs.TABLES,
+        *DRAFT_TABLES,
         tombstones.TABLE,
         secret_records.TABLE,
         PRESERVED_TABLE,
@@ -160,6 +163,7 @@ class Catalog(ObjectRecords, UploadCache):
         self.removed = _removed.RemovedRecords(self._db)
         self.checks = check_records.CheckRecords(self._db)
         self.jobs = put_jobs.PutJobs(self._db)
+        self.drafts = DraftRecords(self._db)
         self.deleted = tombstones.Tombstones(self._db)
         self.secrets = secret_records.SecretRecords(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)

@@ -2,6 +2,7 @@
 
     put_jobs      per unfinished put of a path: its key and its size
     job_segments  the segments that it has stored or shares with another job, which are not released while it may be resumed
+    job_reservations  its reservations on the ledger, of which a kill leaves some open
     used_salts    per private plaintext that was put from a path: its salt
     kept_salts    per path whose versions share one key: its salt
     retired_salts the salts that no new plaintext gets, each with its removed objects. A revoked one is not kept either
@@ -31,6 +32,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS put_jobs(job BLOB PRIMARY KEY, path BLOB, salt BLOB, fingerprint BLOB, selection BLOB, "
     "total_bytes INT, done_bytes INT, began_ms INT, active_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS job_segments(job BLOB, segment BLOB, PRIMARY KEY(job, segment)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS job_reservations(job BLOB, reservation BLOB, PRIMARY KEY(job, reservation)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS used_salts(fingerprint BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS kept_salts(path BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS retired_salts(salt BLOB, cid BLOB, is_revoked INT, PRIMARY KEY(salt, cid)) WITHOUT ROWID",
@@ -95,14 +97,21 @@ class PutJobs:
         self._db.batch("recording a put", advance)
 
     def share(self, job: bytes, segments: Collection[SegmentID]) -> None:
-        """Add those that another job has."""
+        """Add those that another job has, or that are another put's drafts."""
 
         def share() -> None:
-            for (segment,) in self._rows("SELECT segment FROM job_segments WHERE job != ?", job):
+            query = "SELECT segment FROM job_segments WHERE job != ?1 UNION SELECT segment FROM drafts WHERE job != ?1"
+            for (segment,) in self._rows(query, job):
                 if segment in segments:
                     self._write("REPLACE INTO job_segments SELECT job, ? FROM put_jobs WHERE job = ?", segment, job)
 
         self._db.batch("recording a put", share)
+
+    def reserve(self, job: bytes, reservation: bytes) -> None:
+        self._write("REPLACE INTO job_reservations SELECT job, ? FROM put_jobs WHERE job = ?", reservation, job)
+
+    def reservations(self, job: bytes) -> list[bytes]:
+        return [each for (each,) in self._rows("SELECT reservation FROM job_reservations WHERE job = ?", job)]
 
     def unshared_segments(self, job: bytes) -> list[SegmentID]:
         query = "SELECT segment FROM job_segments WHERE job = ?1 EXCEPT SELECT segment FROM job_segments WHERE job != ?1"
@@ -113,6 +122,7 @@ class PutJobs:
 
     def forget(self, job: bytes) -> None:
         self._write("DELETE FROM job_segments WHERE job = ?", job)
+        self._write("DELETE FROM job_reservations WHERE job = ?", job)
         self._write("DELETE FROM put_jobs WHERE job = ?", job)
 
     def lock_file(self, job: bytes) -> Path:

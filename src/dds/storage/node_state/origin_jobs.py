@@ -217,6 +217,15 @@ def held_puts(root: Path, limit: int | None = None) -> list[HeldPut]:
     return sorted(found, key=lambda held: held.created_ms)
 
 
+def has_pending_jobs(root: Path) -> bool:
+    """Whether the daemon has a put to go on with, acknowledged or not. This only reads."""
+    for note in root.glob(f"*/{_JOB_NAME}"):
+        with suppress(FormatError, OSError):  # dropped meanwhile
+            if _saved_job(note.read_bytes()).state in (READING, SENDING):
+                return True
+    return False
+
+
 def _held(job: str, saved: SavedJob, content: CID, kind: str, size_bytes: int) -> HeldPut:
     name = valid_name(Path(os.fsdecode(saved.put.path)).name)
     return HeldPut(job, content, name, kind, size_bytes, saved.put.class_name, saved.created_ms)

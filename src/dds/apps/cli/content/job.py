@@ -52,7 +52,7 @@ def abandon(
 
     Stored objects keep all that they need. The next put of PATH starts from the beginning.
     """
-    from dds.client.write.unfinished import abandon_put, stopped_puts
+    from dds.client.write.unfinished import stopped_puts
     from dds.storage.client_state.catalog import Catalog
 
     home = session.open_home()
@@ -63,5 +63,5 @@ def abandon(
         if session.json or not sys.stdin.isatty():
             raise InputError("the put was not abandoned", hint="confirm with --yes")
         ask_yes(f"Give up what was uploaded of {printable(path)}?", abort=True)
-    released = with_client(session, lambda client: abandon_put(client.network, client.catalog, path))
+    released = with_client(session, lambda client: client.abandon(path))
     session.result({"path": path, "released": released}, f"abandoned the put; released {counted(released, 'segment')}")

@@ -90,7 +90,6 @@ def _again(count: int) -> list[str]:
 def describe(result: ContentStat, *, verbose: bool) -> list[str]:
     """Format the report, one fact per line. `verbose` adds the contract and every segment's holders."""
     from dds.client.objects.term import term_text
-    from dds.protocol.nines import nines_text
     from dds.storage.disk.clock import wall_clock_ms
 
     fragments = sum(segment.n for segment in result.segments)
@@ -109,7 +108,8 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
         ),
         f"may lose     {_losses(result.losses_survived)}{_exception(result)}",
         *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
-        *([] if result.nines is None else [f"durability   {nines_text(result.nines, result.measured_upload_bytes_per_s)}"]),
+        *([] if result.nines is None else [f"durability   {_durability(result, result.nines)}"]),
+        *([f"NO ROOM      {result.room_warning}"] if result.room_warning else []),
         *(
             [f"weakest link {printable(result.weakest_link)}; may lose {_losses(result.links_losses_survived or 0)}"]
             if result.weakest_link
@@ -128,6 +128,14 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
     for number, segment in enumerate(result.segments if verbose else ()):
         lines += _segment(number, segment)
     return lines
+
+
+def _durability(result: ContentStat, nines: float) -> str:
+    from dds.protocol.nines import nines_text
+
+    if result.unrepairable_segments:
+        return f"{nines:.1f} nines a year, if nodes last a year and the network stays too full to repair"
+    return nines_text(nines, result.measured_upload_bytes_per_s)
 
 
 def _room(result: ContentStat) -> list[str]:

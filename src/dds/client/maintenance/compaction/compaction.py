@@ -41,6 +41,7 @@ from dds.client.objects._settling import shares_catalog
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import Release, holders_of, needed_segments
 from dds.client.objects.segment_lock import changing_segments, only_compaction
+from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.payment._holds import holding
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.offers import Confirm, accept
@@ -118,6 +119,7 @@ class Compaction:
             await asyncio.to_thread(self.catalog.removed.settle, self._examined - left, blocked, began_ms, began_ms + BATCH_MS)
         return result
 
+    @storing_for(Purpose.REPACK)
     async def _run(self, near: Collection[SegmentID] | None, confirm: Callable[[CompactionResult], bool]) -> CompactionResult:
         async with only_compaction(self.catalog):
             with surviving_outages():

@@ -154,6 +154,7 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
       found.nines !== null && [`${found.nines.toFixed(1)} nines`, "durability over a year"],
       found.stored_text && [found.stored_text, "stored until"],
     ),
+    found.room_warning && el("p", { class: "bad" }, found.room_warning),
     found.segments.map(segmentView),
     found.more > 0 && quiet(`Not shown: ${count(found.more, "segment")} at least as healthy as these.`),
   ];
