@@ -40,15 +40,16 @@ def default_range(market_price: int, used_bytes: int, capacity_bytes: int) -> tu
 
 
 def joining_range(market_price: int, peers: Collection[Node]) -> tuple[int, int]:
-    """The default range among these peers: what they ask on average, but starting at half to all of the market price.
+    """The default range among these peers: by what they ask on average, if that is more than the market price.
 
-    The price follows the emptier nodes. A range derived from it alone would be lower for each generation of nodes.
+    It starts at half to all of that price. The price follows the emptier nodes, so a range derived from it alone would be
+    lower for each generation of nodes.
     """
     capacity = sum(each.capacity_bytes for each in peers)
     used = sum(min(each.promised_bytes, each.capacity_bytes) for each in peers)
     asked = sum(each.ask_price * each.capacity_bytes for each in peers) // capacity if capacity else market_price
-    lowest, _ = default_range(asked, used, capacity)
-    return default_range(min(market_price, max(lowest, -(-market_price // FULL_MULTIPLE))), 0, 1)
+    lowest, _ = default_range(max(asked, market_price), used, capacity)
+    return default_range(min(market_price, lowest), 0, 1)
 
 
 def own_rise_ppm(stored_bytes: int, nodes: int, capacities: Collection[int], rules: int = Rules.V10) -> int:

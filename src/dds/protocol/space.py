@@ -95,13 +95,13 @@ class Layout:
         spaces = {each: space(each, (disk.free_bytes for disk in online)) for each in self.possible}
         most = 0
         for each in sorted(spaces, key=lambda each: -spaces[each]):
-            most = max(most, _placeable(each, online)) if spaces[each] > most else most
+            most = max(most, reachable_space(each, online)) if spaces[each] > most else most
         return most
 
     @property
     def fits(self) -> bool:
         online = [each for each in self.disks if each.is_online]
-        return any(_holds(each, online, max(1, self.data_bytes)) for each in self.possible)
+        return any(holds(each, online, max(1, self.data_bytes)) for each in self.possible)
 
     @property
     def needs_repair_room(self) -> bool:
@@ -156,7 +156,7 @@ def layout(
     permitted = _distinct((*ladder, best.geometry))
     defaults = _distinct((*permitted, *overloaded))
     free = [each.free_bytes for each in disks]
-    fitting = [each for each in defaults if _holds(each, disks, max(1, data_bytes))]
+    fitting = [each for each in defaults if holds(each, disks, max(1, data_bytes))]
     chosen = _strongest(disks, permitted, fitting, data_bytes, best) if fitting else _nearest(disks, defaults, data_bytes)
     is_past_safety = bool(fitting) and safe_space(fitting[0], disks) == 0  # what is stored needs its room for repair too
     below = [each for each in ladder if each.n < chosen.n and each.m <= chosen.m]
@@ -235,16 +235,17 @@ def safe_space(geometry: Geometry, disks: Sequence[Disk]) -> int | None:
     return max(0, min(_repairable(geometry, by_size) - used_bytes, space(geometry, (each.free_bytes for each in disks))))
 
 
-def _placeable(geometry: Geometry, disks: Sequence[Disk]) -> int:
+def reachable_space(geometry: Geometry, disks: Sequence[Disk]) -> int:
+    """The largest put for which the ledger's selection finds nodes on these disks."""
     return placeable(geometry, tuple(each.free_bytes for each in disks), tuple(each.place for each in disks))
 
 
-def _holds(geometry: Geometry, disks: Sequence[Disk], data_bytes: int) -> bool:
+def holds(geometry: Geometry, disks: Sequence[Disk], data_bytes: int) -> bool:
     """Whether a put finds nodes to its end. Only one that comes close to the limit needs the costly estimate."""
     free = [each.free_bytes for each in disks]
     if data_bytes <= geometry.k * assured_level(free, geometry.n):
         return True
-    return data_bytes <= space(geometry, free) and data_bytes <= _placeable(geometry, disks)
+    return data_bytes <= space(geometry, free) and data_bytes <= reachable_space(geometry, disks)
 
 
 def _repairable(geometry: Geometry, by_size: Sequence[Disk]) -> int:
@@ -334,7 +335,7 @@ def _online(
     usual = default_class(len(disks), held_bytes=held_bytes)
     for each in map(class_of, narrower):
         has_spares = len(disks) > each.geometry.n if each.name == WIDE_CLASS else usual and usual.geometry.n >= each.geometry.n
-        if has_spares and each.geometry.n <= width_max and _holds(each.geometry, disks, data_bytes):
+        if has_spares and each.geometry.n <= width_max and holds(each.geometry, disks, data_bytes):
             return each
     return class_of(narrower[-1] if any(each.free_bytes for each in disks) else narrower[0])
 

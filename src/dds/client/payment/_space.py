@@ -19,7 +19,7 @@ from dds.placement.roles import SSN, role_word, storage_role
 from dds.placement.sizing import width_of
 from dds.primitives.errors import DDSError, NoSpace
 from dds.primitives.units import MIB, human_bytes
-from dds.protocol.space import Layout, safe_space, space
+from dds.protocol.space import Layout, holds, reachable_space, safe_space
 
 STREAM_BYTES_MIN: Final = MIB  # a stream does not start with less space than this
 REPAIR_ROOM_NOTE: Final = (
@@ -94,15 +94,13 @@ class SpaceCheck:
                 raise OtherGeometry(new_bytes)
         m = self._geometry.m
         geometry = Geometry(width_of(self._geometry, new_bytes) - m, m)
-        online = [each.free_bytes for each in found.disks if each.is_online]
-        free_bytes = space(geometry, online)
-        if new_bytes <= free_bytes:
+        online = [each for each in found.disks if each.is_online]
+        if holds(geometry, online, new_bytes):
             safe_bytes = found.safe_bytes if geometry == found.geometry else safe_space(geometry, found.disks)
             return REPAIR_ROOM_NOTE if safe_bytes is not None and new_bytes > safe_bytes else ""
-        fits_with_all = new_bytes <= space(geometry, [each.free_bytes for each in found.disks])
-        if len(found.disks) < geometry.n or (fits_with_all and len(online) < geometry.n):
+        if len(found.disks) < geometry.n or (len(online) < geometry.n and holds(geometry, found.disks, new_bytes)):
             return ""  # nodes are lacking, not space: the reservation says which, before anything is paid
-        raise self._refusal(found, known_bytes, free_bytes)
+        raise self._refusal(found, known_bytes, reachable_space(geometry, online))
 
     def _refusal(self, found: Layout, new_bytes: int | None, free_bytes: int) -> NoSpace:
         where = f"in class {self.options.class_name} ({self._geometry})"

@@ -171,7 +171,7 @@ def quote(
 
     found, params = with_ledger(session, work)
     total = {"total": found.quote.total, "gib_month": found.gib_month(params)}
-    session.result({**fields(found), **total, "notes": notes}, [*describe(found, params), *notes])
+    session.result({**fields(found), **total, "notes": notes}, "\n".join([describe(found, params), *notes]))
 
 
 def space_lines(default: Layout) -> list[str]:
