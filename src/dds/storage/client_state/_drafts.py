@@ -37,7 +37,9 @@ class DraftRecords:
         return self._segments("SELECT segment FROM drafts WHERE job = ?", job)
 
     def of_other_jobs(self, job: bytes, now_ms: int) -> set[SegmentID]:
-        return self._segments(f"{_OF_RESUMABLE} AND job != ?", now_ms - IDLE_MS_MAX, job)
+        """Also those that they have only begun to reuse, and not pinned yet."""
+        queries = f"{_OF_RESUMABLE} AND job != ?", f"{RESUMABLE_SEGMENTS} AND job != ?"
+        return {at for query in queries for at in self._segments(query, now_ms - IDLE_MS_MAX, job)}
 
     def without_job(self, now_ms: int) -> set[SegmentID]:
         """Those that no job may resume. Running puts and the daemon's queue may still need them."""
