@@ -18,7 +18,7 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.lines import LINE_FAULTS, drawn_lines
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.run import ERRAND_SEEDS, THEMES, prelude_of
+from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """

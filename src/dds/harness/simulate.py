@@ -29,7 +29,7 @@ from dds.harness.sim.tester.long_work import LONG_WORK
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.run import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
+from dds.harness.sim.tester.seeds import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
 from dds.harness.sim.tester.theft.story import THEFT
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command

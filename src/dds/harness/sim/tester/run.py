@@ -8,13 +8,11 @@ from __future__ import annotations
 import asyncio
 import logging
 import signal
-from collections import Counter
-from collections.abc import Callable, Coroutine, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
@@ -22,38 +20,46 @@ from dds.harness.sim.tester._disasters import Disasters
 from dds.harness.sim.tester._erasure import ERASURES, Erasures
 from dds.harness.sim.tester._leaps import count_skipped_epochs, delete_expired_in_leaps
 from dds.harness.sim.tester._payments import Payments
-from dds.harness.sim.tester._stories import STORIES, Stories
+from dds.harness.sim.tester._stories import STORIES
 from dds.harness.sim.tester._volunteers import CHORES, Volunteers
 from dds.harness.sim.tester._watching import Watching
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.crowds import Crowds
 from dds.harness.sim.tester.deletions import Deletions
-from dds.harness.sim.tester.errands import ERRANDS, Errands
+from dds.harness.sim.tester.errands import Errands
 from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.forwarding import FORWARDED_PUT, FORWARDED_PUT_CHANCE, forwarded_put
 from dds.harness.sim.tester.history import History
-from dds.harness.sim.tester.hosts import HostChanges
 from dds.harness.sim.tester.invariants import Invariants
-from dds.harness.sim.tester.lifetimes import Lifetimes
-from dds.harness.sim.tester.lines import LINE_FAULTS, LINE_NODES, SHORT_WAITS, Lines, drawn_lines, named_lines
+from dds.harness.sim.tester.lines import LINE_FAULTS, LINE_NODES, SHORT_WAITS, Lines
 from dds.harness.sim.tester.long_work import LONG_REBUILD, LONG_WORK, long_rebuild, put_jobs
 from dds.harness.sim.tester.mishaps import Mishaps
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.paid_reads import PAID_READ, paid_read
 from dds.harness.sim.tester.preludes.stage import Stage
-from dds.harness.sim.tester.preludes.table import PRELUDES, Prelude
+from dds.harness.sim.tester.preludes.table import Prelude
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
+from dds.harness.sim.tester.repertoire import OVERLAP_S_MAX, STEPS, Repertoire, Step
 from dds.harness.sim.tester.sampling import know_only_samples
-from dds.harness.sim.tester.sites import Sites
+from dds.harness.sim.tester.seeds import (
+    FAULTS,
+    FEATURES,
+    MORE_FAULTS,
+    MORE_FEATURES,
+    SMALL_FRAMES,
+    SMALL_FRAMES_CHANCE,
+    THEME_NODES_MAX,
+    Options,
+    Report,
+    plan_of,
+    prelude_of,
+)
 from dds.harness.sim.tester.small_frames import use_small_frames
 from dds.harness.sim.tester.small_segments import use_small_segments
-from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.theft.story import THEFT, THEFT_CHANCE, Theft
 from dds.harness.sim.tester.unattended import Unattended
-from dds.harness.sim.tester.undoing import Undoing
 from dds.harness.sim.tester.uploads import Uploads
 from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import World
@@ -66,26 +72,13 @@ from dds.placement.sizing import NODES_MIN, outage_geometries
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
 
-Step = Callable[[], Coroutine[Any, Any, None]]
-FEATURES: Final = ("objects", "posts", "sites", "bucket", "daemon", "uploads")
-FAULTS: Final = (
-    "outages", "links", "bad-nodes", "node-disks", "departures", "homes", "reverts", "growth", "money", "time",
-    "ledger-restore", "expiry", "crowds", "subnets", "hosts", "blackout",
-)  # fmt: skip
-MORE_FEATURES: Final = {"undo": 0.15, "small-segments": 0.35}  # -> the chance that an unguided run has it besides those
-SMALL_FRAMES: Final = "small-frames"
-SMALL_FRAMES_CHANCE: Final = 0.3  # in an unguided run with a bucket or uploads
-MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
-# Unguided runs take these in turn, so any eight consecutive seeds have them all.
-THEMES: Final = ("extend", "undo_removal", "repack", "undo_in_bucket", "collect", "undo_publication", "exit_node", "")
-THEME_NODES_MAX: Final = {"collect": 4, "exit_node": NODES_MIN}  # so few that no node is spare
-ERRAND_SEEDS: Final = 15  # so many consecutive unguided seeds end with each errand once, on small networks
+__all__ = ["NEWEST", "Options", "Report", "Run", "play", "prelude_of"]
+
 THEME_STEPS: Final = 3  # that a theme replaces
 COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts", "blackout")  # each takes as long as several runs
 COSTLY_CHANCE: Final = 0.35  # relative to the other kinds
 NODES: Final = {3: 30, 4: 30, 5: 12, 6: 6, 7: 6, 8: 8, 10: 4, 18: 3, 34: 1, 26: 1, 38: 1}  # initial network size -> its weight
 OPERATORS: Final = (1, 2, 3, 0, 0)  # of the first nodes; 0: one each
-ERASURES_CHANCE: Final = 0.25  # that a run has their stories; the month that follows costs as much as a run
 CHORES_CHANCE: Final = 0.08  # that a run on a small network ends with one; each costs as much as a run
 CHORE_WEIGHTS: Final = (5, 5, 5, 5, 4, 1, 1)
 TROUBLED_CHORE_CHANCE: Final = 0.5
@@ -94,7 +87,6 @@ WATCHED_NODES_MAX: Final = 6
 LAST_LOSSES_CHANCE: Final = 0.3
 PAID_READ_CHANCE: Final = 0.3  # that a run ends with one, instead of those losses
 DISTANCES_S: Final = (0.001, 0.02, 0.1, 0.25)  # between regions, one way
-STEPS: Final = (8, 16)
 LONG_STEPS: Final = (200, 300)
 LONG_CHANCE: Final = 0.01  # on a small network
 LONG_NODES_MAX: Final = 5
@@ -108,38 +100,12 @@ FAULT_CHANCE: Final = 0.35  # per step
 OVERLAP_CHANCE: Final = 0.4  # that the next step begins before this one has ended
 PAUSE_CHANCE: Final = 0.25  # before a step, so that background work happens in between
 PAUSE_S: Final = (3.0, 40.0)
-OVERLAP_S_MAX: Final = 1.0
 EARLIER_RULES_CHANCE: Final = 0.15
 AUDITED_DAY_CHANCE: Final = 0.06  # after damage; it costs as much as ten runs
 AUDITED_DAY_NODES_MAX: Final = 8
 BLACKOUT_NODES_MAX: Final = 11
 SAMPLE_BYTES: Final = MIB  # smaller objects may survive more losses than logs and heads do
 WARM_UP_S: Final = 1.0  # in which the first nodes meet
-
-
-@dataclass(frozen=True, slots=True)
-class Options:
-    features: tuple[str, ...] = ()  # instead of those that the seed chooses
-    faults: tuple[str, ...] = ()
-    log_level: int = logging.CRITICAL  # of the product's log, in the history
-    nodes: int = 0  # at the start, instead of what the seed chooses
-    is_sampled: bool = False  # see sampling.py
-    steps: int = 0  # instead of what the seed chooses
-    story: str = ""  # the only operation; there are then no faults besides `faults`
-    is_backed_up: bool | None = None  # for every user
-    uses_python: bool = True
-    has_earlier_rules: bool = False  # in every run
-    watches_dates: bool = False  # in every run that has the newest rules
-
-
-@dataclass(frozen=True, slots=True)
-class Report:
-    seed: int
-    violation: str
-    history: tuple[str, ...]
-    counts: Counter[str]
-    reached: frozenset[str] = frozenset()  # see branches.py
-    cpu_s: float = 0.0
 
 
 def play(seed: int, root: Path, options: Options) -> Report:
@@ -177,29 +143,11 @@ def _raise_bugs() -> None:
     exits.tell_error = tell
 
 
-def prelude_of(seed: int) -> Prelude | None:
-    """The seeds that have no errand take the preludes in turn."""
-    turn, place = divmod(seed, ERRAND_SEEDS)
-    if place < len(ERRANDS):
-        return None
-    return [*PRELUDES.values()][(turn * (ERRAND_SEEDS - len(ERRANDS)) + place - len(ERRANDS)) % len(PRELUDES)]
-
-
 class Run:
     def __init__(self, world: World, options: Options, seed: int = 0) -> None:
         self._world, self._random, self._options = world, world.random, options
         self._users = Users(world)
-        self._is_unguided = not (options.story or options.steps or options.features or options.faults)
-        self._errand = dict(enumerate(ERRANDS)).get(seed % ERRAND_SEEDS) if self._is_unguided else None
-        self._theme = THEMES[seed % len(THEMES)] if self._is_unguided else ""
-        self._prelude = prelude_of(seed) if self._is_unguided else PRELUDES.get(options.story)
-        if options.story in ERRANDS:
-            self._errand = options.story
-        self._lines = named_lines(seed, options.faults)
-        if self._is_unguided:
-            self._lines = drawn_lines(seed, is_theme=not (self._theme or self._prelude))
-        if self._lines.is_certain and self._is_unguided:
-            self._errand = None
+        self._plan = plan_of(seed, options)
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -213,7 +161,7 @@ class Run:
                 self._options.faults,
             )
         self._draw_more()
-        if self._is_unguided or self._options.watches_dates:
+        if self._plan.is_unguided or self._options.watches_dates:
             users.variety = users.stream("options")
         self._payments = Payments(users)
         self._deletions = Deletions(users, self._payments)
@@ -226,17 +174,20 @@ class Run:
         self._mishaps = Mishaps(users, self._faults)
         Quotes(users)
         await self._fund()
-        operations, events = self._choose(buckets, uploads)
-        if self._expires and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+        self._repertoire = Repertoire(
+            users, self._faults, self._changes, self._erasures, self._mishaps, self._reading, buckets, uploads
+        )
+        operations, events = self._repertoire.choose(self._features, self._kinds, self._options, self._plan.theme, self._rules)
+        if "expiry" in self._kinds and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
             if "uploads" in self._features:  # a gateway takes none while the budget is off
                 require(await world.dds(users.all[0].homes[0], "renew", "--auto", "1", "--yes"))
         users.calm = self._calm
-        if self._prelude is not None:
-            stage = self._prelude.stage(users, self._faults, invariants, self._reading, buckets, uploads)
-            await self._play_prelude(self._prelude, stage)
+        if self._plan.prelude is not None:
+            stage = self._plan.prelude.stage(users, self._faults, invariants, self._reading, buckets, uploads)
+            await self._play_prelude(self._plan.prelude, stage)
         if self._is_watched:
-            await Watching(users, self._changes, invariants, self._reading).play(self._serverless)
+            await Watching(users, self._changes, invariants, self._reading).play(self._repertoire.serverless)
         users.python_chance, users.pool_chance = (
             random.choice(PYTHON_CHANCES) * self._options.uses_python,
             random.choice(POOL_CHANCES),
@@ -247,17 +198,17 @@ class Run:
             and random.random() < LONG_CHANCE
         )
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
-        if (self._is_watched or self._prelude or self._lines.is_certain) and not (is_long or self._options.steps):
+        if (self._is_watched or self._plan.prelude or self._plan.lines.is_certain) and not (is_long or self._options.steps):
             steps //= 2
-        steps -= THEME_STEPS * bool(self._theme)
+        steps -= THEME_STEPS * bool(self._plan.theme)
         if world.archives:  # the other steps take every node for a storage node
             operations = [Objects(users).put, Objects(users).remove, Objects(users).renew]
-        elif self._opening is not None:
-            await self._begin(self._opening)
+        elif self._repertoire.opening is not None:
+            await self._begin(self._repertoire.opening)
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
-            await self._forgotten_growth(buckets)
+            await self._repertoire.forgotten_growth()
         for done in range(0, steps, ROUND_STEPS):
             if done:
                 _, cpu_s = signal.getitimer(signal.ITIMER_PROF)  # the pool's limit starts over
@@ -268,54 +219,58 @@ class Run:
             for user in users.all:  # the neighbours, before their terms end
                 await self._reading.check(user, must_succeed=True)
             await self._erasures.check()
-        if self._errand and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
-            world.history.note(f"an errand: {self._errand}")
+        if self._plan.errand and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            world.history.note(f"an errand: {self._plan.errand}")
             with world.stepping():
-                await getattr(Errands(users, self._faults), self._errand)()
+                await getattr(Errands(users, self._faults), self._plan.errand)()
             await self._quiet_point()
         if self._has_chores and self._rules >= Rules.V9 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
-            await self._chore(invariants, random.choice([each for each in operations if each not in self._alone]))
+            await self._chore(invariants, random.choice([each for each in operations if each not in self._repertoire.alone]))
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
             await self._changes.audited_day()
         if len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < LAST_ABSENCE_CHANCE:
             await self._changes.absence(LAST_ABSENCE_DAYS)
             await self._quiet_point()
         # A recovery leaves out nodes that are exiting, or that never saw the lost blocks.
-        self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and self._is_mixed)
+        self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and len(self._kinds) > 1)
         for user in users.all:
             await self._reading.check(user, must_succeed=True)
         if self._reading.is_all_sound and self._rules >= Rules.V8 and all(each.is_up for each in world.nodes):
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
-            if self._lines.is_certain:
+            if self._plan.lines.is_certain:
                 await self._home_lines(invariants, operations)
             elif "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
             elif story == THEFT or self._draws_theft():
                 theft = Theft(users, self._faults, invariants, self._reading, buckets, uploads)
                 await theft.play(users.all[0], partial(self._round, THEME_STEPS, operations, []))
-            elif story == PAID_READ or (self._is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
+            elif story == PAID_READ or (self._plan.is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
                 await paid_read(users)
             elif story not in (FORWARDED_PUT, *LONG_WORK) and random.random() < LAST_LOSSES_CHANCE:
                 await disasters.stated_losses()
-            elif story == FORWARDED_PUT or (self._is_unguided and users.stream(FORWARDED_PUT).random() < FORWARDED_PUT_CHANCE):
+            elif story == FORWARDED_PUT or (
+                self._plan.is_unguided and users.stream(FORWARDED_PUT).random() < FORWARDED_PUT_CHANCE
+            ):
                 await forwarded_put(users)
-            elif self._lines.kinds and len(world.nodes) <= AUDITED_DAY_NODES_MAX and not world.archives:
+            elif self._plan.lines.kinds and len(world.nodes) <= AUDITED_DAY_NODES_MAX and not world.archives:
                 await self._home_lines(invariants, operations)
-            elif story in LONG_WORK or (self._is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
+            elif story in LONG_WORK or (self._plan.is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
                 await self._long_work(story or users.stream("long work").choice(LONG_WORK), invariants)
         invariants.check_sums()
 
     def _draws_theft(self) -> bool:
-        is_plain = self._rules >= Rules.V10 and self._prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
-        is_possible = self._is_unguided and is_plain and self._users.all[0].is_backed_up and not self._changes.has_new_prices
+        is_plain = self._rules >= Rules.V10 and self._plan.prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
+        is_possible = (
+            self._plan.is_unguided and is_plain and self._users.all[0].is_backed_up and not self._changes.has_new_prices
+        )
         return is_possible and self._users.stream(THEFT).random() < THEFT_CHANCE
 
     async def _home_lines(self, invariants: Invariants, operations: Sequence[Step]) -> None:
-        lines = Lines(self._lines, self._users, self._faults, invariants, self._payments, is_strict=self._rules == NEWEST)
+        lines = Lines(self._plan.lines, self._users, self._faults, invariants, self._payments, is_strict=self._rules == NEWEST)
         await lines.play(partial(self._round, THEME_STEPS, operations, []), self._reading)
 
     async def _long_work(self, story: str, invariants: Invariants) -> None:
-        has_plain_disks = not (self._has_chores or self._prelude or "lost-disks" in self._kinds)
+        has_plain_disks = not (self._has_chores or self._plan.prelude or "lost-disks" in self._kinds)
         if story == LONG_REBUILD and self._rules >= Rules.V10 and has_plain_disks:
             await long_rebuild(self._users, self._faults, invariants)
             return
@@ -326,23 +281,23 @@ class Run:
     def _draw_more(self) -> None:
         """These draws leave the run's generator where it is, so that guided seeds do not depend on them."""
         options = self._options
-        if self._is_unguided:
+        if self._plan.is_unguided:
             random = self._users.stream("more")
             self._features = [*self._features, *(name for name, chance in MORE_FEATURES.items() if random.random() < chance)]
             self._kinds = [*self._kinds, *(name for name, chance in MORE_FAULTS.items() if random.random() < chance)]
-        if self._is_unguided and self._prelude is not None:  # an expiry must be the first thing in its run
-            self._kinds = [each for each in self._kinds if self._prelude.allows_faults and each != "expiry"]
-            self._features = [each for each in self._features if each != self._prelude.excludes]
-        self._chosen_chore = next((each for each in (options.story, self._theme) if each in CHORES["objects"]), "")
+        if self._plan.is_unguided and self._plan.prelude is not None:  # an expiry must be the first thing in its run
+            self._kinds = [each for each in self._kinds if self._plan.prelude.allows_faults and each != "expiry"]
+            self._features = [each for each in self._features if each != self._plan.prelude.excludes]
+        self._chosen_chore = next((each for each in (options.story, self._plan.theme) if each in CHORES["objects"]), "")
         by_chance = not (options.story or options.steps or options.features) and self._users.aside(CHORES_CHANCE)
-        if self._lines.is_certain:
+        if self._plan.lines.is_certain:
             self._kinds = [each for each in options.faults if each not in LINE_FAULTS]
             by_chance = False
         self._has_chores = bool(self._chosen_chore) or "chores" in self._kinds or by_chance
         if "small-segments" in self._features:
             use_small_segments(self._world.history)
         has_store = not {"bucket", "uploads"}.isdisjoint(self._features)
-        if self._is_unguided and has_store and self._users.stream(SMALL_FRAMES).random() < SMALL_FRAMES_CHANCE:
+        if self._plan.is_unguided and has_store and self._users.stream(SMALL_FRAMES).random() < SMALL_FRAMES_CHANCE:
             self._features = [*self._features, SMALL_FRAMES]
         if SMALL_FRAMES in self._features:
             use_small_frames(self._world.history)
@@ -368,12 +323,12 @@ class Run:
                 await self._quiet_point()
                 if random.random() < PAUSE_CHANCE:
                     await world.leap(random.uniform(*PAUSE_S))
-            if self._traffic is not None:  # a server has clients all the time
-                await self._begin(self._traffic)
+            if self._repertoire.traffic is not None:  # a server has clients all the time
+                await self._begin(self._repertoire.traffic)
             step = random.choice(events if number and events and random.random() < FAULT_CHANCE else operations)
-            if number == 1 and (due := [each for each in events if each in self._certain]):
+            if number == 1 and (due := [each for each in events if each in self._repertoire.certain]):
                 step = random.choice(due)
-            if step in self._once:
+            if step in self._repertoire.once:
                 events[:] = [each for each in events if each != step]
             await self._begin(step)
         await world.drain()
@@ -408,18 +363,18 @@ class Run:
     async def _found(self) -> None:
         world, random, users = self._world, self._random, self._users
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
-        nodes = min(nodes, THEME_NODES_MAX.get(self._theme, nodes))
+        nodes = min(nodes, THEME_NODES_MAX.get(self._plan.theme, nodes))
         nodes = self._options.nodes or nodes
         rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
         if is_theft := self._options.story == THEFT:
             rules = self._rules = NEWEST
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         params: dict[str, int] = {}
-        if self._lines.is_audited:
+        if self._plan.lines.is_audited:
             nodes = world.witnesses = self._options.nodes or LINE_NODES
             world.operators = 0
             params |= {} if self._kinds else SHORT_WAITS  # the other faults assume production's periods
-        if (prelude := self._prelude) is not None:
+        if (prelude := self._plan.prelude) is not None:
             nodes = prelude.nodes + prelude.archives
             world.archives = prelude.archives
             rules = int(prelude.rules)
@@ -429,7 +384,7 @@ class Run:
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
         may_watch = users.variety is not None and nodes <= WATCHED_NODES_MAX and "expiry" not in self._kinds
-        may_watch &= not self._lines.is_certain
+        may_watch &= not self._plan.lines.is_certain
         is_wanted = self._options.watches_dates or (may_watch and users.stream("dates").random() < WATCHED_CHANCE)
         self._is_watched = is_wanted and rules == NEWEST and prelude is None
         if self._has_chores or self._is_watched:
@@ -461,130 +416,12 @@ class Run:
         if self._random.random() < 1 / 3:
             users.terms = users.terms[-1:]
 
-    def _choose(self, buckets: Buckets, uploads: Uploads) -> tuple[list[Step], list[Step]]:
-        """Return the operations and events, each repeated by its weight."""
-        faults, changes = self._faults, self._changes
-        objects, sites = Objects(self._users), Sites(self._users)
-        upkeep: dict[Step, int] = {objects.renew: 1, objects.list: 1, objects.synchronize: 1, objects.compact: 1}
-        repair, repair_owners = partial(self._repair_store, buckets), partial(self._repair_store, uploads)
-        mishaps = self._mishaps
-        undoing = Undoing(self._users, faults, sites, buckets)
-        lifetimes = Lifetimes(self._users, faults, mishaps)
-        undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket) if self._rules >= Rules.V10 else ()
-        themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)
-        self._opening = next((each for each in themes if each.__name__ == self._theme), None)
-        by_feature: dict[str, Mapping[Step, int]] = {
-            "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)) if undos else {},
-            "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},
-            SMALL_FRAMES: {
-                step: 6
-                for feature, step in (("bucket", buckets.start_unread), ("uploads", uploads.start_unread))
-                if feature in self._features
-            },
-            "objects": {
-                objects.put: 7,
-                objects.put_again: 4,
-                objects.rotate: 3,
-                objects.remove: 4,
-                objects.move: 4,
-                objects.compact: 1,
-            }
-            | dict.fromkeys(
-                (objects.endow, objects.sponsor, objects.index, objects.tier, objects.export_and_import, objects.repair), 1
-            ),
-            "posts": {objects.post: 8, objects.pack_posts: 3, objects.put_photos: 4, objects.put_again: 2, objects.remove: 4}
-            | dict.fromkeys((objects.compact, objects.purge, objects.endow, objects.move), 1),
-            "sites": {
-                sites.publish: 12,
-                sites.roll_back: 2,
-                sites.renew: 1,
-                sites.support: 1,
-                sites.build_key: 3,
-                objects.put_again: 2,
-                objects.remove: 1,
-            },
-            "bucket": {buckets.put: 6, buckets.stream: 5, buckets.restart: 4, buckets.maintain: 3, buckets.delete: 2}
-            | dict.fromkeys((buckets.copy, buckets.upload_in_parts, buckets.publish, repair), 1),
-            "daemon": {objects.put_by_daemon: 6, objects.keep_renewed: 1, objects.post: 2, objects.remove: 2},
-            "uploads": {uploads.upload: 10, uploads.publish: 6, uploads.delete: 4, uploads.sweep: 4, uploads.restart: 3}
-            | {uploads.block_stranger: 1, repair_owners: 1, objects.put_again: 2, objects.remove: 2},
-        }
-        if self._users.variety is not None:
-            by_feature["objects"] = {**by_feature["objects"], objects.put_copy: 3, objects.put_with_key: 1}
-            by_feature["posts"] = {**by_feature["posts"], objects.put_copy: 2}
-        self._serverless = [*upkeep, *by_feature["objects"], *by_feature["posts"], *by_feature["sites"], objects.upgrade]
-        features, kinds = self._features, self._kinds
-        has_bucket = "bucket" in features
-        growth = partial(self._growth, objects, buckets if has_bucket else None)
-        crowd = Crowds(self._users, objects, faults, changes).gather
-        hosts = HostChanges(self._users, faults, objects.put)
-        rack = Subnets(self._users, faults).crowd
-        by_kind: dict[str, Sequence[Step]] = {
-            "outages": (faults.outage, self._outage_and_reading),
-            "links": (faults.ledger_outage, faults.resets, faults.home_offline, faults.delays),
-            "bad-nodes": (faults.delays, faults.wrong_clock, faults.lying_node, faults.full_node),
-            "node-disks": (faults.node_restored, faults.node_restored, faults.node_damaged, faults.delays),
-            "departures": (faults.node_gone, faults.node_damaged, objects.repair, changes.shrink),
-            "homes": (faults.kill_commands, faults.home_lost, faults.home_restored),
-            "reverts": (faults.home_restored, faults.server_reverted if has_bucket else faults.kill_commands),
-            "growth": (growth, growth, changes.grow_unattended, changes.shrink),
-            "money": (changes.empty_wallet, changes.empty_wallet, changes.prices, changes.manage_money, changes.manage_money),
-            "time": (changes.minutes, changes.minutes, changes.epochs, changes.absence, changes.absence),
-            "ledger-restore": (faults.ledger_restored,),
-            "expiry": (),
-            "blackout": (),
-            "crowds": (crowd,),
-            "hosts": (hosts.vote, hosts.appointment, changes.payout),
-            "subnets": (rack,),
-            "limits": (mishaps.traffic_caps, mishaps.full_stores),
-            "lost-disks": (mishaps.disk_returns,),
-            "ledger-host": (mishaps.host_damaged, mishaps.host_clock),
-            "chores": (),
-        }
-        self._is_mixed, self._expires = len(kinds) > 1, "expiry" in kinds
-        self._traffic = buckets.put_small if has_bucket else uploads.upload if "uploads" in features else None
-        uploads.is_renewed = {"money", "expiry", "daemon"}.isdisjoint([*kinds, *features])
-        self._alone: tuple[Step, ...] = (
-            repair,
-            objects.move,
-            self._outage_and_reading,
-            changes.minutes,
-            changes.epochs,
-            changes.absence,
-        )
-        self._once: tuple[Step, ...] = (
-            growth,
-            changes.shrink,
-            changes.epochs,
-            changes.absence,
-            changes.prices,
-            faults.ledger_restored,
-        )
-        stories = changes.grow_unattended, crowd, rack, hosts.vote, hosts.appointment, changes.payout
-        more = [step for kind in MORE_FAULTS for step in by_kind[kind]]
-        self._certain = more  # one of them is a run's second step, if it has such a kind
-        self._alone = (*self._alone, *stories, *more, *themes)
-        self._once = (*self._once, *stories, *more)
-        weights = [each for table in (upkeep, *(by_feature[name] for name in features)) for each in table.items()]
-        teller = Stories(self._users, sites, uploads)
-        weights += [(getattr(teller, story), 1) for name in features for story in STORIES.get(name, ())]
-        erasing = {story: getattr(self._erasures, story) for name in features for story in ERASURES.get(name, ())}
-        self._alone = (*self._alone, *erasing.values())
-        if story := self._options.story:
-            comes_later = self._chosen_chore or story in (FORWARDED_PUT, PAID_READ, THEFT, *LONG_WORK, *ERRANDS, *PRELUDES)
-            weights = [(erasing.get(story) or getattr(teller, "put" if comes_later else story), 1)]
-            self._traffic = None
-        elif not 0 < self._options.steps <= STEPS[1] and self._users.aside(ERASURES_CHANCE):
-            weights += [(step, 3) for step in erasing.values()]
-        self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
-        return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
-
     async def _begin(self, step: Step) -> None:
         async def counted() -> None:
             with self._world.stepping():
                 await step()
 
-        is_alone = step in self._alone
+        is_alone = step in self._repertoire.alone
         if is_alone:
             await self._world.drain()
         if is_alone or self._random.random() >= OVERLAP_CHANCE:
@@ -592,33 +429,3 @@ class Run:
         else:
             self._world.steps.append(asyncio.create_task(counted()))
             await asyncio.sleep(self._random.uniform(0, OVERLAP_S_MAX))
-
-    async def _outage_and_reading(self) -> None:
-        await self._faults.outage()
-        await self._reading.check(self._users.pick()[0], must_succeed=self._faults.is_survivable)
-
-    async def _repair_store(self, store: Buckets | Uploads) -> None:
-        if self._faults.is_survivable or "limits" in self._kinds:  # it must not take a refusal for a loss
-            await store.repair()
-
-    async def _forgotten_growth(self, buckets: Buckets) -> None:
-        """Move a store's log to new holders, between the ledger's backup and its restore."""
-        await buckets.put_small()
-        await self._faults.ledger_restored()
-        await self._growth(Objects(self._users), buckets)
-
-    async def _growth(self, objects: Objects, buckets: Buckets | None) -> None:
-        """In the next epoch, re-encode content as the daemon would, while clients keep writing."""
-
-        async def upgrade() -> None:
-            await self._world.next_epoch()
-            upgrading = asyncio.create_task(objects.upgrade())
-            while buckets is not None and not upgrading.done():
-                await buckets.put_small()
-                await asyncio.sleep(self._random.uniform(0, OVERLAP_S_MAX))
-            await upgrading
-            if buckets is not None:
-                await buckets.stream()
-
-        await self._changes.grow()
-        self._faults.later(upgrade)
