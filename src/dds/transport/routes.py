@@ -165,6 +165,8 @@ _PRIVATE: Final = (StorageError, CorruptError, ConfigError)  # their messages na
 def error_response(error: DDSError) -> Response:
     """The answer for an error that a handler raised."""
     status = next((status for kind, status in _STATUS if isinstance(error, kind)), 500)
+    if isinstance(error, DiskFullError):
+        return refusal(status, error.code, "this node is full")
     if isinstance(error, _PRIVATE):
         return refusal(status, error.code, "this node has a storage or configuration error")
     return message_response(ErrorReply(error.code, error.message, error.hint), status)

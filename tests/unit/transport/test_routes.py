@@ -161,6 +161,11 @@ def test_errors_of_the_disk_tell_a_stranger_no_paths() -> None:
     assert b"alice" not in bytes(response.body)
 
 
+def test_a_full_node_says_so_without_its_paths() -> None:
+    response = error_response(DiskFullError("/home/alice/.dds/store: no space left", hint="/home/alice"))
+    assert b"this node is full" in bytes(response.body) and b"alice" not in bytes(response.body)
+
+
 async def test_an_rpc_route_refuses_what_does_not_decode() -> None:
     async def handler(_: Request, message: HoldingRequest) -> HoldingReply:
         return HoldingReply([[len(s)] for s in message.segments])
