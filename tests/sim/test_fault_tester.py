@@ -18,7 +18,7 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.lines import LINE_FAULTS, drawn_lines
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, prelude_of
+from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, plan_of, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -122,6 +122,19 @@ def test_nodes_on_home_lines_are_read_or_else_replaced():
     faults = [f"--fault={each}" for each in LINE_FAULTS]
     done = sim("--seed", "1", "--nodes", "5", "--steps", "1", "--feature", "objects", *faults)
     assert done.returncode == exits.OK and "unreadable holders replaced" in done.stdout, done.stdout + done.stderr
+
+
+def test_200_seeds_fill_disks_that_differ_a_hundredfold():
+    drawn = [plan.sizes() for seed in range(200) if (plan := plan_of(seed, Options()).disks)]
+    assert len(drawn) >= 10 and any(max(each) >= 100 * min(each) for each in drawn)
+
+
+@pytest.mark.parametrize(
+    ("number", "outcome"), [("141", "networks filled"), pytest.param("155", "lost nodes repaired", marks=pytest.mark.full)]
+)
+def test_unequal_disks_keep_their_promises_as_they_fill(number, outcome):
+    done = sim("--seed", number, "--steps", "1", "--feature", "objects", "--fault", "full-disks")
+    assert done.returncode == exits.OK and outcome in done.stdout, done.stdout + done.stderr
 
 
 def test_servers_that_read_their_index_on_demand_keep_every_promise():

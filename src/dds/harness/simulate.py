@@ -22,6 +22,7 @@ from dds.harness.sim.tester._outcomes import rarely_successful
 from dds.harness.sim.tester._stories import STORIES
 from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.changes import NODES_MAX
+from dds.harness.sim.tester.disks import FULL_DISKS
 from dds.harness.sim.tester.errands import ERRANDS
 from dds.harness.sim.tester.forwarding import FORWARDED_PUT
 from dds.harness.sim.tester.lines import LINE_FAULTS
@@ -92,7 +93,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--fault",
         action="append",
-        choices=[*FAULTS, *MORE_FAULTS, *LINE_FAULTS],
+        choices=[*FAULTS, *MORE_FAULTS, *LINE_FAULTS, FULL_DISKS],
         default=[],
         help="use these kinds of fault in every run",
     )

@@ -235,16 +235,18 @@ class Faults:
             self.strike([host], lambda host: setattr(host.machine, "garbles", False))
 
     async def full_node(self) -> None:
+        world = self._world
+
         def restart(host: Host, capacity_bytes: int) -> None:
-            self._world.power_off(host)
+            world.power_off(host)
             file = host.home.node.config_file
             write_node_config(file, replace(load_node_config(file), capacity_bytes=capacity_bytes))
-            self._world.start(host)
+            world.start(host)
 
         for host in self._any(self.sound_nodes()):
             self._note(f"{host.name} is full")
             restart(host, FULL_ROOM_BYTES + sum(each.stat().st_size for each in host.home.node.store_dir.rglob("*")))
-            self.strike([host], lambda host: restart(host, CAPACITY_BYTES))
+            self.strike([host], lambda host: restart(host, world.capacities.get(world.nodes.index(host), CAPACITY_BYTES)))
 
     # -- nodes' disks -------------------------------------------------------------------------------------------------------
 

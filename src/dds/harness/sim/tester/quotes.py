@@ -133,6 +133,7 @@ class Quotes:
             is_publishing = "publish" in self._world.words[self._world.scheduler.current]  # its address extends the catalog
             for_catalog = 0 if is_publishing else getattr(offer, "for_catalog", 0)
             self._quoted(offer.total - for_catalog, is_packing=bool(getattr(offer, "packed", 0)) and not offer.segments_before)
+            self._quoted(getattr(offer, "per_gib", 0) or 0)  # no stream is longer
             return show(offer)
 
         return shown

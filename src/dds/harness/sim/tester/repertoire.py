@@ -13,6 +13,7 @@ from dds.harness.sim.tester._volunteers import CHORES
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
+from dds.harness.sim.tester.disks import FULL_DISKS
 from dds.harness.sim.tester.errands import ERRANDS
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.forwarding import FORWARDED_PUT
@@ -146,6 +147,7 @@ class Repertoire:
             "lost-disks": (mishaps.disk_returns,),
             "ledger-host": (mishaps.host_damaged, mishaps.host_clock),
             "chores": (),
+            FULL_DISKS: (),
         }
         self.traffic = buckets.put_small if has_bucket else uploads.upload if "uploads" in features else None
         uploads.is_renewed = {"money", "expiry", "daemon"}.isdisjoint([*kinds, *features])

@@ -16,6 +16,7 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
+from dds.harness.sim.tester import disks
 from dds.harness.sim.tester._disasters import Disasters
 from dds.harness.sim.tester._erasure import ERASURES, Erasures
 from dds.harness.sim.tester._leaps import count_skipped_epochs, delete_expired_in_leaps
@@ -29,6 +30,7 @@ from dds.harness.sim.tester.deletions import Deletions
 from dds.harness.sim.tester.errands import Errands
 from dds.harness.sim.tester.expiry import Expiry
 from dds.harness.sim.tester.faults import Faults
+from dds.harness.sim.tester.filling import Filling
 from dds.harness.sim.tester.forwarding import FORWARDED_PUT, FORWARDED_PUT_CHANCE, forwarded_put
 from dds.harness.sim.tester.history import History
 from dds.harness.sim.tester.invariants import Invariants
@@ -183,6 +185,9 @@ class Run:
             if "uploads" in self._features:  # a gateway takes none while the budget is off
                 require(await world.dds(users.all[0].homes[0], "renew", "--auto", "1", "--yes"))
         users.calm = self._calm
+        filling = self._plan.disks and Filling(self._plan.disks, users, self._faults, invariants, self._payments)
+        if filling:
+            await filling.begin()
         if self._plan.prelude is not None:
             stage = self._plan.prelude.stage(users, self._faults, invariants, self._reading, buckets, uploads)
             await self._play_prelude(self._plan.prelude, stage)
@@ -194,11 +199,13 @@ class Run:
         )
         is_long = (
             len(world.nodes) <= LONG_NODES_MAX
+            and not filling
             and {"growth", "crowds"}.isdisjoint(self._kinds)
             and random.random() < LONG_CHANCE
         )
         steps = self._options.steps or random.randint(*(LONG_STEPS if is_long else STEPS))
-        if (self._is_watched or self._plan.prelude or self._plan.lines.is_certain) and not (is_long or self._options.steps):
+        has_other_work = self._is_watched or self._plan.prelude or self._plan.lines.is_certain or filling
+        if has_other_work and not (is_long or self._options.steps):
             steps //= 2
         steps -= THEME_STEPS * bool(self._plan.theme)
         if world.archives:  # the other steps take every node for a storage node
@@ -237,7 +244,9 @@ class Run:
             await self._reading.check(user, must_succeed=True)
         if self._reading.is_all_sound and self._rules >= Rules.V8 and all(each.is_up for each in world.nodes):
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
-            if self._plan.lines.is_certain:
+            if filling:
+                await filling.end(partial(self._round, THEME_STEPS, filling.operations, events), self._reading)
+            elif self._plan.lines.is_certain:
                 await self._home_lines(invariants, operations)
             elif "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout(may_claim=self._rules >= Rules.V9)
@@ -293,6 +302,12 @@ class Run:
         if self._plan.lines.is_certain:
             self._kinds = [each for each in options.faults if each not in LINE_FAULTS]
             by_chance = False
+        if self._plan.disks is not None:
+            self._kinds = options.faults or [*(each for each in self._kinds if each in disks.KINDS), disks.FULL_DISKS]
+            drawn = [each for each in self._features if each not in disks.SERVERS]
+            self._features = [*dict.fromkeys((*(options.features or ("objects", *drawn)), "small-segments"))]
+            by_chance = False
+            disks.use_small_disks()
         self._has_chores = bool(self._chosen_chore) or "chores" in self._kinds or by_chance
         if "small-segments" in self._features:
             use_small_segments(self._world.history)
@@ -374,6 +389,12 @@ class Run:
             nodes = world.witnesses = self._options.nodes or LINE_NODES
             world.operators = 0
             params |= {} if self._kinds else SHORT_WAITS  # the other faults assume production's periods
+        if self._plan.disks is not None:
+            world.capacities = dict(enumerate(self._plan.disks.sizes(self._options.nodes)))
+            nodes = len(world.capacities)
+            rules = self._rules = NEWEST
+            world.operators = 0
+            params |= disks.PARAMS
         if (prelude := self._plan.prelude) is not None:
             nodes = prelude.nodes + prelude.archives
             world.archives = prelude.archives
@@ -384,7 +405,7 @@ class Run:
         world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
         world.history.note(f"operators: {world.operators or nodes}")
         may_watch = users.variety is not None and nodes <= WATCHED_NODES_MAX and "expiry" not in self._kinds
-        may_watch &= not self._plan.lines.is_certain
+        may_watch &= not (self._plan.lines.is_certain or self._plan.disks)
         is_wanted = self._options.watches_dates or (may_watch and users.stream("dates").random() < WATCHED_CHANCE)
         self._is_watched = is_wanted and rules == NEWEST and prelude is None
         if self._has_chores or self._is_watched:

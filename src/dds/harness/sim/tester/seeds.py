@@ -7,6 +7,7 @@ from collections import Counter
 from dataclasses import dataclass
 from typing import Final
 
+from dds.harness.sim.tester.disks import FULL_DISKS, DiskPlan
 from dds.harness.sim.tester.errands import ERRANDS
 from dds.harness.sim.tester.lines import LinePlan, drawn_lines, named_lines
 from dds.harness.sim.tester.preludes.table import PRELUDES, Prelude
@@ -24,6 +25,9 @@ MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "c
 # Unguided runs take these in turn, so any eight consecutive seeds have them all.
 THEMES: Final = ("extend", "undo_removal", "repack", "undo_in_bucket", "collect", "undo_publication", "exit_node", "")
 THEME_NODES_MAX: Final = {"collect": 4, "exit_node": NODES_MIN}  # so few that no node is spare
+DISK_SEEDS: Final = 13
+DISK_PLACES: Final = (0, 10, 11, 12)  # among so many seeds; without a prelude and with such a theme, these fill disks
+DISK_THEMES: Final = ("extend", "undo_removal", "repack", "undo_publication")
 ERRAND_SEEDS: Final = 15  # so many consecutive unguided seeds end with each errand once, on small networks
 
 
@@ -59,14 +63,18 @@ class Plan:
     errand: str | None
     prelude: Prelude | None
     lines: LinePlan
+    disks: DiskPlan | None = None  # if they are unequal, and fill up
 
 
 def plan_of(seed: int, options: Options) -> Plan:
     if options.story or options.steps or options.features or options.faults:
         errand = options.story if options.story in ERRANDS else None
-        return Plan(False, "", errand, PRELUDES.get(options.story), named_lines(seed, options.faults))
+        disks = DiskPlan(seed) if FULL_DISKS in options.faults else None
+        return Plan(False, "", errand, PRELUDES.get(options.story), named_lines(seed, options.faults), disks)
     theme = THEMES[seed % len(THEMES)]
     prelude = prelude_of(seed)
+    if seed % DISK_SEEDS in DISK_PLACES and theme in DISK_THEMES and prelude is None:
+        return Plan(True, theme, None, None, named_lines(seed, ()), DiskPlan(seed))
     lines = drawn_lines(seed, is_theme=not (theme or prelude))
     errand = None if lines.is_certain else dict(enumerate(ERRANDS)).get(seed % ERRAND_SEEDS)
     return Plan(True, theme, errand, prelude, lines)

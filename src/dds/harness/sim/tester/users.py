@@ -73,6 +73,7 @@ class Users:
         self.watch: Watch | None = None  # runs each modifying command
         self.library = Library(world)
         self.calm: Callable[[], object] = lambda: None  # the same true value for as long as nothing is broken or overlaps
+        self.lacks_space: Callable[[str, Sequence[object], str], bool] = lambda operation, words, why: False  # an excuse
         self.losses_survived = 0  # the fewest that any command has stated
         self._numbers = count(1)
         self._passphrase = world.root / "passphrase"
@@ -159,7 +160,7 @@ class Users:
             UNKNOWN_SEGMENTS in answer.error or "another home of this key may have stored" in answer.error
         ):  # true after an interruption, or without a shared catalog
             is_valid &= all(user.is_tidy and not user.is_split for user in self.all if home in user.homes)
-        if is_valid and not answer.ok and self.stayed(calm):
+        if is_valid and not answer.ok and self.stayed(calm) and not self.lacks_space(command, words, answer.error):
             check_refusal(command, answer.error or f"{answer.stderr} {answer.results}")
         return answer
 
