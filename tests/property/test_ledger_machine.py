@@ -215,7 +215,7 @@ PLANTED: list[tuple[Any, str, Any]] = [
 def test_a_fault_planted_in_a_rule_is_found(module: Any, name: str, fault: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, name, fault)
     with pytest.raises((AssertionError, IndexError, KeyError)):
-        [play(seed, STEPS // 3) for seed in (SEEDS[::-1] if module is losses else SEEDS)]
+        [play(seed, STEPS // 3) for seed in ((10, *SEEDS[::-1]) if module is losses else SEEDS)]  # 10 returns a slash
 
 
 # -- Hypothesis looks for itself --------------------------------------------------------------------------------------------

@@ -275,10 +275,3 @@ class LedgerRefused(UnavailableError):
     def __init__(self, refusal: str, message: str, *, hint: str | None = None, **fields: object) -> None:
         super().__init__(message, hint=hint, refusal=refusal, **fields)
         self.refusal = refusal
-
-
-class NoSpace(LedgerRefused):
-    """A put's quote found that the network cannot hold it. Keeps the code with which the ledger would refuse it."""
-
-    def __init__(self, message: str, *, hint: str, needed_bytes: int, free_bytes: int) -> None:
-        super().__init__("not-enough-nodes", message, hint=hint, needed_bytes=needed_bytes, free_bytes=free_bytes)

@@ -6,9 +6,11 @@ geometry that fits. Source: docs/manual/classes.md, "The default" and "Usable sp
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import zip_longest
+from math import prod
 from typing import Final, NamedTuple
 
 from dds.erasure.geometry import WIDE_CLASS, Geometry
@@ -232,7 +234,25 @@ def safe_space(geometry: Geometry, disks: Sequence[Disk]) -> int | None:
     if without_largest * SPARE_PART < space(geometry, sizes) or not without_largest:
         return None
     used_bytes = sum(each.used_bytes for each in disks) * geometry.k // geometry.n
-    return max(0, min(_repairable(geometry, by_size) - used_bytes, space(geometry, (each.free_bytes for each in disks))))
+    most = max(0, min(_repairable(geometry, by_size) - used_bytes, space(geometry, (each.free_bytes for each in disks))))
+    if not most or _has_takers(geometry, disks, most):
+        return most
+    steps = bisect_left(range(STEP_PART), True, key=lambda step: not _has_takers(geometry, disks, most * step // STEP_PART))
+    return most * max(0, steps - 1) // STEP_PART
+
+
+def _has_takers(geometry: Geometry, disks: Sequence[Disk], more_bytes: int) -> bool:
+    """Whether, after so much more content, the fullest disks can take a share of each segment that all others hold already.
+
+    The sum of the free space does not show that. The ledger does not say who holds what, so holders count as independent.
+    """
+    level = level_of((each.free_bytes for each in disks), geometry.n)
+    added = [min(each.free_bytes, level) * more_bytes // (level * geometry.k) for each in disks]
+    after = sorted((each.free_bytes - more, each.used_bytes + more) for each, more in zip(disks, added, strict=True))
+    share_bytes = max(1, sum(used for _, used in after) // geometry.n)  # of all segments, one share each
+    fullest = after[: len(disks) - geometry.n]
+    stuck_bytes = max(used for _, used in after) * prod(max(0.0, 1 - used / share_bytes) for _, used in fullest)
+    return stuck_bytes <= sum(free for free, _ in fullest) + share_bytes // STEP_PART
 
 
 def reachable_space(geometry: Geometry, disks: Sequence[Disk]) -> int:

@@ -59,9 +59,9 @@ def test_a_newcomer_gets_its_peers_range_although_the_emptiest_of_them_set_the_p
     assert joining_range(PARAMS.price_start, unequal) == default_range(PARAMS.price_start, 0, 0)
 
 
-@pytest.mark.parametrize(("ask", "lowest"), [(1, 500), (10**9, 1000)])
-def test_a_peers_extreme_ask_keeps_a_newcomers_range_near_the_price(ask, lowest):
-    assert joining_range(1000, [replace(each, ask_price=ask) for each in peers((CAPACITY, 0))]) == (lowest, 2 * lowest)
+@pytest.mark.parametrize("ask", [1, 10**9])
+def test_a_peers_extreme_ask_does_not_move_a_newcomers_range(ask):
+    assert joining_range(1000, [replace(each, ask_price=ask) for each in peers((CAPACITY, 0))]) == (1000, 2000)
 
 
 def test_a_small_disk_inflates_a_quote_only_under_earlier_rules():

@@ -12,7 +12,7 @@ from dds.ledger.versions import Rules
 from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.units import GIB
 from dds.protocol.nines import geometry_nines
-from dds.protocol.space import Disk, Widening, layout, space
+from dds.protocol.space import Disk, Widening, layout, safe_space, space
 
 TB = 10**12
 TIB = 1024 * GIB
@@ -149,3 +149,11 @@ def test_widening_stops_before_the_room_for_repair():
         widening.take(GIB)
         widened += GIB
     assert widened == pytest.approx(layout(disks_of([TB] * 7, 0.7 * TB)).safe_bytes, rel=0.02)
+
+
+def test_no_room_is_promised_that_only_a_segments_own_holders_have():
+    """The fifth and the last disk lack room for the segments that the five others hold."""
+    used_and_sizes = (61, 90), (77, 115), (69, 104), (72, 112), (51, 60), (53, 91), (29, 31)
+    disks = [Disk(number, size * GIB, used * GIB) for number, (used, size) in enumerate(used_and_sizes)]
+    assert safe_space(Geometry(2, 3), disks) == 0
+    assert safe_space(Geometry(2, 3), [each._replace(used_bytes=each.used_bytes // 2) for each in disks]) > 0

@@ -11,13 +11,14 @@ from functools import partial
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.payment.offers import NoSpace
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN, role_word, storage_role
 from dds.placement.sizing import width_of
-from dds.primitives.errors import DDSError, NoSpace
+from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB, human_bytes
 from dds.protocol.space import Layout, holds, reachable_space, safe_space
 

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, LedgerRefused
 
 if TYPE_CHECKING:
     from dds.placement.selection import Draw
@@ -79,6 +79,13 @@ class Spent:
     @property
     def total(self) -> int:
         return self.rent + self.fee + self.reserve
+
+
+class NoSpace(LedgerRefused):
+    """A put's quote found that the network cannot hold it. Keeps the code with which the ledger would refuse it."""
+
+    def __init__(self, message: str, *, hint: str, needed_bytes: int, free_bytes: int) -> None:
+        super().__init__("not-enough-nodes", message, hint=hint, needed_bytes=needed_bytes, free_bytes=free_bytes)
 
 
 class Declined(InputError):

@@ -17,7 +17,7 @@ from dds.client.discovery._pinging import SURVEY_EVERY_S, Survey
 from dds.client.discovery.network import Network
 from dds.client.payment._headroom import Purpose, purpose
 from dds.client.payment._space import OtherGeometry
-from dds.client.payment.offers import Declined
+from dds.client.payment.offers import Declined, NoSpace
 from dds.client.payment.put_payment import NO_NODES, PutPayment
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions
@@ -37,7 +37,7 @@ from dds.placement.sizing import (
     class_of,
     last_resort,
 )
-from dds.primitives.errors import DDSError, LedgerRefused, NoSpace, NotEnoughNodes
+from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
 from dds.primitives.units import GIB
 from dds.protocol._references import Role
 from dds.protocol.space import Layout

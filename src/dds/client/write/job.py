@@ -18,12 +18,12 @@ from typing import Final
 
 from msgspec import structs
 
-from dds.client.payment.offers import Confirm, Offer, Spent, accept
+from dds.client.payment.offers import Confirm, NoSpace, Offer, Spent, accept
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.job_keys import JobKeys
 from dds.client.write.preview import is_small_file
 from dds.content.private import Keys
-from dds.primitives.errors import DDSError, LinkDown, NoSpace, OverLimit, RemoteError, SourceChangedError, UnavailableError
+from dds.primitives.errors import DDSError, LinkDown, OverLimit, RemoteError, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.logs import TOLD
 from dds.storage.client_state._sources import source_of

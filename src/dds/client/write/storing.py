@@ -20,7 +20,7 @@ from dds.client.payment._space import SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.offers import Confirm, Declined, accept
+from dds.client.payment.offers import Confirm, Declined, NoSpace, accept
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult
@@ -59,7 +59,7 @@ from dds.placement.sizing import (
     nodes_in_outage,
 )
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import DDSError, InputError, LedgerRefused, NoSpace, NotEnoughNodes
+from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
 from dds.primitives.units import SLOT_BYTES_MIN

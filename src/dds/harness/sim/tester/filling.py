@@ -289,7 +289,7 @@ class Filling(Objects):
         ]
 
     def _lacks_taker(self, segment: Segment, lost: Host) -> bool:
-        """A known gap: the room for repair is a sum over all disks, but a holder cannot take a second share."""
+        """A known gap: the room for repair is estimated without knowing which nodes hold which segments."""
         holders = {each.node for each in segment.assignments if each.state != Holding.FREED}
         share_bytes = max(each.bytes for each in segment.assignments)
         nodes = self._ledger.open_hosts()
