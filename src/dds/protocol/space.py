@@ -256,8 +256,18 @@ def _has_takers(geometry: Geometry, disks: Sequence[Disk], more_bytes: int) -> b
 
 
 def reachable_space(geometry: Geometry, disks: Sequence[Disk]) -> int:
-    """The largest put for which the ledger's selection finds nodes on these disks."""
-    return placeable(geometry, tuple(each.free_bytes for each in disks), tuple(each.place for each in disks))
+    """The largest put for which the ledger's selection finds nodes on these disks, which are in the order of their joining.
+
+    The estimate has a margin that a newcomer can set off, so it is also made without the newest nodes that are not vetted.
+    """
+    sizes = tuple(each.free_bytes for each in disks)
+    places = tuple(each.place for each in disks)
+    most = placeable(geometry, sizes, places)
+    for count in reversed(range(len(disks))):
+        if (newest := places[count]) is None or newest.is_vetted or space(geometry, sizes[:count]) <= most:
+            break
+        most = max(most, placeable(geometry, sizes[:count], places[:count]))
+    return most
 
 
 def holds(geometry: Geometry, disks: Sequence[Disk], data_bytes: int) -> bool:

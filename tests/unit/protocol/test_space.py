@@ -11,6 +11,7 @@ from dds.erasure.geometry import Geometry, built_in_contracts, class_geometry, c
 from dds.ledger.versions import Rules
 from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.units import GIB
+from dds.protocol._placeable import Place
 from dds.protocol.nines import geometry_nines
 from dds.protocol.space import Disk, Widening, layout, safe_space, space
 
@@ -52,6 +53,18 @@ def test_a_node_that_joins_never_reduces_what_can_be_stored(nodes, size, speed, 
     before, after = (layout(each, rules=rules) for each in (disks, [*disks, Disk(len(disks), size, 0, speed)]))
     assert after.usable_bytes >= before.usable_bytes
     assert after.free_bytes >= before.free_bytes
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_nor_does_one_whose_labels_change_the_selection(seed):
+    random = Random(seed)
+    for _ in range(8):
+        disks, most = [], 0
+        for number in range(random.randint(6, 12)):
+            place = Place(str(number), str(random.randrange(6)), str(random.randrange(3)), is_vetted=number < 4)
+            disks.append(Disk(number, int(TB / 30 ** random.random()), place=place))
+            before, most = most, layout(disks).free_bytes if number > 1 else 0
+            assert most >= before or number < 4, disks
 
 
 @pytest.mark.parametrize("seed", range(12))
