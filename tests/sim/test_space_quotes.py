@@ -49,7 +49,7 @@ async def small_disks_beside_large_ones(world, is_owner_away):
     archive = v.photos(16, "archive")
     explained = await v.dds(v.home, "put", archive, "--explain")
     asked = await world.dds(v.home, "put", archive)
-    assert (explained["k"], explained["m"]) == (1, 2) and says(explained, "too little space")
+    assert (explained["k"], explained["m"]) == (1, 2) and "too little space" in explained["warning"]
     assert not asked.ok and "too little space" in asked.stderr
     put = await v.dds(v.home, "put", archive, "--yes")
     assert await geometries(v, put) == {(1, 3)} and says(put, "at its usual 2+4 fragments, so it is stored at 1+2")

@@ -210,7 +210,7 @@ class Client:
         """Return the size and the maximum cost of a `put`. Stores nothing; the same stream can then be put.
 
         Raises:
-            InputError: the source or an option is invalid, or the account cannot pay.
+            InputError: the source or an option is invalid, the account cannot pay, or the network lacks space.
         """
         client, home = self._opened()
         if isinstance(source, str | PathLike):  # as in `put`: the daemon's puts are quoted in full

@@ -34,12 +34,14 @@ class Quote:
     stored_bytes: int  # on all nodes together
     class_name: str
     days: float | None  # the paid term; None on an unpaid network
+    warning: str = ""  # if the put would get a weaker geometry than usual, or use the room for repair
 
     def __str__(self) -> str:
         stored = f"{human_bytes(self.stored_bytes)} on the nodes"
         if self.days is None:
             return f"free on this network: {stored}"
-        return f"at most {format_tokens(self.cost)} for {stored}, {self.days:{'.3g' if self.days < 100 else ',.0f'}} days"
+        days = f"{self.days:{'.3g' if self.days < 100 else ',.0f'}} days"
+        return "; ".join(filter(None, (f"at most {format_tokens(self.cost)} for {stored}, {days}", self.warning)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -260,7 +262,7 @@ def quote_of(found: Explanation) -> Quote:
     offer = found.offer
     days = None if offer is None else offer.quote.term_epochs * offer.epoch_ms / 86_400_000
     cost = 0 if offer is None else offer.quote.total
-    return Quote(cost, found.content_bytes, found.stored_bytes, found.class_name, days)
+    return Quote(cost, found.content_bytes, found.stored_bytes, found.class_name, days, found.warning)
 
 
 def published_of(done: Publication) -> Published:

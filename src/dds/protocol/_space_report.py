@@ -11,6 +11,7 @@ from statistics import median_high
 from typing import Final
 
 from dds.placement.roles import ASN, SSN
+from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol._verdict import STORE, Finding
 from dds.protocol.archive import ARCHIVE_NODES_MIN
@@ -40,6 +41,15 @@ class DiskUse:
 class Addition:
     size_bytes: int  # of one more disk
     adds_bytes: int  # of content
+    adds_losses: int  # that new content survives
+
+    @property
+    def text(self) -> str:
+        """A disk may add parity instead of space."""
+        safety = f"{counted(self.adds_losses, 'more failure')} that new content survives"
+        if self.adds_losses <= 0:
+            return human_bytes(self.adds_bytes)
+        return f"{human_bytes(self.adds_bytes)} and {safety}" if self.adds_bytes else f"no space, but {safety}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +81,13 @@ class Space:
         )
 
     def additions_text(self) -> str:
-        return ", ".join(f"{human_bytes(each.size_bytes)} would add {human_bytes(each.adds_bytes)}" for each in self.additions)
+        return "; one of ".join(f"{human_bytes(each.size_bytes)} would add {each.text}" for each in self.additions)
+
+    def beyond_text(self) -> str:
+        """Empty unless weaker geometries hold clearly more than the usable space."""
+        if self.free_bytes * USEFUL_PERCENT <= (self.usable_bytes - self.used_bytes) * 100:
+            return ""
+        return f"with less parity, a put of up to {human_bytes(self.free_bytes)} fits"
 
     def repair_text(self) -> str:
         if self.safe_bytes is None:
@@ -101,6 +117,7 @@ class Prospect:
     adds_bytes: int  # of content
     full_month: int  # base units of rent in 30 days for the usable bytes, or else for all
     expected_month: int  # the same for its part of the fragments that exist now
+    adds_losses: int = 0  # that new content survives
 
 
 def space_of(disks: Sequence[Disk], nodes: Mapping[int, str], role: str, rules: int) -> Space | None:
@@ -121,7 +138,7 @@ def space_of(disks: Sequence[Disk], nodes: Mapping[int, str], role: str, rules: 
         for each in sorted(disks, key=lambda each: (-each.size_bytes, each.number))
     ]
     sizes = sorted({median_high(each.size_bytes for each in disks), uses[0].size_bytes})
-    additions = [Addition(size, _usable([*disks, Disk(NEW_DISK, size)], role, rules) - found.usable_bytes) for size in sizes]
+    additions = [_addition(size, found, _layout([*disks, Disk(NEW_DISK, size)], role, rules) or found) for size in sizes]
     geometry = f"{found.geometry.k}+{found.geometry.m}"
     figures = found.used_bytes, found.usable_bytes, found.free_bytes, found.safe_bytes
     return Space(role, geometry, round(found.nines, 1), *figures, uses, additions)
@@ -134,16 +151,19 @@ def prospect(others: Sequence[Disk], own: Disk, role: str, rules: int, month_ren
         return Prospect(role, None, False, 0, month_rent(own.size_bytes), 0)
     usable = found.filled.get(own.number, 0)
     part = min(usable, sum(each.used_bytes for each in disks) * usable // max(1, sum(found.filled.values())))
-    adds = found.usable_bytes - _usable(others, role, rules)
-    return Prospect(role, usable, _is_limited(usable, own.size_bytes), adds, month_rent(usable), month_rent(part))
+    added = _addition(own.size_bytes, _layout(others, role, rules), found)
+    is_limited = _is_limited(usable, own.size_bytes)
+    return Prospect(role, usable, is_limited, added.adds_bytes, month_rent(usable), month_rent(part), added.adds_losses)
 
 
 def _is_limited(usable_bytes: int, size_bytes: int) -> bool:
     return usable_bytes * 100 < size_bytes * USEFUL_PERCENT
 
 
-def _usable(disks: Sequence[Disk], role: str, rules: int) -> int:
-    return 0 if (found := _layout(disks, role, rules)) is None else found.usable_bytes
+def _addition(size_bytes: int, before: Layout | None, after: Layout) -> Addition:
+    if before is None:
+        return Addition(size_bytes, after.usable_bytes, 0)
+    return Addition(size_bytes, after.usable_bytes - before.usable_bytes, after.geometry.m - before.geometry.m)
 
 
 def _layout(disks: Sequence[Disk], role: str, rules: int) -> Layout | None:

@@ -159,14 +159,14 @@ def layout(
     defaults = _distinct((*permitted, *overloaded))
     free = [each.free_bytes for each in disks]
     fitting = [each for each in defaults if holds(each, disks, max(1, data_bytes))]
-    chosen = _strongest(disks, permitted, fitting, data_bytes, best) if fitting else _nearest(disks, defaults, data_bytes)
+    chosen = _strongest(disks, permitted, fitting, data_bytes, best) if fitting else defaults[0]
     is_past_safety = bool(fitting) and safe_space(fitting[0], disks) == 0  # what is stored needs its room for repair too
     below = [each for each in ladder if each.n < chosen.n and each.m <= chosen.m]
     with_room = sum(map(bool, free))
     sized = [class_of(each, object_bytes).geometry for each in (chosen, *below)]
     narrower = outage_geometries(max(with_room, chosen.n), _distinct(sized))
     online = [each for each in disks if each.is_online]
-    name, geometry = _online(narrower, online, data_bytes, width_max, held_bytes)
+    name, geometry = _online(narrower, online, data_bytes if fitting else 0, width_max, held_bytes)
     is_complete = sum(each.free_bytes > 0 for each in disks if each.is_online) == with_room
     return Layout(
         disks=tuple(disks),
@@ -350,12 +350,6 @@ def _strongest(
     if found.m >= best.geometry.m:
         return found
     return max(found, best.geometry, key=lambda each: _nines(each, len(disks), best.usable_bytes, best.held_bytes))
-
-
-def _nearest(disks: Sequence[Disk], defaults: Sequence[Geometry], data_bytes: int) -> Geometry:
-    """For a put that does not fit, such as a catalog on a full network: the strongest that fits the disks' kept part."""
-    left = [max(0, each.size_bytes - each.used_bytes) for each in disks]
-    return next((each for each in defaults if space(each, left) >= max(1, data_bytes)), defaults[0])
 
 
 def _online(

@@ -124,7 +124,7 @@ def test_the_largest_disks_are_of_use_only_as_far_as_the_others_keep_up():
     assert found.geometry == (2, 4) and found.limiting[:4] == (3, 4, 5, 6) and 0 not in found.limiting
     assert found.safe_bytes / TIB == pytest.approx(4 * 0.98) and found.usable_bytes / TIB == pytest.approx(6 * 0.98)
     assert layout(disks, 5 * TIB).needs_repair_room and not layout(disks, 3 * TIB).needs_repair_room
-    assert not layout(disks, 10 * TIB).fits
+    assert not layout(disks, 10 * TIB).fits and layout(disks, 10 * TIB).geometry == (2, 4), "that is no outage"
 
 
 def test_three_small_disks_add_to_four_large_ones():

@@ -34,6 +34,12 @@ def test_top_names_the_small_disks_and_what_the_large_ones_lose():
     assert 0 < found.additions[0].adds_bytes < found.additions[1].adds_bytes
 
 
+def test_a_disk_that_adds_parity_instead_of_space_says_so_and_so_does_a_put_beyond_the_usable_space():
+    six, seven = (space([Disk(number, TIB) for number in range(count)]) for count in (6, 7))
+    assert six.additions_text() == "1.0 TiB would add no space, but 1 more failure that new content survives"
+    assert not six.beyond_text() and seven.beyond_text() == "with less parity, a put of up to 2.7 TiB fits"
+
+
 def test_a_warning_comes_before_the_room_for_a_repair_is_gone_and_no_outage_brings_one():
     def told(percent, count=7, offline=0):
         disks = [Disk(at, TIB, TIB * percent // 100, is_online=at >= offline) for at in range(count)]

@@ -97,7 +97,11 @@ class Declined(InputError):
 
     def warn(self, warning: str) -> None:
         if warning:
-            self.fields["warning"] = ". ".join(filter(None, (warning, str(self.fields.get("warning", "")))))
+            self.fields["warning"] = joined_warnings(warning, str(self.fields.get("warning", "")))
+
+
+def joined_warnings(*warnings: str) -> str:
+    return ". Also, ".join(filter(None, warnings))
 
 
 Confirm = Callable[[Offer], bool]

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from dds.client.payment.offers import Confirm, Offer, accept
+from dds.client.payment.offers import Confirm, Offer, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
@@ -98,7 +98,7 @@ class Choice:
         """Wrap `confirm` so that its quote warns of a narrowed geometry."""
         if not self.is_narrowed or confirm is accept:
             return confirm
-        return lambda offer: confirm(replace(offer, narrowed=". ".join(filter(None, (self.sized, offer.narrowed)))))
+        return lambda offer: confirm(replace(offer, narrowed=joined_warnings(self.sized, offer.narrowed)))
 
     @property
     def is_default(self) -> bool:
@@ -141,6 +141,7 @@ class Explanation:
     offer: Offer | None = None  # on a paid network
     no_offer: str = ""  # why a paid network gave no quote
     notes: tuple[str, ...] = ()  # parts of the source that would not be stored
+    warning: str = ""  # that the put's quote would have about its geometry or the room for repair
 
 
 async def check_exclusions(source: Path | BinaryIO, options: PutOptions) -> None:

@@ -20,7 +20,7 @@ from dds.client.payment._space import SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.offers import Confirm, Declined, NoSpace, accept
+from dds.client.payment.offers import Confirm, Declined, NoSpace, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import Progress, PutOptions, PutResult
@@ -369,7 +369,9 @@ class Storing(Fitting):
         notes = await asyncio.to_thread(inherited_term_notes, self._catalog, source, choice.options, found, payment.terms)
         if choice.options.private or choice.options.key_of is not None:
             notes.append("this quote is for all of it; the put pays less for what is stored under the same key already")
-        return replace(found, offer=with_catalog(offer), notes=(*found.notes, *filter(None, [offer.narrowed]), *notes))
+        notes = [*found.notes, *filter(None, [offer.narrowed]), *notes]
+        warning = joined_warnings(choice.sized if choice.is_narrowed else "", offer.narrowed)
+        return replace(found, offer=with_catalog(offer), notes=tuple(notes), warning=warning)
 
     async def import_car(
         self,

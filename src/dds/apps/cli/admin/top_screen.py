@@ -95,6 +95,7 @@ def _space(space: Space, rows: Sequence[NodeRow]) -> list[str]:
     low = "; NEARLY FULL" if space.findings() else ""
     return [
         f"{title}  {human_bytes(space.used_bytes)} of {human_bytes(space.usable_bytes)} usable{low}",
+        *(f"  beyond  {each}" for each in [space.beyond_text()] if each),
         f"  repair  {space.repair_text()}",
         f"  default {space.geometry}, {space.nines:.1f} nines",
         f"  limit   {printable(space.limit_text({row.id: row.name for row in rows}))}",

@@ -308,7 +308,7 @@ def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price
         *table([*head, *([] if no_price else ["cost for 30 days"])], rows, right=(2, 3, 4)).splitlines(),
         "",
         *(
-            f"{each.class_name} needs {each.geometry.n} nodes, more than are available"
+            f"{each.class_name} needs {_nodes_needed(each)} nodes, more than are available"
             for each in costs
             if not _fits(each, wish)
         ),
@@ -320,8 +320,15 @@ def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price
     ]
 
 
+def _nodes_needed(option: Option) -> int:
+    from dds.erasure.geometry import ARCHIVE_CLASS
+    from dds.protocol.archive import ARCHIVE_NODES_MIN
+
+    return max(option.geometry.n, ARCHIVE_NODES_MIN if option.class_name == ARCHIVE_CLASS else 0)
+
+
 def _fits(option: Option, wish: Wish) -> bool:
-    return option.geometry.n <= wish.nodes_for(option.class_name)
+    return _nodes_needed(option) <= wish.nodes_for(option.class_name)
 
 
 def _none(wish: Wish, costs: dict[Option, float]) -> list[str]:

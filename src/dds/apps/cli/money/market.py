@@ -146,8 +146,11 @@ def quote(
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
     from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, class_geometry
+    from dds.ledger.versions import Rules
     from dds.ledger_client.disks import read_offered
     from dds.ledger_client.lanes import read_archive
+    from dds.placement.roles import ASN
+    from dds.protocol.archive import ARCHIVE_NODES_MIN
     from dds.protocol.space import layout
 
     name = class_name or (CUSTOM_CLASS if k is not None or m is not None else "standard")
@@ -162,6 +165,9 @@ def quote(
         chosen = name, geometry
         if name == ARCHIVE_CLASS and k is None:
             chosen = name, await read_archive(desk.client, session.open_home().client_config().archive, wanted)
+            archive = await read_offered(desk.client, ASN)
+            if archive.rules >= Rules.V11 and (count := len(archive.disks)) < ARCHIVE_NODES_MIN:
+                notes.append(f"Class archive needs {ARCHIVE_NODES_MIN} archive nodes, but the network has {count}.")
         if class_name is None and name != CUSTOM_CLASS:
             disks, _, rules, _ = await read_offered(desk.client)
             if (default := layout(disks, wanted, rules=rules, object_bytes=wanted)) is not None:
@@ -179,7 +185,9 @@ def space_lines(default: Layout) -> list[str]:
     if not default.fits:
         return [f"The network does not have this much space: only {human_bytes(default.free_bytes)} would fit."]
     weaker = f"The network has too little space for this much at its usual {default.usual}, so a put gets {default.fitting}."
-    unsafe = f"More than {human_bytes(default.safe_bytes or 0)} would use the space that is kept for repairs."
+    unsafe = (
+        f"More than {human_bytes(default.safe_bytes or 0)} at {default.geometry} would use the space that is kept for repairs."
+    )
     return [weaker] * (default.fitting != default.usual) + [unsafe] * default.needs_repair_room
 
 

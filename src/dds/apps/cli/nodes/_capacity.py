@@ -85,7 +85,9 @@ async def read_prospects(desk: LedgerSession, config: NodeConfig, number: int | 
         disks = await read_disks(desk.client, role)
         used_bytes = sum(each.used_bytes for each in disks if each.number == number)
         own, others = Disk(NEW_DISK, config.capacity_bytes, used_bytes), [each for each in disks if each.number != number]
-        found.append(prospect(others, own, role, rules, partial(month_price, chain.lane(role).price, params=params)))
+        # A lane without sellers still has its first price, and follows this node's ask from the next epoch on.
+        price = chain.lane(role).price if others else config.ask_price_min or chain.lane(role).price
+        found.append(prospect(others, own, role, rules, partial(month_price, price, params=params)))
     return found
 
 
@@ -99,14 +101,18 @@ def prospects_json(session: Session, config: NodeConfig, number: int | None) -> 
 
 async def tell_prospects(desk: LedgerSession, config: NodeConfig, number: int | None) -> None:
     """Say how much of the capacity the network can use, and what that earns."""
+    from dds.protocol._space_report import Addition
+    from dds.protocol.archive import ARCHIVE_NODES_MIN
+
     say, size = desk.session.say, human_bytes(config.capacity_bytes)
     for each in await read_prospects(desk, config, number):
         full, now = (f"{about_tokens(amount)} a month" for amount in (each.full_month, each.expected_month))
         what = "the archive" if each.role == "asn" else "the network"
         if each.usable_bytes is None:
-            say(f"{what} has too few nodes to store anything yet; with all {size} in use, this one would earn {full}")
+            needed = f" (it needs {ARCHIVE_NODES_MIN})" if each.role == "asn" else ""
+            say(f"{what} has too few nodes to store anything yet{needed}; with all {size} in use, this one would earn {full}")
             continue
         why = "; the rest needs larger disks on other nodes" if each.is_limited else ""
         say(f"{what} can use {human_bytes(each.usable_bytes)} of the node's {size}{why}")
-        say(f"that adds {human_bytes(each.adds_bytes)} to the content that fits")
+        say(f"compared with {what} without it, that adds {Addition(0, each.adds_bytes, each.adds_losses).text}")
         say(f"at today's price it earns {full} once {what} is full, and {now} with its part of today's data")

@@ -149,6 +149,7 @@ def set_node(
     if capacity is not None:
         files.proposal_file.unlink(missing_ok=True)
         _warn_beyond_limits(session, files, changed.capacity_bytes)
+        _warn_beyond_disks(session, files, changed.capacity_bytes - (0 if node is None else node.promised_bytes))
     if capacity is not None and (entry := node) is not None and not STORAGE_ROLES.isdisjoint(changed.roles):
         with suppress(DDSError):  # the change is made, and `dds doctor` reports a missing stake too
             with_ledger(session, lambda desk: tell_worth(desk, entry, changed), node=config)
@@ -200,6 +201,14 @@ def _warn_beyond_limits(session: Session, files: NodeHome, capacity_bytes: int) 
     if None not in limits and sum(limits) < capacity_bytes:
         resize = command_hint("node resize-disk DIR SIZE", session)
         session.say(f"warning: its disks are limited to {human_bytes(sum(limits))} in all; to raise a limit: {resize}")
+
+
+def _warn_beyond_disks(session: Session, files: NodeHome, unused_bytes: int) -> None:
+    from dds.client._own_node import disks_of
+
+    free = [disk["free_bytes"] for disk in disks_of(files)]
+    if None not in free and sum(free) < unused_bytes:
+        session.say(f"warning: its disks have only {human_bytes(sum(free))} free, so it cannot hold that much")
 
 
 def _line_text(config: NodeConfig) -> list[str]:
