@@ -163,7 +163,8 @@ def test_archive_and_edge_nodes_stand_beside_the_storage_nodes_on_subnets_of_the
     assert {row.region for row in edges} == {f"region-{number}" for number in range(6)}
     configs = [load_node_config(devnet.node_home(row.name).config_file) for row in rows]
     assert len({config.subnet for config in configs}) == 48
-    assert {config.free_read_bytes_per_day for config in configs} == {1 << 30}
+    free_reads = {(config.roles == ("asn",), config.free_read_bytes_per_day) for config in configs}
+    assert free_reads == {(False, 1 << 30), (True, 1 << 28)}
 
 
 def test_a_node_has_the_roles_it_is_given_and_a_witness_stays_one(devnet: Devnet) -> None:

@@ -43,7 +43,7 @@ class DraftRecords:
 
     def without_job(self, now_ms: int) -> set[SegmentID]:
         """Those that no job may resume. Running puts and the daemon's queue may still need them."""
-        if not self._segments(f"{_ALL} LIMIT 1"):
+        if not self._segments(f"{_ALL} WHERE segment > x'' LIMIT 1"):
             return set()
         query = " EXCEPT ".join((_ALL, _OF_RESUMABLE, RESUMABLE_SEGMENTS))
         return self._segments(query, now_ms - IDLE_MS_MAX, now_ms - IDLE_MS_MAX)
