@@ -54,6 +54,10 @@ async def small_disks_beside_large_ones(world, is_owner_away):
     put = await v.dds(v.home, "put", archive, "--yes")
     assert await geometries(v, put) == {(1, 3)} and says(put, "at its usual 2+4 fragments, so it is stored at 1+2")
 
+    # The small disks have some room left, but less than a stream reserves.
+    with patch("sys.stdin", io.TextIOWrapper(io.BytesIO(Random(1).randbytes(MB)))):
+        assert says(await v.dds(v.home, "put", "-", "--yes"), "stored at 1+2")
+
     for host in world.nodes[4:]:
         await v.dds(host, "node set", "--capacity", "200MB")
     await world.pass_epochs(4 if is_owner_away else 2)

@@ -98,15 +98,19 @@ class NodeCounts:
         avoid: Collection[NodeID] = (),
         *,
         is_upkeep: bool = False,
+        share_bytes: int = 0,
     ) -> Layout | None:
         """Lay out a put as `protocol.space.layout` does. `avoid`: nodes that do not answer.
 
         `is_upkeep`: it may use the part of each disk that is kept for that, so that a catalog stays as safe as what it lists.
+        `share_bytes`: what each of its reservations takes of a disk.
         """
         offered = await self.offered(ledger, role)
         if self._claimed_bytes * CLAIMED_PART > sum(each.free_bytes for each in offered.disks):
             del self._offered[role]
             offered = await self.offered(ledger, role)
+        if share_bytes:
+            offered = offered._replace(disks=[each.without_remainder(share_bytes) for each in offered.disks])
         if is_upkeep:
             offered = offered._replace(disks=[each.with_kept_part() for each in offered.disks])
         found = await self._layout(network, offered, new_bytes, object_bytes, avoid)

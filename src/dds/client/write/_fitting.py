@@ -16,7 +16,7 @@ from typing import BinaryIO, Final, Protocol, TypeVar
 from dds.client.discovery._pinging import SURVEY_EVERY_S, Survey
 from dds.client.discovery.network import Network
 from dds.client.payment._headroom import Purpose, purpose
-from dds.client.payment._space import OtherGeometry
+from dds.client.payment._space import STREAM_BYTES_MIN, OtherGeometry
 from dds.client.payment.offers import Declined, NoSpace
 from dds.client.payment.put_payment import NO_NODES, PutPayment
 from dds.client.payment.registry import NodeCounts
@@ -40,6 +40,7 @@ from dds.placement.sizing import (
 from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
 from dds.primitives.units import GIB
 from dds.protocol._references import Role
+from dds.protocol.quote import fragment_bytes_max
 from dds.protocol.space import Layout
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes.home import Home
@@ -115,7 +116,8 @@ class Fitting:
             nodes = await self._counts.count(ledger, role, choice.geometry.n)
             found = await lay_out(new_bytes) if choice.is_default else None
             if found is not None and data_bytes is None:
-                found = await lay_out(min(STREAM_BYTES, found.free_bytes // STREAM_PART))
+                room_bytes = max(STREAM_BYTES_MIN, min(STREAM_BYTES, found.free_bytes // STREAM_PART))
+                found = await lay_out(room_bytes, share_bytes=fragment_bytes_max(found.geometry, None))
         with self._watching_size(choice.options):
             choice = await fit_network(source, choice, nodes, is_one_block=is_one_block, found=found)
         if choice.layout is None or class_of(choice.geometry).name == WIDE_CLASS:
