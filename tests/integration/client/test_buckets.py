@@ -23,6 +23,7 @@ from dds.client.session import ClientSession
 from dds.client.sites.site_parts import removal_harm
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Consent
+from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
@@ -179,9 +180,11 @@ async def test_under_older_rules_the_server_renews_its_data(tmp_path: Path) -> N
         assert store.renew_limit is None and store.status().warnings == []
 
 
-async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("rules", [10, 11])
+async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path, monkeypatch, rules):
+    """From rules 11 on, it chooses none."""
     monkeypatch.setattr(renewal_budget, "AMPLE_BYTES_MIN", 100_000)
-    async with paid_network(tmp_path, 4) as paid:
+    async with paid_network(tmp_path, 4, rules=rules) as paid:
         async with machine(paid, "first") as (_, store):
             first = await renewal_budget.budget_limit(paid.ledger, CREATOR)
             assert store.renew_limit == first > 0
@@ -191,7 +194,8 @@ async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path: Path, 
         async with machine(paid, "second") as (_, store):
             await put(store, "film", noise(1, 10 * MIB))
             await store.maintain()
-            assert store.renew_limit > first and store.status().warnings == []
+            assert store.renew_limit > first if rules == 10 else store.renew_limit == first == NO_LIMIT
+            assert store.status().warnings == []
             for limit, warning in ((7, "more than the limit"), (0, "renewal is off")):
                 await renewal_budget.set_budget(paid.ledger, CREATOR, limit)
                 await store._upkeep.round()
