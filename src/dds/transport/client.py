@@ -384,7 +384,7 @@ class PeerClient:
         before = flow.update()
         flow.begin(line, answer, len(body or b""))
         added_s = self._distance(peer.node_id) if self._distance else 0.0
-        self.link.measured(flow.round_trip_s + added_s, flow.base_round_trip_s + added_s)
+        self.link.measured(flow.round_trip_s + added_s, flow.base_round_trip_s + added_s, peer.node_id)
         peer.flows.add(flow)
         self._on_wire += 1
         try:

@@ -33,6 +33,7 @@ DELIVERY_BYTES: Final = 128 * KIB  # counts like a completed request, because ea
 PAYING_S: Final = 1.0  # that one transfer may wait for payments without lagging,
 PAYING_ROUND_TRIPS: Final = 24  # and this much longer
 ROUND_TRIP_SMOOTHING: Final = 0.125  # RFC 6298
+MEASURED_PEERS_MAX: Final = 16  # the most recent ones
 LOCAL_S: Final = 0.001  # a first peer this near, such as the home's daemon, says nothing about the link
 ROUND_TRIP_S_MAX: Final = 3.0  # per sample: a peer can delay its acknowledgements
 
@@ -88,6 +89,7 @@ class Link:
         self._connecting: dict[NodeID, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._silent_ticks = 0
+        self._base_round_trips_s: dict[NodeID, float] = {}  # by peer, the most recent last
 
     async def run(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
         """Run `attempt`, which makes the request with the given flow, and return its result.
@@ -125,13 +127,21 @@ class Link:
             self._disconnect()
         return was_down
 
-    def measured(self, round_trip_s: float, base_s: float | None = None) -> None:
+    def measured(self, round_trip_s: float, base_s: float | None = None, peer: NodeID | None = None) -> None:
         weight = ROUND_TRIP_SMOOTHING if self.round_trip_s else 1.0
         self.round_trip_s += weight * (min(round_trip_s, ROUND_TRIP_S_MAX) - self.round_trip_s)
         if base_s is not None:
             weight = weight if self.base_round_trip_s > LOCAL_S else 1.0
             self.base_round_trip_s += weight * (min(base_s, ROUND_TRIP_S_MAX) - self.base_round_trip_s)
             self.up.bottleneck.base_round_trip_s = self.base_round_trip_s
+        if base_s is not None and peer is not None:
+            self._base_round_trips_s.pop(peer, None)
+            self._base_round_trips_s[peer] = min(base_s, ROUND_TRIP_S_MAX)
+            if len(self._base_round_trips_s) > MEASURED_PEERS_MAX:
+                del self._base_round_trips_s[next(iter(self._base_round_trips_s))]
+            # A nearby peer answers the most requests. If it set the average, healthy distant ones would seem to stall.
+            usual_s = sum(self._base_round_trips_s.values()) / len(self._base_round_trips_s)
+            self.round_trip_s = max(self.round_trip_s, usual_s)
 
     async def close(self) -> None:
         if self._timer is not None:

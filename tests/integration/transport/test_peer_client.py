@@ -141,6 +141,18 @@ async def test_a_reply_in_parts_is_cut_at_the_given_sizes() -> None:
             await client.post_for_parts(SERVER, "/", b"", sizes=sizes[:3], timeout_s=HANG_S)
 
 
+async def test_many_replies_of_a_nearby_node_do_not_hide_the_distance_of_the_others():
+    link = PeerClient(None, network=NETWORK).link
+    for number in range(3):
+        link.measured(0.4, 0.4, bytes([number]) * 32)
+    for _ in range(100):
+        link.measured(0.0, 0.0, SERVER)
+    assert link.round_trip_s == pytest.approx(0.3)
+    for number in range(100, 200):  # the machine has moved close to other nodes
+        link.measured(0.01, 0.01, bytes([number]) * 32)
+    assert link.round_trip_s == pytest.approx(0.01, abs=0.001)
+
+
 @pytest.mark.parametrize(("round_trip_s", "early"), [(0.001, 1), (0.04, FLOWS_PER_NODE_MAX)])
 async def test_large_transfers_with_a_nearby_node_get_more_connections_as_bytes_add_up(round_trip_s: float, early: int) -> None:
     client = PeerClient(None, network=NETWORK)
