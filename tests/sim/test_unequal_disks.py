@@ -17,15 +17,15 @@ FULL = pytest.mark.full
 
 def network(number: int, segments: int, figure: Callable[[Layout], int | None], fill_days: int = LINE_DAYS) -> UnequalDisks:
     """A quarter of the nodes are new. The scale is such that the figure is at least so many segments."""
-
-    def with_shares(shares: int) -> UnequalDisks:
+    shares = SHARES
+    while True:  # a figure that is zero at one scale may be small at a finer one
         offers = mix(number, shares)
-        return UnequalDisks(offers, newcomers=len(offers) // 4, fill_days=fill_days)
-
-    first = with_shares(SHARES)
-    shown = first.shown()
-    needed = SHARES * segments * shown.geometry.segment_bytes * first.scale // (figure(shown) or shown.usable_bytes)
-    return first if needed <= SHARES else with_shares(needed)
+        disks = UnequalDisks(offers, newcomers=len(offers) // 4, fill_days=fill_days)
+        shown = disks.shown()
+        needed = shares * segments * shown.geometry.segment_bytes * disks.scale // (figure(shown) or shown.usable_bytes)
+        if needed <= shares:
+            return disks
+        shares = needed
 
 
 @pytest.mark.parametrize("segments", [20, pytest.param(500, marks=FULL)])
