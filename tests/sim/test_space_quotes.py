@@ -8,6 +8,11 @@ from unittest.mock import patch
 
 import pytest
 
+from dds.client.payment._space import SpaceCheck
+from dds.client.payment.offers import NoSpace
+from dds.client.payment.registry import NodeCounts
+from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.harness.sim.tester.small_segments import use_small_segments
 from dds.ledger.records import NODES, number_key
 from dds.ledger.rules.upgrade import NEWEST
@@ -120,3 +125,23 @@ async def large_disks(world, rules, geometry):
 @pytest.mark.parametrize(("rules", "geometry"), [(NEWEST, (3, 9)), (Rules.V10, (4, 9))])
 def test_large_disks_get_more_parity_once_all_programs_know_it(tmp_path, rules, geometry):
     play(large_disks, tmp_path, int(rules), geometry)
+
+
+async def after_a_refused_share(world):
+    v = await disks(world, [2 * MB] + [200 * MB] * 4)
+
+    async def check():
+        async with open_client(v.home.home) as client:
+            counts = NodeCounts(client.network.now_ms)
+            await counts.offered(client.ledger(), "ssn")
+            counts.note_too_large(3 * MB)
+            space = SpaceCheck(client.network, client.ledger(), counts, PutOptions(class_name="custom", k=2, m=3))
+            assert await space.check(30_000) == ""
+            with pytest.raises(NoSpace):
+                await space.check(6 * MB)
+
+    await world.embed(v.home, "check").call(check())
+
+
+def test_a_disk_that_lacked_room_for_a_large_share_still_counts_for_a_small_put(tmp_path):
+    play(after_a_refused_share, tmp_path)

@@ -20,6 +20,7 @@ from dds.placement.roles import SSN, role_word, storage_role
 from dds.placement.sizing import width_of
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB, human_bytes
+from dds.protocol.quote import fragment_bytes_max
 from dds.protocol.space import Layout, holds, reachable_space, safe_space
 
 STREAM_BYTES_MIN: Final = MIB  # a stream does not start with less space than this
@@ -86,7 +87,10 @@ class SpaceCheck:
         # The reservation of a single stripe fails before anything is paid, so it is not worth another request.
         if not new_bytes or (new_bytes <= self._geometry.stripe_bytes and not self.counts.knows(self._role)):
             return ""
-        layout = partial(self.counts.layout, self.network, self.ledger, self._role, object_bytes=new_bytes)
+        share_bytes = fragment_bytes_max(self._geometry, known_bytes)
+        layout = partial(
+            self.counts.layout, self.network, self.ledger, self._role, object_bytes=new_bytes, share_bytes_max=share_bytes
+        )
         if (found := await layout(new_bytes)) is None:
             return ""
         if self.options.sized_for is not None and (known_bytes or 0) > self.options.sized_for and found.fits:

@@ -67,7 +67,10 @@ class NodeCounts:
         self._too_wide: dict[int, int] = {}  # by width, when a put last found too few nodes
         self._too_large = 0, 0  # a share for which too few nodes had room, and when
 
-    async def offered(self, ledger: LedgerClient, role: str, enough: int | None = SAMPLE_NODES) -> Offered:
+    async def offered(
+        self, ledger: LedgerClient, role: str, enough: int | None = SAMPLE_NODES, share_bytes_max: int = ANY_BYTES
+    ) -> Offered:
+        """A disk counts as full if it lacks room for a share that was just refused, unless this put's shares are smaller."""
         cached, at_ms = self._offered.get(role, (None, 0))
         is_enough = cached is not None and (cached.is_complete or (enough is not None and len(cached.disks) >= enough))
         if cached is None or not is_enough or not self._is_recent(at_ms):
@@ -77,7 +80,7 @@ class NodeCounts:
         share_bytes, at_ms = self._too_large
         if not share_bytes or not self._is_recent(at_ms):
             return cached
-        return cached._replace(disks=[each.without_remainder(share_bytes) for each in cached.disks])
+        return cached._replace(disks=[each.without_remainder(min(share_bytes, share_bytes_max)) for each in cached.disks])
 
     def knows(self, role: str) -> bool:
         return role in self._offered and self._is_recent(self._offered[role][1])
@@ -99,23 +102,26 @@ class NodeCounts:
         *,
         is_upkeep: bool = False,
         share_bytes: int = 0,
+        share_bytes_max: int = ANY_BYTES,
     ) -> Layout | None:
         """Lay out a put as `protocol.space.layout` does. `avoid`: nodes that do not answer.
 
         `is_upkeep`: it may use the part of each disk that is kept for that, so that a catalog stays as safe as what it lists.
-        `share_bytes`: what each of its reservations takes of a disk.
+        `share_bytes`: what each of its reservations takes of a disk. `share_bytes_max`: the most that one can take.
         """
-        offered = await self.offered(ledger, role)
+
+        async def read(enough: int | None) -> Offered:
+            offered = await self.offered(ledger, role, enough, share_bytes_max)
+            disks = [each.without_remainder(share_bytes) for each in offered.disks]
+            return offered._replace(disks=[each.with_kept_part() for each in disks] if is_upkeep else disks)
+
+        offered = await read(SAMPLE_NODES)
         if self._claimed_bytes * CLAIMED_PART > sum(each.free_bytes for each in offered.disks):
             del self._offered[role]
-            offered = await self.offered(ledger, role)
-        if share_bytes:
-            offered = offered._replace(disks=[each.without_remainder(share_bytes) for each in offered.disks])
-        if is_upkeep:
-            offered = offered._replace(disks=[each.with_kept_part() for each in offered.disks])
+            offered = await read(SAMPLE_NODES)
         found = await self._layout(network, offered, new_bytes, object_bytes, avoid)
         if not (offered.is_complete or (found and found.is_ample)):
-            found = await self._layout(network, await self.offered(ledger, role, None), new_bytes, object_bytes, avoid)
+            found = await self._layout(network, await read(None), new_bytes, object_bytes, avoid)
         if found is not None and role == SSN:
             ledger.numbers.load_bytes = found.load_bytes
         return found
