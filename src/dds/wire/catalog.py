@@ -6,6 +6,7 @@ Source: docs/spec/catalog.md, "Format".
 
 from __future__ import annotations
 
+import struct
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
@@ -28,6 +29,7 @@ PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value 
 PINS_KEY: Final = b"p"  # then a SegmentID; the value is its known pins, concatenated
 TOMBSTONE_KEY: Final = b"r"  # then a ContentID and a name; the value is a Tombstone
 SECRET_KEY: Final = b"s"  # then a name; the value is a secret that the identity cannot derive
+NEED: Final = struct.Struct("<32sQBB")  # an item of an entry's `needs`: segment, stripes, k, n
 _NONCE: Final = bytes(12)  # every message has its own key
 
 Changes = dict[bytes, bytes | None]

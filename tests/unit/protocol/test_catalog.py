@@ -9,13 +9,15 @@ from dds.client.replicated.heads.heads import NOTE_BYTES_MAX
 from dds.primitives.errors import IntegrityError, UnsupportedVersion
 from dds.protocol._references import Reference, Role, encode_references
 from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, references_of, unread_packs
-from dds.wire.catalog import Entry, Pack, Root, decode_entry, encode, open_pack, open_root, seal
+from dds.wire.catalog import NEED, Entry, Pack, Root, decode_entry, encode, open_pack, open_root, seal
 from dds.wire.heads import ANCHOR_BYTES
 
 DAY_MS = 86_400_000
 BASE = Entry("album", 10, "standard", "directory", 1000, needs=b"old", ends_ms=30 * DAY_MS, references=())
 AGAIN, REPACKED = replace(BASE, put_ms=2000, needs=b"again"), replace(BASE, needs=b"repacked")
 RENAMED, RENEWED = replace(BASE, name="site/blog"), replace(BASE, ends_ms=90 * DAY_MS, keep_term="30d")
+NARROW = replace(BASE, needs=NEED.pack(b"a" * 32, 1, 1, 3))
+UPGRADED = replace(BASE, needs=NEED.pack(b"a" * 32, 1, 2, 6), move=("small", 3000))
 BOTH = (("put", "", "album"), ("version", "blog", "site/blog"))
 SHARED, OLD = replace(BASE, references=BOTH), replace(BASE, references=None)
 SECRET, SALT = b"s" * 32, b"t" * 16
@@ -29,6 +31,8 @@ SECRET, SALT = b"s" * 32, b"t" * 16
         (BASE, RENEWED, None, None),
         (BASE, AGAIN, None, AGAIN),
         (BASE, REPACKED, None, REPACKED),
+        (NARROW, UPGRADED, None, None),
+        (NARROW, replace(UPGRADED, put_ms=2000), None, replace(UPGRADED, put_ms=2000)),
         (BASE, RENAMED, RENEWED, replace(RENEWED, name="site/blog")),
         (BASE, RENAMED, REPACKED, replace(REPACKED, name="site/blog")),
         (BASE, AGAIN, REPACKED, AGAIN),

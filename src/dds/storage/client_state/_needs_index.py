@@ -11,13 +11,12 @@ opened: it is from an older release, or was rebuilt. If it cannot be written, vi
 from __future__ import annotations
 
 import sqlite3
-import struct
 from typing import Final
 
 from dds.primitives.ids import ID_BYTES
 from dds.storage.disk.sqlite_file import in_transaction
+from dds.wire.catalog import NEED
 
-NEED: Final = struct.Struct("<32sQBB")  # an item of `needs.segments`: segment, stripes, k, n
 MOVED: Final = "coalesce((SELECT moved_ms FROM moves WHERE moves.cid = contents.cid), 0)"
 IS_CURRENT: Final = f"needs.cid = contents.cid AND needs.put_ms = contents.put_ms AND needs.moved_ms = {MOVED}"
 AFTER_SALVAGE: Final = "DROP TRIGGER IF EXISTS users_insert"  # the next opening indexes the salvaged rows

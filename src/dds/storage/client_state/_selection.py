@@ -21,9 +21,10 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES, MIB
 from dds.protocol._references import Role
-from dds.storage.client_state._needs_index import IS_CURRENT, NEED
+from dds.storage.client_state._needs_index import IS_CURRENT
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, unpack_needs
+from dds.wire.catalog import NEED
 
 _IS_DIRECTORY: Final = "(kind = 'directory' OR cid IN (SELECT cid FROM privates WHERE kind = 'directory'))"
 POSTS_SHOWN_MAX: Final = 20  # up to this many posts are never summed up
