@@ -445,7 +445,27 @@ def _import_iroh() -> Any:
         raise ConfigError("iroh is not installed", hint=f"{install_hint('iroh')}, or set iroh = false") from None
     if iroh_ffi._UniffiRustBufferBuilder.write is not _write_bytes:
         setattr(iroh_ffi._UniffiRustBufferBuilder, "write", _write_bytes)  # noqa: B010 - a method of another's class
+        iroh_ffi._uniffi_rust_call_async = _dropping_results(iroh_ffi)
     return iroh
+
+
+def _dropping_results(binding: Any) -> Callable[..., Coroutine[Any, Any, Any]]:
+    """Wrap the binding's asynchronous calls. It leaks the result of one that is cancelled just after it has succeeded, and a
+    leaked connection or stream keeps its endpoint's UDP sockets open for good.
+    """
+    call = binding._uniffi_rust_call_async
+
+    async def wrapped(future: int, poll: Any, complete: Any, free: Any, lift: Any, errors: Any) -> Any:
+        try:
+            return await call(future, poll, complete, lambda _: None, lift, errors)
+        except asyncio.CancelledError:
+            with contextlib.suppress(Exception):  # it was unfinished, or has failed
+                lift(binding._uniffi_rust_call_with_error(errors, complete, future))
+            raise
+        finally:
+            free(future)
+
+    return wrapped
 
 
 def _write_bytes(self: Any, value: bytes) -> None:

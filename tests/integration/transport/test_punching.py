@@ -287,6 +287,18 @@ async def test_an_idle_path_leaves_no_socket_on_either_side() -> None:
 
 
 @isolated
+async def test_a_call_that_is_cancelled_just_after_it_has_succeeded_keeps_no_socket() -> None:
+    async with scene_at() as scene:
+        await scene.download()
+        opening = asyncio.create_task(scene.client._puncher.path(NODE)._connection.open_bi())
+        await asyncio.sleep(0)  # iroh has opened the stream, and the task has not received it yet
+        await cancel_all([opening])
+        assert opening.cancelled()
+        del opening
+    await until(lambda: not udp_sockets())
+
+
+@isolated
 async def test_the_node_dials_the_callers_own_address_a_limited_number_of_times() -> None:
     async with scene_at() as scene:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as own:
