@@ -172,3 +172,24 @@ async def moves_from_home(world):
 
 def test_tier_run_keeps_the_nines_and_tier_move_does_what_it_is_told(tmp_path):
     play(moves_from_home, tmp_path)
+
+
+async def removed_before_the_move_is_shared(world):
+    it = await network(world, 7, 7)
+    content = await put(it, "--class", "custom", "-k", 3, "-m", 3)
+    other = await it.users.restore(it.owner)
+    await world.leap(HOUR_S)
+    await it.dds(it.home, "catalog off")  # as if its machine went off before it had synchronized
+    await it.dds(it.home, "tier move", content, "--to", "archive", "--yes")
+    assert (await stored(it, content))[0] == "archive 2+4"
+    await it.dds(other, "rm", content, "--erase", "--yes")
+    for home in it.home, other:
+        await it.dds(home, "catalog sync")
+        assert not (await it.dds(home, "list", "--no-health"))["contents"]
+    await world.leap(16 * 24 * HOUR_S)  # the notice period
+    assert all(each.role != "asn" or not each.sponsors for each in it.ledger.segments())
+    assert not (await world.dds(other, "get", content, "-o", it.users.write({}, "out"))).ok
+
+
+def test_a_move_does_not_undo_another_homes_erasure(tmp_path):
+    play(removed_before_the_move_is_shared, tmp_path)
