@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import AsyncExitStack, closing
+from dataclasses import dataclass
 from typing import Final
 
 from msgspec.structs import replace
@@ -56,6 +57,20 @@ LATER_UPLOADS: Final = (
 async def stop_uploads(succession: Succession) -> None:
     """Call it before reading the catalog and the posts, which a gateway writes before it acknowledges an upload."""
     await _Store(succession, STORE_NAME, uploads.ROOM_BYTES).fence()
+
+
+@dataclass(frozen=True, slots=True)
+class PlannedStores:
+    succession: Succession
+    is_finished: bool
+
+    async def run(self) -> None:
+        await inherit_stores(self.succession, is_finished=self.is_finished)
+
+
+async def plan_stores(succession: Succession, stack: AsyncExitStack, *, is_finished: bool = False) -> PlannedStores:
+    """Add the stores to `succession.plan`, and spend nothing. `stack` keeps what was read until the succession ends."""
+    return PlannedStores(succession, is_finished)
 
 
 async def inherit_stores(succession: Succession, *, is_finished: bool = False) -> None:

@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from dds.client.keys.encodings import restore_encodings
 from dds.client.keys.estate import Estate
 from dds.client.keys.manifests import inherit_objects
+from dds.client.keys.plan import Plan
 from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment._executor import Executor
 from dds.client.session import ClientSession, open_client
@@ -64,6 +65,8 @@ class Succession:
     obsolete_rooms: set[SegmentID] = field(default_factory=set)  # likewise the old key's heads and logs, inherited or not
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # while there are any, the succession is unfinished
+    plan: Plan = field(default_factory=Plan)
+    with_erased: bool = True  # what was erased after `since_ms` returns; final once the plan is confirmed
     estate: Estate = field(init=False)
 
     def __post_init__(self) -> None:
