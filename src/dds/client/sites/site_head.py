@@ -102,15 +102,15 @@ def writing_off_site(client: ClientSession, name: str, *known: HeadKey | PublicH
 
 
 async def read_head(client: ClientSession, key: HeadKey) -> SiteHead:
-    return _head_of(key, await client.heads.resolve(key.name))
+    return head_of(key, await client.heads.resolve(key.name))
 
 
 async def recall_head(client: ClientSession, key: HeadKey) -> SiteHead:
     """Return the head as this home last saw it."""
-    return _head_of(key, await client.heads.recall(key))
+    return head_of(key, await client.heads.recall(key))
 
 
-def _head_of(key: HeadKey, record: Record | None) -> SiteHead:
+def head_of(key: HeadKey, record: Record | None) -> SiteHead:
     return SiteHead(key, record, History() if record is None else decode_history(record.note))
 
 

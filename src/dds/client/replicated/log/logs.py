@@ -28,7 +28,15 @@ from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.storing import Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
-from dds.primitives.errors import InputError, LogFenced, NotEnoughNodes, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.errors import (
+    InputError,
+    LogFenced,
+    LogIncomplete,
+    NotEnoughNodes,
+    NotFoundError,
+    RemoteError,
+    UnavailableError,
+)
 from dds.protocol.log import marks_of, tail_of
 from dds.protocol.lookup import Lookup, Presence
 from dds.wire.rooms import Room
@@ -143,6 +151,14 @@ class Logs:
         """As `read`, but wait for slow holders, and report missing batches as gaps instead of raising."""
         holders = await self._find(key)
         return None if holders is None else (await read_chain(holders, thorough=True)).salvage
+
+    async def read_what_is_left(self, key: LogKey, fetched: Fetched | None = None) -> Salvage | None:
+        """As `salvage`, but wait for slow holders only if records are missing."""
+        try:
+            seen = await self.read(key, fetched)
+        except LogIncomplete:
+            return await self.salvage(key)
+        return None if seen is None else Salvage(*seen, [], 0)
 
     async def glimpse(self, key: LogKey) -> list[Logged]:
         """Read without a quorum or the ledger; see `read_unconfirmed`. A missing record proves nothing."""

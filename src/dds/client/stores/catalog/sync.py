@@ -30,6 +30,8 @@ from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
 from dds.client.stores.catalog.points import CatalogPoints
+from dds.client.stores.catalog.reading import LABEL as LABEL
+from dds.client.stores.catalog.reading import CatalogReader
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.ledger_client.unattended import unattended
@@ -60,7 +62,6 @@ from dds.wire.catalog import (
 )
 from dds.wire.ipns import Record
 
-LABEL: Final = "catalog"
 GENERATION_BYTES: Final = 8
 ATTEMPTS_MAX: Final = 8  # per update, while other homes win the race
 RETRY_PAUSE_S: Final = 0.2  # the longest pause is this times the attempts so far
@@ -88,6 +89,7 @@ class CatalogSync:
         self._key, self._notes = heads.key(LABEL), SyncState(catalog.database)
         self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
         self.points = CatalogPoints(network, catalog)
+        self.reader = CatalogReader(self._key, heads, self._packs.read_from)
         self._give_up_unreachable = False  # in the running rebuild
 
     async def is_on(self) -> bool:

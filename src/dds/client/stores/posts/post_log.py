@@ -75,6 +75,27 @@ class LoggedPost(NamedTuple):
         ).stating(self.references)
 
 
+def posts_in(key: LogKey, records: Iterable[Logged]) -> list[LoggedPost]:
+    """Return the posts that were not removed, each once.
+
+    Raises:
+        FormatError: a newer release has written to the log.
+    """
+    found: dict[bytes, LoggedPost] = {}
+    for record in records:
+        note = open_note(key.signer.seed, record.data)
+        earlier = found.pop(note.content, None)
+        post = None if note.entry is None else LoggedPost(record.position, CID(note.content), note.entry, record.post)
+        if earlier is not None and note.removed:
+            post = (earlier._replace(position=post.position) if post else earlier).without(note.removed) or post
+        elif earlier is not None and post is not None:
+            references = [*earlier.references, *post.references]
+            post = post._replace(entry=put_again(earlier.entry, post.entry)).stating(references)
+        if post is not None:
+            found[note.content] = post
+    return sorted(found.values(), key=lambda each: each.position)
+
+
 class PostLog:
     """The log of posts, opened on demand. Methods raise as `Logs.open` and `Log.append` do."""
 
@@ -169,24 +190,7 @@ class PostLog:
         return await self._with_open_log(truncate)
 
     def posts_in(self, records: Iterable[Logged]) -> list[LoggedPost]:
-        """Return the posts that were not removed, each once.
-
-        Raises:
-            FormatError: a newer release has written to the log.
-        """
-        found: dict[bytes, LoggedPost] = {}
-        for record in records:
-            note = open_note(self.key.signer.seed, record.data)
-            earlier = found.pop(note.content, None)
-            post = None if note.entry is None else LoggedPost(record.position, CID(note.content), note.entry, record.post)
-            if earlier is not None and note.removed:
-                post = (earlier._replace(position=post.position) if post else earlier).without(note.removed) or post
-            elif earlier is not None and post is not None:
-                references = [*earlier.references, *post.references]
-                post = post._replace(entry=put_again(earlier.entry, post.entry)).stating(references)
-            if post is not None:
-                found[note.content] = post
-        return sorted(found.values(), key=lambda each: each.position)
+        return posts_in(self.key, records)
 
     async def _with_open_log(self, action: Callable[[Log], Awaitable[T]]) -> T:
         attempt = 0

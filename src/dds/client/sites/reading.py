@@ -1,0 +1,107 @@
+"""The one reader of a site: at its head or at a restore point, by its address or by its name.
+
+If too few holders answer, the value is the newest that any of them shows. Source: docs/spec/heads.md, "Sites".
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from dds.client.replicated.heads.heads import Heads
+from dds.client.replicated.heads.keys import HeadKey
+from dds.client.replicated.heads.names import STEPS_MAX, TTL_S
+from dds.client.session import ClientSession
+from dds.client.sites.site_head import SiteHead, find_site, head_of
+from dds.client.stores.state import Gap, State
+from dds.primitives.cid import CID, parse_cid
+from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.ipns_names import ed25519_public
+from dds.wire.codec import decode
+from dds.wire.heads import anchor_of
+from dds.wire.ipns import Record
+from dds.wire.site_history import History, SitePoint, decode_history
+
+
+@dataclass(frozen=True, slots=True)
+class Site:
+    history: History = field(default_factory=History)
+    ttl_s: int = TTL_S
+    sequence: int = 0  # of the record that has the history; 0: there is none
+    live: CID | None = None  # also of a name that has no history
+    names: tuple[str, ...] = ()  # of the heads that lead to it, the address first; none at a restore point
+    has_build_key: bool = False  # known only by name
+
+    @property
+    def anchors(self) -> list[CID]:
+        return [anchor_of(public).content for each in self.names if (public := ed25519_public(each))]
+
+
+async def site_at(heads: Heads, address: str, name: str) -> State[Site]:
+    """Follow an address, or the name of any head behind it. Needs no key and no ledger. `name` is only for the owner.
+
+    No `live` and no gap: nothing is published under the last of `names`.
+    """
+    names = list[str]()
+    gaps = list[Gap]()
+    try:
+        while len(names) < STEPS_MAX and ed25519_public(address) is not None:
+            names.append(address)
+            if (record := await _newest(heads, address, name, gaps)) is None:
+                return _state(Site(names=tuple(names)), name, gaps)
+            kind, _, rest = record.path.removeprefix("/").partition("/")
+            address = rest.partition("/")[0]
+            if kind == "ipfs":
+                site = Site(_history_in(record), record.ttl_s, record.sequence, parse_cid(address), tuple(names))
+                return _state(site, name, gaps)
+        raise FormatError("it does not lead to content", hint="ask its publisher to publish it again")
+    except DDSError as error:
+        return _state(Site(names=tuple(names)), name, [*gaps, Gap(f"the site {name}", error)])
+
+
+async def site_named(client: ClientSession, name: str) -> State[Site]:
+    """Read the head that this home publishes a name with, even if the address does not point at it yet."""
+    gaps = list[Gap]()
+
+    async def read(client: ClientSession, key: HeadKey) -> SiteHead:
+        return head_of(key, await _newest(client.heads, key.name, name, gaps))
+
+    try:
+        head = await find_site(client, name, read)
+    except DDSError as error:  # after a doubt, a missing head is no absence
+        return State(Site(), unreadable=gaps or [Gap(f"the site {name}", error)])
+    sequence = 0 if head.record is None else head.record.sequence
+    names = tuple(dict.fromkeys([head.address, head.key.name]))
+    return _state(Site(head.history, head.ttl_s, sequence, _live(head.history), names, head.has_build_key), name, gaps)
+
+
+def site_at_point(note: bytes, name: str) -> State[Site]:
+    """The points of a head are in the series that has its name as the scope."""
+    try:
+        point = decode(note, SitePoint)
+    except FormatError as error:
+        return State(Site(), unreadable=[Gap(f"a restore point of the site {name}", error)])
+    return _state(Site(point.history, point.ttl_s, point.sequence, _live(point.history)), name, [])
+
+
+async def _newest(heads: Heads, head: str, name: str, gaps: list[Gap]) -> Record | None:
+    found = await heads.look_up(head, allow_stale=True)
+    if found.doubt is not None:
+        gaps.append(Gap(f"the site {name}" if found.seen is None else f"the newest state of the site {name}", found.doubt))
+    return found.seen
+
+
+def _history_in(record: Record) -> History:
+    with suppress(FormatError):  # not every name is a site's
+        return decode_history(record.note)
+    return History()
+
+
+def _live(history: History) -> CID | None:
+    return CID(history.versions[0].content) if history.versions else None
+
+
+def _state(site: Site, name: str, gaps: list[Gap]) -> State[Site]:
+    needs = {} if site.live is None else {site.live: f"the live version of {name}"}
+    needs |= {CID(each.content): f"version {each.number} of {name}" for each in reversed(site.history.versions)}
+    return State(site, needs | dict.fromkeys(site.anchors, f"the address of {name}"), gaps)
