@@ -133,7 +133,7 @@ async def no_node_takes_the_withdrawal(world):
     content = (await me.put("secret", data(1)))["content"]
     gateway = await it.reading._uploads.run_gateway(it.home)
     await gateway.program.call(_read_through(gateway.hosted, parse_cid(content)))
-    with patch("dds.client.objects._withdrawing.takes_manifest", return_value=False):
+    with patch("dds.client.objects._withdrawing.spread_manifest", return_value=[]):
         assert "not finished" in await say(it, "rm", "secret", "--erase", "--yes", status=4)
     with pytest.raises(NotFoundError):
         await gateway.program.call(_read_through(gateway.hosted, parse_cid(content)))

@@ -23,6 +23,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
+from dds.client.transfer import manifest as publishing
 from dds.ledger.records import SEGMENTS, Course, contract_id
 from dds.node.home.compacting import CompactionJob
 from dds.node.keep.manifest_exchange import file_all
@@ -172,8 +173,8 @@ async def test_the_requests_of_a_version_do_not_grow_with_the_segments_that_it_r
     [
         (PutPayment, "register", 1, False),
         (PutPayment, "register", 1, True),
-        (compaction, "takes_manifest", 1, False),
-        (compaction, "takes_manifest", 2, True),
+        (publishing, "takes_manifest", 1, False),
+        (publishing, "takes_manifest", 2, True),
         (Executor, "release", 1, False),
         (Executor, "release", 1, True),
     ],
@@ -233,7 +234,7 @@ async def test_the_old_segments_stay_paid_until_nodes_keep_the_new_manifest_and_
         kept = await blog.mostly_dead()
         await blog.client.index(kept[0])
         with monkeypatch.context() as patch:
-            patch.setattr(compaction, "takes_manifest", refused)
+            patch.setattr(publishing, "takes_manifest", refused)
             result = await blog.client.compact()
         assert result.problems and not result.released
         await blog.check(*kept)

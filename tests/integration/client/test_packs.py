@@ -8,10 +8,10 @@ import pytest
 from dds import Client, Compacted
 from dds.api import incoming
 from dds.apps.cli.content.renew import quote_lines
-from dds.client.maintenance.compaction import compaction
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.handles import ContentHandles
 from dds.client.replicated.log.writer import Log
+from dds.client.transfer import manifest as publishing
 from dds.client.transfer.manifest import takes_manifest
 from dds.node.keep.manifest_exchange import file_all
 from dds.node.keep.manifest_keeper import ManifestKeeper
@@ -89,7 +89,7 @@ async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_
         with pytest.raises(InputError, match="compacting it costs"):
             await client.compact(purge=True, max_cost=1)
         with monkeypatch.context() as patch:
-            patch.setattr(compaction, "takes_manifest", lambda *_: asyncio.sleep(0, False))
+            patch.setattr(publishing, "takes_manifest", lambda *_: asyncio.sleep(0, False))
             assert (await client.compact(purge=True, max_cost="1")).problems
         assert "not finished" in (await here.client.compact(purge=True, dry_run=True)).notes[0]
         assert await client.compact(purge=True) == Compacted(0, 1, 0, 0, 0, [], [])

@@ -10,12 +10,13 @@ from pathlib import Path
 
 import pytest
 
-from dds.client.maintenance.compaction import compaction, repack
+from dds.client.maintenance.compaction import repack
 from dds.client.maintenance.tiering.consent import AutoTiering
 from dds.client.objects.sponsoring import endowing, locate
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
+from dds.client.transfer import manifest as publishing
 from dds.erasure.geometry import ARCHIVE_SMALL
 from dds.ledger.records import Segment
 from dds.ledger_client.spending import separately
@@ -183,7 +184,7 @@ async def test_the_old_segment_stays_after_a_change_that_the_repacking_home_has_
         located = await locate(paid.network, it.a.catalog, it.kept)
         if is_interrupted:
             with monkeypatch.context() as patch:
-                patch.setattr(compaction, "takes_manifest", lambda *_: asyncio.sleep(0, False))
+                patch.setattr(publishing, "takes_manifest", lambda *_: asyncio.sleep(0, False))
                 await it.b.compact(purge=True)
             await interfere()
         else:

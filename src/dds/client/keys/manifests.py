@@ -24,13 +24,12 @@ from dds.client.objects.home_terms import need_of
 from dds.client.payment.books import read_books
 from dds.client.read.content_stat import Usage
 from dds.client.session import ClientSession
-from dds.client.transfer.manifest import takes_manifest
+from dds.client.transfer.manifest import are_enough, spread_manifest
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol._replacement import paying
-from dds.runtime.tasks import gather_all
 from dds.storage.client_state.term_records import Need, pack_needs, unpack_needs
 from dds.storage.fragments.manifest_order import anchors_of, named_segments
 from dds.wire._withdrawals import withdrawal_name, withdrawal_of
@@ -246,19 +245,16 @@ class _Page:
         signed = [(each, each.sign(network.key, network.name)) for each in part]
         raw = pack_manifest(signed).sign(network.key, network.name) if len(part) > 1 else signed[0][1]
         before = [withdrawal_of(part[0], named_segments(part[0])).sign(network.key, network.name)] if is_erased else []
-
-        async def send(node: NodeID) -> None:
-            for each in (*before, raw):
-                silent = set[NodeID]()
-                is_taken = await takes_manifest(network, node, each, silent)
-                self._silences[node] = self._silences[node] + 1 if silent else 0
-                if not is_taken:
-                    return
-
-        await gather_all([send(node) for node in self._holders(part[0]) if self._silences[node] < SILENCES_MAX])
+        asked = [node for node in self._holders(part[0]) if self._silences[node] < SILENCES_MAX]
+        nodes = asked
+        silent = set[NodeID]()
+        for each in (*before, raw):
+            nodes = await spread_manifest(network, each, nodes, silent=silent)
+        for node in asked:
+            self._silences[node] = self._silences[node] + 1 if node in silent else 0
 
     async def _keepers(self, names: Mapping[CID, CID]) -> dict[CID, list[NodeID]]:
-        """Ask each object's holders for the heir's manifest of that name. Most of m + 1 must have it: they pass it on."""
+        """Ask each object's holders for the heir's manifest of that name. Returns those that enough holders have."""
         asked = dict[NodeID, list[CID]]()
         found = dict[CID, list[NodeID]]()
         for name, content in names.items():
@@ -270,8 +266,13 @@ class _Page:
                 found.setdefault(names[name], []).append(node)
 
         await for_each(asked, ask)
-        spare = {cid: min(each.n - each.k for each in self.needs[cid].values()) for cid in found}
-        return {cid: found[cid][: m + 1] for cid, m in spare.items() if len(found[cid]) > (m + 1) // 2}
+        kept = {}
+        for cid, keepers in found.items():
+            m = min(each.n - each.k for each in self.needs[cid].values())
+            silent = sum(self._silences[node] > 0 for node in self._holders(self.manifests[cid]))
+            if are_enough(keepers, m, absent=min(silent, m // 2)):  # the keepers pass it on when those return
+                kept[cid] = keepers[: m + 1]
+        return kept
 
 
 def _bits(bodies: Sequence[Body]) -> dict[SegmentID, int]:

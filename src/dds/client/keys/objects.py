@@ -14,9 +14,8 @@ from msgspec.structs import replace
 
 from dds.client.buckets.finding import read_what_is_left
 from dds.client.keys.succession import Succession
+from dds.client.objects.removal import Release
 from dds.client.objects.revival import Reviver
-from dds.client.payment._executor import Executor
-from dds.client.payment.books import read_books
 from dds.client.replicated.log.replay import Logged
 from dds.client.stores.catalog.points import SCOPE
 from dds.client.stores.catalog.sync import LABEL
@@ -36,7 +35,6 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted
-from dds.protocol._keeping import running
 from dds.protocol._references import Role
 from dds.protocol.catalog import overlay, references_of, with_references
 from dds.runtime.dates import date_text
@@ -268,10 +266,7 @@ async def release_obsolete(succession: Succession) -> None:
     segments = succession.obsolete_rooms.union(*(unpack_needs(each.needs or b"") for each in found.values()))
     segments -= await asyncio.to_thread(new.catalog.terms.needed, segments)
     await succession.move(segments, take_back=False)
-    books = await read_books(new.ledger(), new.network.key.public, sorted(segments), new.network.now_ms)
-    await Executor(new.ledger(), new.network.key).unsponsor(
-        [(at, each) for at in books.segments for each in running(books, at)]
-    )
+    await Release(new.ledger(), new.network.key, new.catalog, new.network, exclusive=segments).run(segments)
 
 
 async def _pass_keys(succession: Succession, privates: Iterable[tuple[bytes, str, int] | None]) -> None:

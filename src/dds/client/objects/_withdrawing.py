@@ -17,14 +17,13 @@ from dds.client.objects._settling import shares_catalog
 from dds.client.objects.removal import Release, holders_of
 from dds.client.objects.sponsoring import _parts, locate
 from dds.client.payment.books import read_books
-from dds.client.transfer.manifest import takes_manifest
+from dds.client.transfer.manifest import spread_manifest
 from dds.ledger.rules.content_endowments import endowed_contract_id
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.protocol._keeping import outlasts_erasure, running
 from dds.protocol._replacement import paying
-from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.fragments.manifest_order import named_segments
 from dds.wire._withdrawals import withdrawal_of
@@ -140,9 +139,7 @@ class Withdrawal:
 
         async def send(to: Sequence[NodeID]) -> list[NodeID]:
             withdrawal = replace(withdrawal_of(manifest, segments, missed), publisher=PublisherID(network.key.public))
-            raw = withdrawal.sign(network.key, network.name)
-            taken = await gather_all([takes_manifest(network, node, raw, missed) for node in to])
-            return [node for node, took in zip(to, taken, strict=True) if took]
+            return await spread_manifest(network, withdrawal.sign(network.key, network.name), to, silent=missed)
 
         keepers = await send(nodes)
         if not (await send(keepers) if missed else keepers):

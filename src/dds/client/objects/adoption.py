@@ -8,11 +8,9 @@ before the quote and the bookkeeping after it is accepted; renewal.py pays.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from dds.client.discovery.holders import holders_among_known, registered_holders
 from dds.client.discovery.network import Network
@@ -29,13 +27,14 @@ from dds.client.payment.put_terms import TERM as TERM
 from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
+from dds.client.transfer.manifest import require_enough, spread_manifest
 from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES, Geometry, contract_class
 from dds.ledger.records import CONTRACTS, Holding, Segment
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, NotEnoughNodes, NotFoundError, UnavailableError
-from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
+from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
+from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import N_MAX
 from dds.protocol._replacement import stored_geometry
@@ -43,15 +42,9 @@ from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import Need
 from dds.storage.fragments.manifest_order import named_segments
-from dds.wire.api import ManifestReply, ManifestRequest
 from dds.wire.ledger import OpenContract
 from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Manifest
-
-MANIFEST_TIMEOUT_S: Final = 10.0
-REPLY_BYTES_MAX: Final = 64 << 10
-
-log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -231,40 +224,16 @@ async def take_over(network: Network, catalog: Catalog, adopted: Adopted, contra
 
 
 async def publish_manifest(network: Network, adopted: Adopted, key: SigningKey, loss_tolerance: int) -> list[NodeID]:
-    """Send the manifest to m + 1 holders, of which m // 3 may fail, as in a put."""
+    """Sign the manifest with `key`, and send it to m + 1 holders."""
     mine = replace(adopted.manifest, publisher=PublisherID(key.public), created_ms=network.now_ms())
     raw, wanted = mine.sign(key, network.name), loss_tolerance + 1
     rows = (*mine.body.segments, *mine.meta.segments)
     named = [*adopted.moved_to, *(node for row in rows for node in row.holders)]
-    took = await spread_manifest(network, raw, dict.fromkeys(named), wanted)
+    took = await spread_manifest(network, raw, named, wanted)
     for holders_of in (registered_holders, holders_among_known):
         if len(took) < wanted:  # some holders have been replaced
             others = [node for row in rows for _, node in await holders_of(network, row.segment_id) if node not in named]
-            took += await spread_manifest(network, raw, dict.fromkeys(others), wanted - len(took))
+            took += await spread_manifest(network, raw, others, wanted - len(took))
             named += others
-    if len(took) < wanted - loss_tolerance // 3:
-        raise NotEnoughNodes(
-            f"only {len(took)} of {wanted} nodes accepted your manifest; nothing was paid", hint="try again later"
-        )
-    return took
-
-
-async def spread_manifest(network: Network, raw: bytes, nodes: Mapping[NodeID, None], wanted: int) -> list[NodeID]:
-    took: list[NodeID] = []
-    for node in nodes:
-        if len(took) == wanted:
-            break
-        try:
-            reply = await network.client.call(
-                node,
-                "/v1/manifests",
-                ManifestRequest(raw),
-                ManifestReply,
-                max_bytes=REPLY_BYTES_MAX,
-                timeout_s=MANIFEST_TIMEOUT_S,
-            )
-        except DDSError as error:
-            log.info("manifest not accepted by %s: %s", id_text(node), error)
-            continue
-        took += [node] * reply.kept
+    require_enough(took, loss_tolerance, "your manifest; nothing was paid")
     return took

@@ -156,6 +156,15 @@ class Release:
             await asyncio.to_thread(catalog.database.batch, "recording a release", record)
         return {at for at in ending if running(books, at)}
 
+    async def leave(self, segment: SegmentID, contract: bytes) -> None:
+        """End one contract's rent of a segment that no object needs yet, if another contract of this key goes on paying."""
+        if await asyncio.to_thread(self.catalog.terms.needed, [segment]):
+            return
+        books = await read_books(self.ledger, self.key.public, [segment], self._now_ms)
+        paid = running(books, segment)
+        if any(each.contract != contract for each in paid):
+            await Executor(self.ledger, self.key).unsponsor([(segment, each) for each in paid if each.contract == contract])
+
     async def unused(
         self, segments: Collection[SegmentID], going: Collection[CID] = (), which: Which = every
     ) -> set[SegmentID]:

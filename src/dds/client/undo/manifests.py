@@ -13,9 +13,9 @@ from dataclasses import replace
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.payment.books import active_holders, find_all
-from dds.client.transfer.manifest import MANIFEST_TIMEOUT_S, takes_manifest
+from dds.client.transfer.manifest import MANIFEST_TIMEOUT_S, require_enough, spread_manifest
 from dds.ledger.records import SEGMENTS
-from dds.primitives.errors import DDSError, NotEnoughNodes, UnavailableError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -43,11 +43,8 @@ async def publish_again(network: Network, catalog: Catalog, note: ContentNote) -
     raw = replace(best, created_ms=created_ms).sign(network.key, network.name)
     named = [node for row in (*best.body.segments, *best.meta.segments)[:1] for node in row.holders]
     nodes = await _holders(network, named_segments(best), [*nodes, *named])
-    taken = await gather_all([takes_manifest(network, node, raw) for node in nodes])
-    keepers = [node for node, took in zip(nodes, taken, strict=True) if took]
-    m = min((need.n - need.k for need in needs.values()), default=0)
-    if len(keepers) < m + 1 - m // 3:
-        raise NotEnoughNodes(f"only {len(keepers)} of {m + 1} nodes keep its manifest", hint="try again later")
+    keepers = await spread_manifest(network, raw, nodes)
+    require_enough(keepers, min((need.n - need.k for need in needs.values()), default=0), "its manifest")
     await asyncio.to_thread(catalog.care.note_manifest, note.cid, raw)
     await asyncio.to_thread(catalog.note_keepers, note.cid, keepers)
     await network.announce(note.cid, keepers)

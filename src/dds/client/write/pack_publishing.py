@@ -18,7 +18,7 @@ from dds.client.objects._settling import relying
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
 from dds.client.results import Payment, PutOptions, PutResult, noted_class, noted_geometry
-from dds.client.transfer.manifest import takes_manifest
+from dds.client.transfer.manifest import are_enough, spread_manifest
 from dds.client.write.anchor_source import has_rooms
 from dds.client.write.dedup import HOME
 from dds.client.write.holder_places import places_of
@@ -130,8 +130,10 @@ class PackPublishing:
             return published
         async with using_segments(self.catalog):
             for segment, members, raw in await asyncio.to_thread(lambda: list(self._packs(objects))):
-                keepers = await self._send(segment, raw)
-                if keepers and await self.network.announce_all({each.manifest.content: keepers for each in members}):
+                keepers = await spread_manifest(self.network, raw, segment.nodes())
+                if not are_enough(keepers, segment.record.loss_tolerance):
+                    continue
+                if await self.network.announce_all({each.manifest.content: keepers for each in members}):
                     record = partial(self._record, segment, members, keepers)
                     await asyncio.to_thread(self.catalog.database.batch, "recording a pack", record)
                     published |= {each.put.source.key: each.manifest for each in members}
@@ -151,13 +153,6 @@ class PackPublishing:
             for at in range(0, len(members), MEMBERS_MAX):
                 part = members[at : at + MEMBERS_MAX]
                 yield segment, part, pack_manifest([(each.manifest, each.raw) for each in part]).sign(key, name)
-
-    async def _send(self, segment: Segment, raw: bytes) -> list[NodeID]:
-        """Return the holders that keep the manifest; none if they are fewer than m + 1."""
-        nodes = segment.nodes()
-        answers = await gather_all([takes_manifest(self.network, node, raw) for node in nodes])
-        keepers = [node for node, is_kept in zip(nodes, answers, strict=True) if is_kept]
-        return keepers if len(keepers) > segment.record.loss_tolerance else []
 
     def _record(self, segment: Segment, members: Sequence[_Member], keepers: Sequence[NodeID]) -> None:
         catalog, until_ms = self.catalog, self.packed.until_ms

@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 from dds.client.discovery.network import Network
 from dds.client.results import PutOptions
-from dds.client.transfer.manifest import takes_manifest
+from dds.client.transfer.manifest import are_enough, require_enough, spread_manifest
 from dds.client.write.manifest_bodies import body_of, split_runs
 from dds.client.write.packer import Outlet, Packer, PlacedRun
 from dds.client.write.put_segments import NewSegments, SentSegment
@@ -21,7 +21,6 @@ from dds.client.write.repeats import ADDED_BYTES_MAX
 from dds.content.block import Block
 from dds.erasure.geometry import class_geometry
 from dds.erasure.segment_builder import ClosedSegment
-from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.protocol.quote import packed_bytes_max
@@ -152,7 +151,7 @@ class Publishing:
         self.rows[done.segment_id] = SegmentRow(done.segment_id, done.holders)
         if done.is_twin:  # the manifest names, and was sent to, nodes that will delete the segment
             return await self._spread(make())
-        if len(done.keepers) < self._keepers_needed:  # too few copies to be found
+        if not are_enough(done.keepers, self._loss_tolerance, self._absent):
             return await self._spread(manifest)
         return manifest, list(done.keepers)
 
@@ -161,28 +160,20 @@ class Publishing:
         return class_geometry(self.options.class_name, self.options.k, self.options.m).m
 
     @property
-    def _keepers_needed(self) -> int:
-        """How many nodes must have the manifest: m + 1, of which a third of m may be missing, or as many as the data lacks."""
+    def _absent(self) -> int:
+        """By how many losses the weakest reused segment falls short of the put's class."""
         m = self._loss_tolerance
-        return 1 + self.segments.stored.losses_survived(self.rows, m - m // 3)
+        return m - self.segments.stored.losses_survived(self.rows, m)
 
     async def _spread(self, manifest: Manifest) -> tuple[Manifest, list[NodeID]]:
         """Send the manifest to m + 1 holders of its segments."""
-        raw, wanted = manifest.sign(self.network.key, self.network.name), self._loss_tolerance + 1
+        wanted = self._loss_tolerance + 1
         rows = *manifest.body.segments, *manifest.meta.segments
         holders = [node for row in rows for node in self.segments.stored.live_holders(row.segment_id, row.holders)]
-        took: list[NodeID] = []
-        for node in dict.fromkeys(holders):
-            if len(took) == wanted:
-                break
-            if await takes_manifest(self.network, node, raw):
-                took.append(node)
-        if len(took) < self._keepers_needed:
-            raise NotEnoughNodes(
-                f"only {len(took)} of {wanted} nodes accepted the manifest, too few for the content to be found by its "
-                "ContentID",
-                hint="run the same put again; if this machine's clock was ahead earlier, wait for a later hour",
-            )
+        took = await spread_manifest(self.network, manifest.sign(self.network.key, self.network.name), holders, wanted)
+        what = "the manifest, too few for the content to be found by its ContentID"
+        hint = "run the same put again; if this machine's clock was ahead earlier, wait for a later hour"
+        require_enough(took, self._loss_tolerance, what, hint, self._absent)
         if len(took) < min(wanted, len(set(holders))):
             self.notes.append(f"the manifest is held by only {len(took)} of {wanted} nodes: the others are unreachable")
         self.on_enough(manifest, took)

@@ -46,13 +46,13 @@ from dds.client.payment._holds import holding
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
-from dds.client.transfer.manifest import takes_manifest
+from dds.client.transfer.manifest import require_enough, spread_manifest
 from dds.ledger.records import CONTRACTS, SEGMENTS, Course
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError, NotEnoughNodes, UnavailableError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
@@ -61,7 +61,6 @@ from dds.protocol._keeping import running
 from dds.protocol._replacement import may_replace, paying
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.terms import LedgerSnapshot
-from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import DAY_MS, Need
 from dds.storage.disk.database import damaged_copies
@@ -395,15 +394,14 @@ class Compaction:
         places = [*_anchors(manifest), *(each for each in needs if each in retiring)]
         current = {each: holders.get(each) or (rows[each].holders if each in rows else ()) for each in places}
         nodes = list(dict.fromkeys([*(node for each in places for node in current[each]), *note.holders]))
-        answers = await gather_all([takes_manifest(self.network, node, raw) for node in nodes])
-        refusing = [node for node, took in zip(nodes, answers, strict=True) if not took]
+        took = await spread_manifest(self.network, raw, nodes)
+        refusing = [node for node in nodes if node not in took]
         if not self.only_home and await later_manifests(self.network, manifest, refusing):
             raise _overtaken(note)
         lasting = {node for each in places if each in rows for node in current[each]}
-        keepers = [node for node, took in zip(nodes, answers, strict=True) if took and node in lasting]
+        keepers = [node for node in took if node in lasting]
         m = min((need.n - need.k for need in needs.values()), default=len(lasting) - 1)
-        if len(keepers) < m + 1 - m // 3:
-            raise NotEnoughNodes(f"only {len(keepers)} of {m + 1} nodes keep the new manifest of {note.name}")
+        require_enough(keepers, m, f"the new manifest of {note.name}")
         await asyncio.to_thread(self.catalog.note_keepers, cid, keepers)
         await self.network.announce(cid, keepers)
 

@@ -20,9 +20,7 @@ from dds.client.maintenance.repair.segment import open_stored
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.move import batches
 from dds.client.objects.home_terms import need_of, remembered_segment
-from dds.client.objects.removal import sponsorships
-from dds.client.payment._executor import Executor
-from dds.client.payment.books import read_books
+from dds.client.objects.removal import Release
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage
@@ -254,11 +252,9 @@ class Repacking:
         await check_new_segment(self.network, closed, segment.encoding, row.holders, random.SystemRandom())
         for each in joining:
             await _join(each, closed.record)
-        only_selected_nodes = form is not None and payment.terms.contract not in form.contracts
-        if only_selected_nodes and not await asyncio.to_thread(self.catalog.terms.needed, [row.segment_id]):
-            books = await read_books(self.ledger, self.network.key.public, [row.segment_id], self.network.now_ms)
-            paid = [each for each in sponsorships(books, books.segments) if each[1].contract == payment.terms.contract]
-            await Executor(self.ledger, self.network.key).unsponsor(paid)
+        if form is not None and payment.terms.contract not in form.contracts:  # it has only selected the nodes
+            release = Release(self.ledger, self.network.key, self.catalog, self.network)
+            await release.leave(row.segment_id, payment.terms.contract)
         self._stored[row.segment_id] = segment
         return segment, row
 

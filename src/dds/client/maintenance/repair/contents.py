@@ -29,7 +29,7 @@ from dds.client.objects.home_terms import needs_of_home
 from dds.client.read.get import Reading
 from dds.client.read.logged import check_packed
 from dds.client.results import Progress
-from dds.client.transfer.manifest import takes_manifest
+from dds.client.transfer.manifest import spread_manifest
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotEnoughFragments
@@ -298,12 +298,7 @@ class Repair:
             return
         root = [self._states[each] for each in _root_segments(raw, self.network.name) if each in self._states]
         wanted = max((state.loss_tolerance for state in root), default=0) + 1
-        keepers: list[NodeID] = []
-        for node in dict.fromkeys(node for state in root for node in state.holders):
-            if len(keepers) == wanted:
-                break
-            if await takes_manifest(self.network, node, raw):
-                keepers.append(node)
+        keepers = await spread_manifest(self.network, raw, (node for state in root for node in state.holders), wanted)
         if not keepers:
             return
         await self.network.announce(subject.cid, keepers)

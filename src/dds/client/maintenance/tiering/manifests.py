@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver, own_manifest
-from dds.client.objects.adoption import spread_manifest
+from dds.client.transfer.manifest import require_enough, spread_manifest
 from dds.primitives.errors import NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.tiering import Tier
@@ -38,11 +38,8 @@ async def copy_manifest(
         raw = (await own_manifest(network, resolver, note, raw)).raw  # another home may have repacked it
     if raw is None or not names_segment(open_manifest(raw, network.name), segment):
         return []
-    took = await spread_manifest(network, raw, dict.fromkeys(to), copies)
-    if len(took) < copies:
-        raise UnavailableError(
-            f"only {len(took)} of {copies} nodes accepted the manifest of {note.name}", hint="try again later"
-        )
+    took = await spread_manifest(network, raw, to, copies)
+    require_enough(took, copies - 1, f"the manifest of {note.name}")
     return took
 
 
