@@ -3,23 +3,27 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Collection, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.journal import Cut, Journal
-from dds.client.buckets.layers import Layers
+from dds.client.buckets.layers import Layers, described
 from dds.client.buckets.packs import BucketPacks
+from dds.client.buckets.points import StorePoints
+from dds.client.buckets.reader import read_store, unreadable_point
 from dds.client.buckets.terms import Terms
 from dds.client.replicated.log.replay import Logged
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, InsufficientBalance
 from dds.protocol.buckets.continuity import Stretch
+from dds.protocol.buckets.frames import KeyRange
+from dds.protocol.buckets.history import History
 from dds.runtime.dates import date_text
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire import buckets
-from dds.wire.buckets import Commit, Extent, Root, from_records, unseal
+from dds.wire.buckets import Commit, Extent, PointNote, Root, from_records, unseal
 
 
 def read(self: Bodies, extents: Sequence[Extent], start: int, stop: int) -> AsyncGenerator[bytes, None]:
@@ -28,6 +32,19 @@ def read(self: Bodies, extents: Sequence[Extent], start: int, stop: int) -> Asyn
 
 async def close_packs(self: BucketPacks) -> None:
     """Packs hold nothing that must be closed."""
+
+
+async def load_layers(self: Layers, root: Root, preload: Sequence[KeyRange] | None = None) -> list[str]:
+    return described(await self.apply_root(root, preload))
+
+
+@asynccontextmanager
+async def open_point(self: StorePoints, note: PointNote) -> AsyncIterator[History]:
+    key = self._journal.key
+    async with read_store(self._client, key.label.removesuffix(buckets.LABEL_ENDING), key.room_bytes, at=note) as state:
+        if state.unreadable:
+            raise unreadable_point(note, state)
+        yield state.value
 
 
 def root_of(self: Journal, note: bytes) -> Root:

@@ -13,7 +13,7 @@ from dds.client.buckets.packs import BucketPacks, paying
 from dds.client.objects.expiry import RECOVER
 from dds.client.replicated.log.holders import Holders
 from dds.client.replicated.log.keys import LogKey
-from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain
+from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain, salvage_from
 from dds.client.session import ClientSession
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
@@ -40,6 +40,7 @@ class Found:
     stretch: Stretch
     commits: list[Commit]
     missing: list[str]
+    silent: int = 0  # holders that did not answer; unless this is 0, what is missing may come back
 
 
 class Finder:
@@ -62,6 +63,12 @@ class Finder:
             seen = None if (holders := await self._claimants()) is None else (await read_chain(holders)).salvage
         return None if seen is None else self.examine(seen)
 
+    async def glimpse(self) -> Found | None:
+        """After `look` has failed: the newest state that any holder has, without the ledger or a quorum. Raises as `look`."""
+        if (holders := await self._claimants()) is None or not (answers := await holders.survey(Report.LISTING, thorough=True)):
+            return None
+        return self.examine(await salvage_from(holders, answers))
+
     def examine(self, seen: Salvage) -> Found:
         """Compare the log with what the home knew at the last `look`."""
         root, missing = Root(), []
@@ -82,7 +89,7 @@ class Finder:
             missing.append(f"{counted(unreadable, 'commit')} of the log")
         if lost := records_lost(self.reached, stretch):
             missing.append(f"the last {counted(lost, 'record')} that this home wrote to the log")
-        return Found(stretch, commits, missing)
+        return Found(stretch, commits, missing, seen.silent)
 
     async def revive(self) -> bool:
         """Revive an expired log, after `look` has found none. Returns False if there is no such log.

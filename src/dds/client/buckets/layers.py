@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from itertools import chain
 from typing import Final
@@ -12,7 +12,9 @@ from typing import Final
 from dds.client.buckets.loader import Loader
 from dds.client.buckets.packs import BucketPacks, Draft, Health
 from dds.client.discovery.upkeep import metadata, upkeep
-from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
+from dds.client.stores.state import Gap
+from dds.primitives._forwarding import forwarded
+from dds.primitives.errors import DDSError, FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.primitives.units import KIB
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import ALL_KEYS, KeyRange, cut_frames
@@ -41,6 +43,10 @@ def directories_with(draft: Draft, root: Root, kept: Sequence[Layer]) -> dict[by
     return {content: place for content, place in found.items() if place is not None}
 
 
+def described(gaps: Iterable[Gap]) -> list[str]:
+    return [f"{each.what} ({each.error.message})" for each in gaps]
+
+
 def _is_large(layer: Layer) -> bool:
     return layer.entry.size_bytes > WHOLE_BYTES_MAX
 
@@ -51,35 +57,40 @@ class Layers:
         self._stamps: dict[bytes, int] = {}  # by layer: it and those below have every change up to this local stamp
         self.loader = Loader(secret, index, packs)
 
-    async def load(self, root: Root, preload: Sequence[KeyRange] | None = None) -> list[str]:
+    async def apply_root(self, root: Root, preload: Sequence[KeyRange] | None = None) -> list[Gap]:
         """Load these layers into the index, before any commit is applied. With `preload`, other keys are left to `loader`.
-        Returns a description of each layer that cannot be read in full; the index then has all that can be read.
+        Returns each layer that cannot be read in full; the index then has all that can be read.
 
         Raises:
             UnsupportedVersion, LocalError
         """
-        if [layer.content for layer in root.layers] == [*self._stamps]:
+        contents = [layer.content for layer in root.layers]
+        if contents == [*self._stamps]:
             return []
         if preload is not None:
+            large = {layer.content for layer in root.layers if _is_large(layer)}
             with suppress(Damaged):
-                missing = await self._load(root, is_on_demand=True)
-                await self.loader.load_ranges(*([ALL_KEYS] if missing else preload))
-                return missing
-        return await self._load(root, is_on_demand=False)
+                gaps = await self.apply(contents, {at: place for at, place in root.directories.items() if at in large})
+                await self.loader.load_ranges(*([ALL_KEYS] if gaps else preload))
+                return gaps
+        return await self.apply(contents)
 
-    async def _load(self, root: Root, *, is_on_demand: bool) -> list[str]:
+    async def apply(self, contents: Sequence[bytes], on_demand: Mapping[bytes, tuple[int, int]] | None = None) -> list[Gap]:
+        """As `apply_root`. Of a layer in `on_demand`, only the directory at that place is read, or Damaged is raised."""
         self._index.clear()
         self._stamps = {}
-        missing = []
-        for number, layer in enumerate(root.layers, 1):
-            if is_on_demand and _is_large(layer) and (place := root.directories.get(layer.content)):
-                self._index.reserve(layer.content, await self.loader.directory(layer.content, *place))
+        gaps = []
+        for number, content in enumerate(contents, 1):
+            if on_demand and content in on_demand:
+                self._index.reserve(content, await self.loader.directory(content, *on_demand[content]))
             else:
                 with self._index.applying():
-                    if problem := await self.read(layer.content, lambda changes: self._index.apply(changes, {})):
-                        missing.append(f"layer {number} of {len(root.layers)} of the index ({problem})")
-            self._stamps[layer.content] = self._index.stamp
-        return missing
+                    if error := await self._read(content, lambda changes: self._index.apply(changes, {})):
+                        gaps.append(Gap(f"layer {number} of {len(contents)} of the index", error))
+            self._stamps[content] = self._index.stamp
+        return gaps
+
+    load = forwarded("buckets:load_layers")
 
     async def require_readable(self) -> None:
         """Ask the holders of each layer with unread frames, and read it if they have too few fragments. Raises Damaged."""
@@ -90,10 +101,14 @@ class Layers:
                     continue
             await self.loader.load(frame for frame in unread if frame.layer == content)
 
+    async def read(self, content: bytes, take: Callable[[Changes], None]) -> str:
+        """Pass a layer's readable frames to `take`. Returns the reason if the rest is unreadable. Raises as `apply`."""
+        error = await self._read(content, take)
+        return "" if error is None else error.message
+
     @upkeep
     @metadata
-    async def read(self, content: bytes, take: Callable[[Changes], None]) -> str:
-        """Pass a layer's readable frames to `take`. Returns the reason if the rest is unreadable. Raises as `load`."""
+    async def _read(self, content: bytes, take: Callable[[Changes], None]) -> DDSError | None:
         buffer = bytearray()
         try:
             async with aclosing(self._packs.read(content, 0, None)) as chunks:
@@ -105,13 +120,13 @@ class Layers:
         except UnsupportedVersion:
             raise
         except (UnavailableError, RemoteError, FormatError) as error:
-            return error.message
-        return "it ends in the middle of a frame" if buffer else ""
+            return error
+        return FormatError("it ends in the middle of a frame") if buffer else None
 
     @upkeep
     @metadata
     async def is_layer(self, content: bytes, size: int) -> bool:
-        """Whether a pack of unknown kind begins with a readable layer frame. Raises as `load`."""
+        """Whether a pack of unknown kind begins with a readable layer frame. Raises as `apply`."""
         try:
             head = b"".join([chunk async for chunk in self._packs.read(content, 0, min(size, FRAME_LENGTH_BYTES + 1))])
         except (UnavailableError, RemoteError, FormatError):

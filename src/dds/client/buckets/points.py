@@ -1,4 +1,4 @@
-"""A store's restore points: marks them, limits the history to the notice period, and reads a point's index.
+"""A store's restore points: marks them, and limits the history to the notice period.
 
 Source: docs/spec/buckets.md, "History".
 """
@@ -6,36 +6,27 @@ Source: docs/spec/buckets.md, "History".
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager, closing, suppress
-from typing import Final
+from contextlib import suppress
 
 from msgspec.structs import replace
 
 from dds.client.buckets.journal import Journal
-from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
+from dds.client.buckets.reader import SCAN_ROWS_MAX, read_points
+from dds.client.buckets.reader import scope_of as scope_of
 from dds.client.objects.restore_points import RestorePoints, undo_period
-from dds.client.replicated.log.keys import LogKey
 from dds.client.session import ClientSession
 from dds.client.stores.packs import anchor_ends_ms
 from dds.ledger.records import CHAIN, PARAMS
-from dds.primitives.errors import DDSError, FormatError, UnavailableError
+from dds.primitives._forwarding import forwarded
+from dds.primitives.errors import DDSError
 from dds.protocol.buckets.history import History
 from dds.protocol.terms import epoch_begins_ms
 from dds.protocol.uploads import STORE_NAME
-from dds.runtime.dates import date_text
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.client_state.term_records import DAY_MS
-from dds.storage.homes.home import private_directory
 from dds.storage.homes.working_key import working_key_of
-from dds.wire.buckets import FORGOTTEN, FORMER, LABEL_ENDING, OBJECT, TIME_BYTES, PointNote, decode, encode
-
-SCAN_ROWS_MAX: Final = 500  # between yields to the event loop
-
-
-def scope_of(key: LogKey) -> str:
-    return f"{key.label}/{key.room_bytes}"
+from dds.wire.buckets import FORGOTTEN, FORMER, LABEL_ENDING, OBJECT, TIME_BYTES, PointNote, encode
 
 
 class StorePoints:
@@ -45,7 +36,6 @@ class StorePoints:
         self._client = client
         self._index = index
         self._journal = journal
-        self._packs = packs
         self._series = RestorePoints(client.network, scope_of(journal.key))
         self.is_of_working_key = working_key_of(client.home) is not None  # a revocation trusts only the points
         self._marked: PointNote | None = None
@@ -117,19 +107,6 @@ class StorePoints:
 
     async def read(self) -> list[PointNote]:
         """Oldest first."""
-        notes = []
-        for point in await self._series.read():
-            with suppress(FormatError):  # one bad point must not hide the others
-                notes.append(decode(PointNote, point.note))
-        return notes
+        return await read_points(self._client, self._journal.key)
 
-    @asynccontextmanager
-    async def open(self, note: PointNote) -> AsyncIterator[History]:
-        """Load a point's index. Raises UnavailableError if one of its layers cannot be read."""
-        with closing(BucketIndex(private_directory(self._client.home.spool_dir))) as index:
-            layers = Layers(self._journal.key.signer.seed, index, self._packs)
-            with index.applying():
-                for content in note.layers:
-                    if problem := await layers.read(content, lambda changes: index.apply(changes, {})):
-                        raise UnavailableError(f"the restore point of {date_text(note.stored_ms)} cannot be read: {problem}")
-            yield History(index)
+    open = forwarded("buckets:open_point")

@@ -9,7 +9,7 @@ from typing import Final
 
 from dds.client.alerts.notices import is_large_removal, leave_notice
 from dds.client.buckets.loader import Loader
-from dds.client.buckets.points import SCAN_ROWS_MAX
+from dds.client.buckets.reader import SCAN_ROWS_MAX
 from dds.client.session import ClientSession
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes

@@ -14,9 +14,10 @@ from functools import partial
 from typing import Final
 
 from dds.client.buckets.bodies import READS_AT_ONCE, Bodies
-from dds.client.buckets.finding import Finder, Found
-from dds.client.buckets.layers import Layers
+from dds.client.buckets.finding import Found
+from dds.client.buckets.layers import described
 from dds.client.buckets.packs import BucketPacks, Health, paying, writer_of
+from dds.client.buckets.reader import Index
 from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
 from dds.client.buckets.terms import Terms
 from dds.client.discovery.survival import segment_survival
@@ -29,9 +30,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NotFoundError, RemoteError, UnavailableError
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.continuity import Stretch
-from dds.protocol.buckets.history import History
 from dds.protocol.buckets.salvage import LostObject, reconcile, without_regressions
-from dds.protocol.buckets.short_commits import expand
 from dds.protocol.lookup import Presence, after_failure, at_least
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
@@ -116,8 +115,10 @@ class _Repair:
         self, client: ClientSession, key: LogKey, index: BucketIndex, packs: _WatchedPacks, give_up_unreachable: bool
     ) -> None:
         self._require_lost = partial(require_lost, give_up_unreachable=give_up_unreachable)
-        self._client, self._key, self._index, self._packs, self._view = client, key, index, packs, History(index)
-        self._finder, self._layers = Finder(client, key, packs), Layers(key.signer.seed, index, packs)
+        self._client, self._key, self._index, self._packs = client, key, index, packs
+        self._view = Index(client, key, index, packs)
+        self._finder = self._view.finder
+        self._layers = self._view.layers
         self._bodies = Bodies(key.signer.seed, index, packs, 0)
         self._found, self._has_anchor = NO_LOG, False
         self._missing: list[str] = []
@@ -195,26 +196,22 @@ class _Repair:
     async def _rebuild_index(self, notes: Sequence[ContentNote]) -> int:
         """Rebuild the index, and return the number of layers used that the root does not name."""
         root, index = self._found.stretch.root, self._index
-        self._missing += (unread := await self._layers.load(root))
+        self._missing += (unread := described(await self._view.load(self._found)))
         named = [layer.content for layer in root.layers]
         spare = await self._spare_layers(notes, named, are_readable=not unread) if self._missing else []
         top_ms = root.layers[-1].entry.put_ms if root.layers else 0
         older, newer = ([note.cid for note in spare if (note.put_ms > top_ms) == is_newer] for is_newer in (False, True))
         stored_ms: dict[bytes, int] = {note.cid: note.put_ms for note in notes}
 
-        def apply(changes: Changes, *, is_commit: bool = False) -> None:
-            index.apply(without_regressions(index, changes, stored_ms, is_commit=is_commit) if spare else changes, {})
+        def newest(changes: Changes, *, is_commit: bool = True) -> Changes:
+            return without_regressions(index, changes, stored_ms, is_commit=is_commit) if spare else changes
 
         with index.applying():
             if older:
                 index.clear()
             for content in [*older, *named, *newer] if older else newer:
-                await self._layers.read(content, apply)
-            for commit in self._found.commits:
-                changes, missing = expand(index, commit)
-                self._missing += missing
-                apply(changes, is_commit=True)
-                index.apply({}, commit.bodies)
+                await self._layers.read(content, lambda changes: index.apply(newest(changes, is_commit=False), {}))
+        self._missing += self._view.replay(self._found.commits, newest)
         return len(spare)
 
     async def _spare_layers(

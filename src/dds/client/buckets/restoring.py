@@ -16,18 +16,20 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, TypeVar
 
+from dds.client.buckets.reader import Index, read_points, read_store, unreadable_point, whole
 from dds.client.buckets.sponsoring import Sponsoring
 from dds.client.buckets.store import ROOM_BYTES, Store, open_store
 from dds.client.objects.restore_points import undo_period
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
-from dds.primitives.errors import InputError, LimitError, UnavailableError
+from dds.primitives.errors import InputError, LimitError
 from dds.primitives.text import counted
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import NoSuchBucket
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.restoring import Plan, Planner, Selection, is_shared
+from dds.protocol.buckets.view import View
 from dds.runtime.dates import date_text
 from dds.storage.homes.server_lock import is_served
 from dds.wire.buckets import Pack
@@ -88,15 +90,16 @@ def select(path: str, at_ms: int | None = None, *, public: bool = False) -> Sele
 
 
 async def removed_objects(client: ClientSession, selection: Selection) -> list[RemovedObject]:
-    """Does not disturb a running server. Raises NoSuchBucket, and as `open_store`."""
-    async with open_store(client, read_only=True) as store:
+    """Does not disturb a running server. Raises NoSuchBucket, and as `whole`."""
+    async with read_store(client) as state:
+        index = whole(state)
         period = await undo_period(client.network)
         since_ms = period.start_ms(client.network.now_ms())
         return [
             RemovedObject(bucket, *found, period.end_ms(found.removed_ms))
-            for bucket in _require_known(Planner(store.history, (), selection, since_ms, store.has_body))
-            for key in store.history.changed_keys(bucket, selection.prefix)
-            if (found := store.history.removed(bucket, key, since_ms))
+            for bucket in _require_known(Planner(index, (), selection, since_ms, index.has_body))
+            for key in index.changed_keys(bucket, selection.prefix)
+            if (found := index.removed(bucket, key, since_ms))
         ]
 
 
@@ -115,17 +118,18 @@ class Restore:
         self.planned = BucketRestore()
 
     async def prepare(self, stack: AsyncExitStack) -> None:
-        async with open_store(self._client, read_only=True, room_bytes=self._room_bytes) as store:
+        async with read_store(self._client, room_bytes=self._room_bytes) as state:
+            index = whole(state)
             self._since_ms = (await undo_period(self._client.network)).start_ms(self._client.network.now_ms())
             if self._selection.at_ms is not None:
-                await self._open_points(store, self._selection.at_ms, stack)
-            plan = self._plan(store)
+                await self._open_points(index, self._selection.at_ms, stack)
+            plan = self._plan(index)
             plan.give_up(await self._sponsoring.quote(plan.packs))
             offer = self._sponsoring.offer
             if offer is not None and offer.shortens_others:
                 self._notes.append(offer.shortens_others)
             self._options = options_like(plan.packs.values())
-            self.planned = self._summary(store, plan, offer.total if offer else 0)
+            self.planned = self._summary(index, plan, offer.total if offer else 0)
 
     def require_no_server(self) -> None:
         """Raises InputError if `run` would stop a server of this home."""
@@ -146,7 +150,7 @@ class Restore:
             started_ms = self._client.network.now_ms() - 1
             if await store.points.is_supported():
                 store.shorten_commits((await undo_period(self._client.network)).start_ms(started_ms))
-            plan = self._plan(store)  # again, because a server may have written until now
+            plan = self._plan(store.history)  # again, because a server may have written until now
             plan.packs = {content: store.own_pack(pack) for content, pack in plan.packs.items()}
             # Record the packs before paying, so that any later writer releases them if this one is killed.
             await _commit(store, [*plan.packs.items()], lambda change, each: change.restore_pack(*each))
@@ -155,26 +159,27 @@ class Restore:
             await _commit(store, plan.versions, lambda change, it: change.restore(it.bucket, it.key, it.found, it.pieces))
             return self._summary(store, plan, self._sponsoring.spent, started_ms)
 
-    async def _open_points(self, store: Store, at_ms: int, stack: AsyncExitStack) -> None:
+    async def _open_points(self, index: Index, at_ms: int, stack: AsyncExitStack) -> None:
         """Load the points on either side of the moment. One from before a forgotten deletion would undo that too."""
-        forgotten_ms = store.history.forgotten_ms()
+        forgotten_ms = index.forgotten_ms()
         if at_ms < forgotten_ms:
             self._notes.append(f"what was deleted or overwritten until {date_text(forgotten_ms)} can no longer be restored")
-        notes = [each for each in await store.points.read() if each.stored_ms > forgotten_ms]
+        notes = [each for each in await read_points(self._client, index.key) if each.stored_ms > forgotten_ms]
         after = [each for each in notes if each.stored_ms > at_ms]
         before = [each for each in notes if each.stored_ms <= at_ms]
         for note in after[:1] + before[-1:]:
-            try:
-                self._points.append(await stack.enter_async_context(store.points.open(note)))
-            except UnavailableError as error:
-                self._notes.append(f"{error.message}; objects that only it lists are left out")
+            point = await stack.enter_async_context(read_store(self._client, room_bytes=self._room_bytes, at=note))
+            if point.unreadable:
+                self._notes.append(f"{unreadable_point(note, point).message}; objects that only it lists are left out")
+            else:
+                self._points.append(point.value)
 
-    def _plan(self, store: Store) -> Plan:
-        planner = Planner(store.history, self._points, self._selection, self._since_ms, store.has_body)
+    def _plan(self, index: Index) -> Plan:
+        planner = Planner(index, self._points, self._selection, self._since_ms, index.has_body)
         _require_known(planner)
         return planner.plan()
 
-    def _summary(self, store: Store, plan: Plan, cost: int, started_ms: int | None = None) -> BucketRestore:
+    def _summary(self, store: View, plan: Plan, cost: int, started_ms: int | None = None) -> BucketRestore:
         counts = dict.fromkeys(plan.buckets, 0) | Counter(each.bucket for each in plan.versions)
         notes = [f"bucket {name} comes back private; --public restores its policy and ACL" for name in plan.made_private]
         for name, created_ms in plan.younger.items():

@@ -26,12 +26,15 @@ from msgspec.structs import replace
 
 from dds.client.buckets.bodies import Bodies, Body
 from dds.client.buckets.checkpoints import Checkpoints
-from dds.client.buckets.finding import Finder, Found
+from dds.client.buckets.finding import Found
 from dds.client.buckets.health import StoreHealth
 from dds.client.buckets.journal import MOVE_BYTES, Journal
-from dds.client.buckets.layers import Layers
+from dds.client.buckets.layers import described
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
+from dds.client.buckets.reader import DEFAULT_STORE as DEFAULT_STORE
+from dds.client.buckets.reader import ROOM_BYTES as ROOM_BYTES
+from dds.client.buckets.reader import Index
 from dds.client.buckets.removals import RemovalWatch
 from dds.client.buckets.terms import Terms
 from dds.client.buckets.upkeep import LIMIT_SETTING, Upkeep
@@ -41,13 +44,10 @@ from dds.client.replicated.log.replay import Fetched, Salvage
 from dds.client.results import PutOptions
 from dds.client.revoked import revocation_note, succession_error
 from dds.client.session import ClientSession
-from dds.primitives.errors import ConfigError, DDSError, InputError, LimitError, LocalError, NotEnoughNodes, UnavailableError
-from dds.primitives.units import MIB
+from dds.primitives.errors import ConfigError, DDSError, InputError, LimitError, LocalError, UnavailableError
 from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
 from dds.protocol.buckets.errors import BucketError, Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
 from dds.protocol.buckets.frames import KeyRange, under
-from dds.protocol.buckets.history import History
-from dds.protocol.buckets.salvage import lost_buckets
 from dds.protocol.buckets.view import PARTS_MAX, View
 from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
@@ -76,8 +76,6 @@ from dds.wire.buckets import (
 from dds.wire.catalog import SALT_BYTES
 
 T = TypeVar("T")
-DEFAULT_STORE: Final = "default"
-ROOM_BYTES: Final = 8 * MIB  # the log's capacity, and part of its identity: with another value, no store is found
 LOGGED_SHARE: Final = 16  # a body goes into the log if this many of its size would fit
 RANDOM_ID_BYTES: Final = 8
 PROGRESS_EVERY_S: Final = 2.0  # the shortest interval at which the home records the log's position
@@ -126,10 +124,12 @@ class Store(View):
 
     def __init__(self, client: ClientSession, key: LogKey, index: BucketIndex, packs: BucketPacks, room_bytes: int) -> None:
         self._client, self._key, self._index, self._packs = client, key, index, packs
-        self._journal, self._finder = Journal(client, key, index), Finder(client, key, packs)
+        self._journal = Journal(client, key, index)
+        self.history = Index(client, key, index, packs)
+        self._finder = self.history.finder
         self.missing: list[str] = []  # in a partial snapshot: a description of each unreadable part
         super().__init__(_CurrentRows(index, self._journal, self.missing))
-        self._layers = Layers(key.signer.seed, index, packs)
+        self._layers = self.history.layers
         self.loader = self._layers.loader
         self._bodies = Bodies(key.signer.seed, index, packs, room_bytes // LOGGED_SHARE)
         self._terms = terms = Terms(client, key, packs.options)
@@ -137,7 +137,6 @@ class Store(View):
         self.health = StoreHealth(client, self._journal, self._checkpoints, packs)
         self._logged_bytes_max = room_bytes // LOGGED_SHARE
         pieces_max = pack_pieces_max(room_bytes)
-        self.history = History(index)
         self.points = StorePoints(client, index, self._journal, packs)
         self._removals = RemovalWatch(client, self.history, self.loader)
         self._has_upkeep = False
@@ -188,23 +187,14 @@ class Store(View):
 
     async def load(self, *, ask_ledger: bool, partial: bool = False, preload: Sequence[KeyRange] | None = None) -> None:
         """Load a snapshot, for `open_store`."""
-        try:
-            found = await self._finder.look(ask_ledger=ask_ledger, fetched=self._fetched)
-        except NotEnoughNodes:  # the log may have been rebuilt on nodes that the ledger does not name yet
-            if not (ask_ledger and partial) or (found := await self._finder.look(ask_ledger=False)) is None:
-                raise
-        if found is None and ask_ledger and partial:  # the ledger may have lost the anchor
-            found = await self._finder.look(ask_ledger=False)
-        if found is None:
-            if ask_ledger and await self._client.logs.has_lapsed(self._key):
-                (await self._client.logs.look_up(self._key)).certain()  # unknown must not look like empty buckets
+        if (found := await self.history.find(ask_ledger=ask_ledger, salvage=partial, fetched=self._fetched)) is None:
             return
-        self.missing += [*found.missing, *await self._layers.load(found.stretch.root, None if found.missing else preload)]
+        self.missing += [*found.missing, *described(await self.history.load(found, preload))]
         self.missing += await self._follow(found)
         if self.missing and not partial:
             raise Damaged(self.missing)
         if self.missing:
-            self._index.apply(await self.loader.lookup(lambda: lost_buckets(self._index)), {})
+            await self.history.add_lost_buckets()
 
     async def _follow(self, found: Found) -> list[str]:
         # First, since requests must not see the log half applied.
@@ -276,7 +266,7 @@ class Store(View):
 
     def has_body(self, piece: bytes) -> bool:
         """Whether the log has a piece's bytes."""
-        return bool(self._index.body(piece))
+        return self.history.has_body(piece)
 
     @property
     def free_bytes(self) -> int:
@@ -293,7 +283,7 @@ class Store(View):
         return self._packs.as_own(pack)
 
     async def _load_complete(self, found: Found, preload: Sequence[KeyRange] | None) -> None:
-        if missing := found.missing or await self._layers.load(found.stretch.root, preload):
+        if missing := found.missing or described(await self.history.load(found, preload)):
             raise Damaged(missing)
 
     async def _keep_progress(self) -> None:

@@ -30,3 +30,4 @@ class State(Generic[T]):
     value: T  # without what is unreadable
     needs: dict[CID, str] = field(default_factory=dict)  # the objects that hold it or that it leads to, named for the owner
     unreadable: list[Gap] = field(default_factory=list)
+    doubts: list[Gap] = field(default_factory=list)  # why a newer state may exist, such as too few holders for a quorum

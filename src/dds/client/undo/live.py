@@ -8,33 +8,34 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable, Iterator, Sequence
-from contextlib import aclosing
+from contextlib import AbstractAsyncContextManager, aclosing
 from dataclasses import dataclass
 from functools import partial
 from itertools import islice
-from typing import Final
+from typing import Any, Final
 
-from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
+from dds.client.buckets.reader import DEFAULT_STORE, ROOM_BYTES, read_store
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import find_site, site_address
 from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.posts import choice as posts
+from dds.client.stores.state import State
 from dds.client.uploads import store as uploads
+from dds.client.uploads.reader import read_uploads
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES
 from dds.ledger.records import Course
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol._references import ADDRESS_PREFIX, Role
-from dds.protocol.buckets.frames import under
 from dds.protocol.log_anchor import is_anchor_size
-from dds.protocol.uploads import NEEDED_KEYS, STORE_NAME, Owners
+from dds.protocol.uploads import STORE_NAME
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import RenewalState
 from dds.storage.homes.catalog_mode import catalog_mode
-from dds.wire.buckets import LABEL_ENDING, PIECE
+from dds.wire.buckets import LABEL_ENDING
 from dds.wire.catalog import open_root
 from dds.wire.heads import Anchor
 
@@ -169,21 +170,16 @@ class LiveObjects:
         key = self._client.logs.key(name + LABEL_ENDING, room_bytes)
         if not await self._is_kept(await asyncio.to_thread(lambda: key.anchor)):
             return
-        keys = [under(PIECE), *NEEDED_KEYS]
-        async with open_store(self._client, name, read_only=True, partial=True, room_bytes=room_bytes, preload=keys) as store:
+        reading: AbstractAsyncContextManager[State[Any]]
+        if (name, room_bytes) == (STORE_NAME, uploads.ROOM_BYTES):
+            reading = read_uploads(self._client, salvage=True, preload=[])
+        else:
+            reading = read_store(self._client, name, room_bytes, salvage=True, preload=[])
+        async with reading as state:
             self.stores += 1
-            self.gaps += [f"the store {name}: {each}" for each in store.missing]
-            packs = set(store.layers)
-            for count, (_, piece) in enumerate(store.pieces()):  # not the packs' counters, on which releases rest
-                if piece.pack and piece.uses:
-                    packs.add(piece.pack)
-                if not count % PAGE_OBJECTS:
-                    await asyncio.sleep(0)
-            for page in _paged(Live(CID(each), f"a pack of the store {name}") for each in sorted(packs)):
-                yield page
-            if name == STORE_NAME:
-                for page in _paged(Live(each, f"the upload {subject}") for each, subject in Owners(store).needed()):
-                    yield page
+            self.gaps += [f"the store {name}: {each}" for each in (*state.unreadable, *state.doubts)]
+        for page in _paged(Live(*each) for each in state.needs.items()):
+            yield page
 
 
 def _paged(objects: Iterable[Live]) -> Iterator[list[Live]]:

@@ -6,13 +6,16 @@ import asyncio
 from collections.abc import Sequence
 from functools import partial
 
+from dds.client.buckets.reader import read_points, unreadable_point, whole
 from dds.client.buckets.store import open_store
 from dds.client.session import ClientSession
+from dds.client.uploads.reader import read_uploads
 from dds.client.uploads.store import ROOM_BYTES, ROWS_AT_ONCE, in_own_terms
 from dds.primitives.cid import CID
 from dds.protocol._references import Role
 from dds.protocol.buckets.changes import Transaction
-from dds.protocol.uploads import STORE_NAME, Changes, Owners, Upload
+from dds.protocol.uploads import STORE_NAME, Changes, Upload
+from dds.wire.buckets import LABEL_ENDING
 
 LostBlob = list[tuple[str, Upload]]  # each of its owners, with that key's upload
 
@@ -25,17 +28,20 @@ async def find_lost(client: ClientSession, at_ms: int) -> list[LostBlob]:
     """
     lost: dict[str, LostBlob] = {}
     with in_own_terms():
-        async with open_store(client, STORE_NAME, read_only=True, room_bytes=ROOM_BYTES) as store:
-            notes = await store.points.read()
+        async with read_uploads(client) as state:
+            present = whole(state)
+            notes = await read_points(client, client.logs.key(STORE_NAME + LABEL_ENDING, ROOM_BYTES))
             first = max((number for number, each in enumerate(notes) if each.stored_ms <= at_ms), default=0)
             # The newest index that knows a blob decides, so a deletion or a takedown hides all earlier owners.
-            known = Owners(store).known_digests()
+            known = present.known_digests()
             for note in reversed(notes[first:]):
-                async with store.points.open(note) as index:
-                    for key, upload in Owners(index).all_uploads():
-                        if known.isdisjoint((upload.digest, Owners(store).blob_digest(CID(upload.blob.content)))):
+                async with read_uploads(client, at=note) as point:
+                    if point.unreadable:
+                        raise unreadable_point(note, point)
+                    for key, upload in point.value.all_uploads():
+                        if known.isdisjoint((upload.digest, present.blob_digest(CID(upload.blob.content)))):
                             lost.setdefault(upload.digest, []).append((key, upload))
-                    known |= Owners(index).known_digests()
+                    known |= point.value.known_digests()
 
     def is_stored(blob: LostBlob) -> bool:
         """A sweep has removed a deleted blob from the catalog, even if the record of the deletion is lost."""

@@ -75,10 +75,12 @@ async def read_batches(holders: Holders, tail: Tail, start: Point) -> list[Verif
 
 async def read_unconfirmed(holders: Holders) -> list[Logged]:
     """Return the records of any holders that answer, without a quorum. Records may be missing, or long truncated."""
-    answers = await holders.survey(Report.LISTING, is_enough=bool)
-    return (
-        await _chain(holders, answers, tail_of(answers.values()), marks_of(answers.values()).truncation.value)
-    ).salvage.records
+    return (await salvage_from(holders, await holders.survey(Report.LISTING, is_enough=bool))).records
+
+
+async def salvage_from(holders: Holders, answers: Answers) -> Salvage:
+    """The newest state that these holders list, whether or not they are a quorum."""
+    return (await _chain(holders, answers, tail_of(answers.values()), marks_of(answers.values()).truncation.value)).salvage
 
 
 async def read_chain(
