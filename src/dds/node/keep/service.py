@@ -37,7 +37,9 @@ from dds.storage.fragments.image import ImageBuffer
 from dds.storage.fragments.manifest_anchors import file_now
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments as named_segments
-from dds.storage.fragments.pack_members import all_manifests, members
+from dds.storage.fragments.pack_members import members
+from dds.storage.fragments.served_manifests import is_withdrawn, served_manifests
+from dds.storage.fragments.served_manifests import own_manifest as own_manifest
 from dds.storage.fragments.strangers import drop_ended
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.denylist import DenylistFile
@@ -49,7 +51,6 @@ from dds.wire.api import (
     FRAMES_MAX,
     INLINE_BYTES_MAX,
     LEAVES_MAX,
-    MANIFESTS_PER_REPLY_MAX,
     PROBE_REPLY_BYTES_MAX,
     CommitRequest,
     ContentReply,
@@ -61,7 +62,7 @@ from dds.wire.api import (
 )
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import stripe_runs, stripes_hash
-from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX, Manifest, decode_manifest, open_manifest
+from dds.wire.manifest import Manifest, open_manifest
 from dds.wire.pack_manifest import member_contents
 from dds.wire.receipts import CONTRACT_BYTES_MAX, RECEIPT_VERSION, Receipt, is_contract, sign_receipt
 from dds.wire.rooms import Room, room_named
@@ -225,16 +226,7 @@ class NodeService:
         return has_encoded(self._store, manifest.publisher, self._store.known(named_segments(manifest)))
 
     def is_withdrawn(self, manifest: Manifest) -> bool:
-        name = _withdrawals.withdrawal_name(manifest)
-        signers = manifest.publisher, *heirs_of(self._store, manifest.publisher)
-        return any(self._store.manifest_of(name, each) is not None for each in signers)
-
-    def _is_served(self, manifest: Manifest) -> bool:
-        """An heir's manifest hides those of its former keys, also once it is withdrawn itself."""
-        return not self.is_withdrawn(manifest) and not any(
-            self._store.manifest_of(manifest.content, heir) or members(self._store, manifest.content, 1, publisher=heir)
-            for heir in heirs_of(self._store, manifest.publisher)
-        )
+        return is_withdrawn(self._store, manifest)
 
     def _rank_of(self, content: CID, publisher: PublisherID) -> Rank:
         packed = members(self._store, content, 1, publisher=publisher)
@@ -249,8 +241,7 @@ class NodeService:
             NotFoundError: the object is unknown. ContentRefused: it is on the denylist.
         """
         self.check_refused(content=cid)
-        manifests = all_manifests(self._store, cid, MANIFESTS_PER_REPLY_MAX, self.node_id)
-        if not (manifests := [raw for raw in manifests if self._is_served(own_manifest(raw))]):
+        if not (manifests := served_manifests(self._store, cid, self.node_id)):
             raise NotFoundError(f"no manifest of {cid_text(cid)} is held here")
         return ContentReply(manifests, *self._parts_of(manifests))
 
@@ -452,11 +443,6 @@ def _check_commit_shape(request: CommitRequest) -> None:
 
 def _note(manifest: Manifest, raw: bytes) -> ManifestNote:
     return ManifestNote(manifest.content, manifest.publisher, manifest.created_ms, raw)
-
-
-def own_manifest(raw: bytes) -> Manifest:
-    """Decode a stored manifest. Its signature was checked on arrival, and its checksum on read."""
-    return decode_manifest(decode(raw, Signed, max_bytes=SIGNED_MANIFEST_BYTES_MAX).payload)
 
 
 def has_encoded(store: FragmentStore, publisher: PublisherID, segments: Sequence[SegmentID]) -> bool:

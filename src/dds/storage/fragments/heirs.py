@@ -12,6 +12,7 @@ from dds.primitives.ids import PublisherID
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Index
+from dds.storage.fragments.reader import FragmentReader
 from dds.storage.fragments.writer import Draft
 
 _ANY: Final = b""  # stands for any former key, so that the primary key finds an heir; a second index would use up quota
@@ -29,7 +30,7 @@ def note_heir(store: FragmentStore, heir: bytes, former: Collection[bytes]) -> N
         store.writer.submit(prepare)
 
 
-def heirs_of(store: FragmentStore, publisher: bytes) -> list[PublisherID]:
+def heirs_of(store: FragmentReader, publisher: bytes) -> list[PublisherID]:
     return [heir for (heir,) in store.query("SELECT heir FROM heirs WHERE former = ?", (publisher,))]
 
 

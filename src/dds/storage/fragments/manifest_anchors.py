@@ -26,6 +26,7 @@ from dds.storage.fragments.manifest_order import anchors_of as anchors_of
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
+from dds.storage.fragments.reader import FragmentReader
 from dds.storage.fragments.writer import Draft
 from dds.wire._withdrawals import KIND as WITHDRAWAL
 from dds.wire._withdrawals import missed_by
@@ -74,7 +75,16 @@ def file_now(store: FragmentStore, manifest: Manifest) -> None:
         store.writer.submit(lambda index: Draft(_file(store, index, (manifest.content, manifest.publisher)), noted=True))
 
 
-def _file(store: FragmentStore, index: Index, key: tuple[bytes, bytes]) -> int:
+def file_all_now(store: FragmentReader, index: Index) -> None:
+    """Empty the queue of an index that has no other user."""
+    index.begin()
+    while queued := index.db.execute("SELECT cid, publisher FROM manifests_unfiled LIMIT ?", (FILED_AT_ONCE,)).fetchall():
+        for key in queued:
+            _file(store, index, key)
+    index.commit()
+
+
+def _file(store: FragmentReader, index: Index, key: tuple[bytes, bytes]) -> int:
     """Returns the bytes read. A damaged manifest keeps the anchors that it had."""
     held = index.manifest_of(*key)
     manifest = None if held is None else parse_stored(store.read_back(held[1]))
