@@ -1,4 +1,4 @@
-"""Protects an identity, and adds and revokes its working keys. Each can be repeated after a kill, on any machine.
+"""Protects an identity, and revokes its working keys. Each can be repeated after a kill, on any machine.
 
 Source: docs/spec/keys.md.
 """
@@ -17,7 +17,11 @@ from dds.client.keys import objects, stores
 from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.manifests import inherit_remains
-from dds.client.keys.ring import Ring, as_root, balance_of, key_name, read_ring, secret_of
+from dds.client.keys.registration import RESERVE_PART, ROOT_HEIR, current_ring, list_keys, unfinished
+from dds.client.keys.registration import add as add  # released here, as are the next two
+from dds.client.keys.registration import fund as fund
+from dds.client.keys.registration import register_again as register_again
+from dds.client.keys.ring import Ring, as_root, balance_of, key_name, secret_of
 from dds.client.keys.sites import inherit_sites
 from dds.client.keys.succession import SCRATCH, Succession, scratch_client
 from dds.client.keys.switching import switch_home
@@ -31,7 +35,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import TOKEN, format_tokens
+from dds.primitives.money import TOKEN
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
@@ -39,14 +43,12 @@ from dds.storage.disk.read_only import has_rows
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import set_aside
-from dds.storage.homes.working_key import KeyInfo, derive_working_key, working_key_of
+from dds.storage.homes.working_key import working_key_of
 from dds.wire.catalog import Changes
 
-RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
 HEIR_BALANCE_MIN: Final = TOKEN  # base units; a thief leaves nothing
 PROBLEMS_SHOWN_MAX: Final = 5
 EARLIER_CHANGES: Final = "to undo earlier changes within their notice period, run: dds restore --at TIME --erased"
-ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,41 +69,13 @@ class Outcome:
     is_installed: bool = False  # the home now works with the heir
 
 
-async def add(home: Home, root: SigningKey, name: str, budget: int) -> BuildSecret:
-    """Add a working key, or find it again. The home's account fills it up to `budget`."""
-    name = key_name(name)
-    async with as_root(home, root) as (network, ledger):
-        ring = await read_ring(ledger, root.public)
-        live = ring.live(name)
-        if live is not None and await is_unfinished(network, ring, live):  # it still has the root's money
-            raise _unfinished(ring, live)
-        salt = ring.next_salt(name) if live is None else ring.keys[live].salt
-        key = derive_working_key(root, name, salt)
-        payer = home.identity() if home.identity_file.exists() else root
-        missing = budget - await balance_of(ledger, key.public)
-        if missing > (balance := await balance_of(ledger, payer.public)):
-            raise InputError(f"the account has {format_tokens(balance)}, less than the budget", hint="lower --budget")
-        await Executor(ledger, root).add_key(key, name, salt)
-        if missing > 0:
-            await Executor(ledger, payer).transfer(key.public, missing)
-    return secret_of(root, name, salt, home.client_config())
-
-
-async def fund(home: Home, root: SigningKey, name: str, amount: int) -> int:
-    """Send base units from the root to a working key. Returns what the root has left."""
-    async with as_root(home, root) as (_, ledger):
-        ring = await read_ring(ledger, root.public)
-        await Executor(ledger, root).transfer(ring.require_live(key_name(name)), amount)
-        return await balance_of(ledger, root.public)
-
-
 async def protect(home: Home, root: SigningKey, name: str, options: Options = Options()) -> Outcome:
     """Move a home from its root to a working key. Further homes of that root follow the first one, whatever `name` is."""
     name = key_name(name)
     if home.identity().public != root.public:
         raise InputError("the backup does not hold this home's identity", hint="make one that does: dds key backup FILE")
     async with as_root(home, root) as (network, ledger):
-        ring = await read_ring(ledger, root.public)
+        ring = await current_ring(home, network, ledger, name)
         if ring.heir:
             name = ring.keys[ring.heir].name
         elif not await balance_of(ledger, root.public):
@@ -111,30 +85,6 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = Op
         heir = secret_of(root, name, ring.next_salt(name), home.client_config())
         outcome = await _succeed(home, network, ledger, None, heir, None, options)
     return await _install(home, outcome)
-
-
-async def register_again(home: Home, root: SigningKey, info: KeyInfo) -> bool:
-    """Repeat the ledger's part of the succession that led to a home's key, if a restored ledger has forgotten it."""
-    key = home.identity()
-    async with as_root(home, root) as (network, ledger), open_client(home) as client:
-        ring = await read_ring(ledger, root.public)
-        needed = await asyncio.to_thread(client.catalog.terms.segments)
-        has_moved = await asyncio.to_thread(client.catalog.secrets.get, ROOT_HEIR)
-        formers = [each for each, one in ring.keys.items() if one.name == info.name and one.salt < info.salt][-1:]
-        if not formers and (ring.heir == key.public or (has_moved and not ring.heir)):
-            formers = [root.public]
-        journals = {each: Journal(network, each) for each in formers}
-        if key.public in ring.keys and all([await each.finished_ms() for each in journals.values()]):
-            return False
-        executor = Executor(ledger, root)
-        await executor.add_key(key, info.name, info.salt)
-        for former, journal in journals.items():
-            await executor.revoke_key(former, key.public)
-            await executor.move_segments(former, key.public, needed, take_back=True)
-            if former == root.public and (reserve := await balance_of(ledger, key.public) // RESERVE_PART):
-                await Executor(ledger, key).transfer(root.public, reserve)
-            await journal.finish()
-    return True
 
 
 async def revoke(
@@ -149,7 +99,7 @@ async def revoke(
     """
     name = key_name(name)
     async with as_root(home, root) as (network, ledger):
-        ring = await read_ring(ledger, root.public)
+        ring = await current_ring(home, network, ledger, name)
         account = await _to_revoke(network, ring, name)
         key = ring.keys[account]
         notes = []
@@ -185,14 +135,8 @@ async def _to_revoke(network: Network, ring: Ring, name: str) -> bytes:
     if not await is_unfinished(network, ring, live):
         return live
     if live == ring.heir:
-        raise _unfinished(ring, live)
+        raise unfinished(ring, live)
     return generations[generations.index(live) - 1]
-
-
-def _unfinished(ring: Ring, heir: bytes) -> InputError:
-    name = ring.keys[heir].name
-    hint = "'dds key protect', in a new home after 'dds key restore'" if heir == ring.heir else f"'dds key revoke {name}'"
-    return InputError(f"the move to the key {name} is unfinished", hint=f"first repeat {hint}")
 
 
 @upkeep
@@ -243,6 +187,7 @@ async def _succeed(
             remedy = f"send tokens to {account_text(new_key.public)}" if isinstance(error, InsufficientBalance) else error.hint
             error.hint = f"{remedy + '; ' if remedy else ''}the old key no longer works, so repeat this command soon"
             raise
+        await list_keys(home, network, ledger, new_key, new_key)
         left = await balance_of(ledger, new_key.public)
         cost = await _spent(ledger, new_key.public) - spent_before
         if not is_finished:

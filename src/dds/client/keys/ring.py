@@ -52,8 +52,26 @@ class Ring:
 
     def next_salt(self, name: str, *, is_heir: bool = False) -> bytes:
         """The generation's number, so that a repeated command derives the same key."""
-        revoked = sum(key.name == name and key.revoked_epoch >= 0 for key in self.keys.values())
-        return (revoked + is_heir).to_bytes(SALT_BYTES, "big")
+        following = [
+            generation_of(key.salt) + (is_heir or key.revoked_epoch >= 0) for key in self.keys.values() if key.name == name
+        ]
+        return salt_of(max(following, default=int(is_heir)))
+
+    def line_of(self, root: bytes, account: bytes) -> list[bytes]:
+        """An account and all that it has succeeded, oldest first."""
+        formers = {key.heir: each for each, key in self.keys.items()} | {self.heir: root}
+        line = [account]
+        while line[0] != root and line[0] in formers:
+            line.insert(0, formers[line[0]])
+        return line
+
+
+def salt_of(generation: int) -> bytes:
+    return generation.to_bytes(SALT_BYTES, "big")
+
+
+def generation_of(salt: bytes) -> int:
+    return int.from_bytes(salt, "big")
 
 
 def key_name(text: str) -> str:

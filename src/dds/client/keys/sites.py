@@ -11,27 +11,26 @@ from msgspec import structs
 from dds.client.keys.addresses import anchor_options, builder_of, delegate, inherit_versions, last_trusted, repoint
 from dds.client.keys.build_keys import freeze, register, retire
 from dds.client.keys.objects import distrusting
+from dds.client.keys.site_labels import inherited_labels, label_register, registered_labels, site_of
 from dds.client.keys.succession import Succession
-from dds.client.objects.restore_points import RestorePoints
 from dds.client.payment.books import read_books
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import TTL_S
-from dds.client.session import ClientSession
-from dds.client.sites.delegation import SPARES, claimant, find_delegation, spare_label
-from dds.client.sites.site_head import SiteHead, commit_head, is_site_name, label_of, mark_head, read_head, site_key
+from dds.client.sites.delegation import find_delegation
+from dds.client.sites.site_head import SiteHead, commit_head, label_of, mark_head, read_head, site_key
 from dds.client.stores.packs import anchor_ends_ms
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, NotFoundError
 from dds.primitives.keys import SigningKey
 from dds.primitives.text import counted
-from dds.protocol._references import Role, address_of
+from dds.protocol._references import address_of
 from dds.protocol._replacement import paying
-from dds.protocol.catalog import references_of, with_references
+from dds.protocol.catalog import with_references
 from dds.protocol.terms import DAY_MS, paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.client_state.sync_state import SyncState
-from dds.wire.catalog import Entry, Tombstone
+from dds.wire.catalog import Tombstone
 from dds.wire.site_history import History
 
 UNVERIFIED_MS_MAX: Final = 20 * 365 * DAY_MS  # how far the heir matches a date that a thief or a stranger may have bought
@@ -40,51 +39,19 @@ UNVERIFIED_MS_MAX: Final = 20 * 365 * DAY_MS  # how far the heir matches a date 
 async def inherit_sites(succession: Succession, *, is_finished: bool = False) -> None:
     """`is_finished`: a further home of the root adds the sites that only it knew."""
     new = succession.new
-    labels = await _addresses(succession)
+    labels = await inherited_labels(succession)
     trusted = {cid: each for cid, each in succession.entries.items() if cid not in succession.unverified}
-    await succession.keep({cid: each for cid, each in trusted.items() if _site_of(each) not in ("", *labels)})  # others' sites
-    registered = await _registered(succession, new)
+    await succession.keep({cid: each for cid, each in trusted.items() if site_of(each) not in ("", *labels)})  # others' sites
+    registered = await registered_labels(succession.root, new)
     for name, label in labels.items():
         known = await find_delegation(new, name)
         if known is not None and known.label != label:
             succession.problems.append(f"the site {name}: the working key has another site of that name")
         elif known is None or not is_finished:
             if name not in registered:
-                await _register(succession, new, len(registered)).mark(f"{name} {label}".encode())
+                await label_register(succession.root, new, len(registered)).mark(f"{name} {label}".encode())
                 registered[name] = label
             await _inherit(succession, name, label)
-
-
-def _site_of(entry: Entry) -> str:
-    return next((each.owner for each in references_of(entry) if each.role == Role.ADDRESS), "")
-
-
-def _register(succession: Succession, holder: ClientSession, number: int) -> RestorePoints:
-    """The root's record of one address that it has given to a key. No thief can hide a site from it."""
-    return RestorePoints(holder.network, f"addresses/{holder.network.key.public.hex()}/{number}", succession.root)
-
-
-async def _registered(succession: Succession, holder: ClientSession) -> dict[str, str]:
-    labels = dict[str, str]()
-    while (point := await _register(succession, holder, len(labels)).newest()) is not None:
-        name, label = point.note.decode().split()
-        labels[name] = label
-    return labels
-
-
-async def _addresses(succession: Succession) -> dict[str, str]:
-    """The label of each site's address, removed sites included."""
-    old = succession.old
-    if not succession.is_revocation:
-        removed = {each.content: each.entry for each in await asyncio.to_thread(succession.new.catalog.deleted.since)}
-        sites = sorted((_site_of(each), cid) for cid, each in (*succession.entries.items(), *removed.items()))
-        named = [(name, label_of(name), cid) for name, cid in sites if is_site_name(name)]
-        return {name: label for name, label, cid in named if old.heads.key(label).anchor.content == cid}
-    labels = await _registered(succession, old)
-    for label in (spare_label(old.network.key.public, number) for number in range(SPARES)):
-        if (name := await claimant(old, label)) is not None:
-            labels.setdefault(name if is_site_name(name) and name not in labels else label, label)
-    return labels
 
 
 async def _inherit(succession: Succession, name: str, label: str) -> None:
@@ -127,7 +94,7 @@ class _Handover:
         if await ledger_group(new.ledger(), self.address.key.anchor.segment) is not None:
             await repoint(new, self.address, delegation)
         # Only now does nothing lead through the former heads.
-        former = {cid for cid, each in succession.entries.items() if _site_of(each) == self.name}
+        former = {cid for cid, each in succession.entries.items() if site_of(each) == self.name}
         succession.obsolete |= (
             former - succession.unverified - {each.anchor.content for each in (self.address.key, built) if each}
         )

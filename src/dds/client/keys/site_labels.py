@@ -1,0 +1,86 @@
+"""Finds the labels from which a root derives the addresses of a key's sites. Source: docs/spec/keys.md, "Sites"."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterable, Sequence
+
+from dds.client.keys.ring import read_ring
+from dds.client.keys.succession import Succession
+from dds.client.objects.restore_points import RestorePoints
+from dds.client.replicated.heads.keys import derive_key
+from dds.client.session import ClientSession
+from dds.client.sites.delegation import SPARES, claimant, spare_label
+from dds.client.sites.site_head import is_site_name, label_of
+from dds.primitives.cid import CID
+from dds.primitives.keys import SigningKey
+from dds.protocol._references import Role
+from dds.protocol.catalog import references_of
+from dds.wire.catalog import Entry
+
+
+def site_of(entry: Entry) -> str:
+    """The site whose address or head an entry keeps, if any."""
+    return next((each.owner for each in references_of(entry) if each.role == Role.ADDRESS), "")
+
+
+def site_labels(
+    root: SigningKey, network: str, accounts: Sequence[bytes], entries: Iterable[tuple[CID, Entry]]
+) -> dict[str, str]:
+    """The label of each site that a catalog's entries name. The first entry for a site or a label counts.
+
+    `accounts`: the catalog's key and all that it has succeeded. Without the root among them, the root's own sites belong to
+    another key, and so do the spare addresses of other accounts.
+    """
+
+    def anchor(label: str) -> CID:
+        return derive_key(root, network, label).anchor.content
+
+    named = [(name, content) for content, entry in entries if is_site_name(name := site_of(entry))]
+    possible = [spare_label(each, number) for each in accounts if named and each != root.public for number in range(SPARES)]
+    spares = {anchor(label): label for label in possible}
+    labels = dict[str, str]()
+    for name, content in named:
+        if name not in labels and content in spares:
+            labels[name] = spares.pop(content)
+        elif root.public in accounts and content == anchor(label_of(name)):
+            labels.setdefault(name, label_of(name))
+    return labels
+
+
+async def inherited_labels(succession: Succession) -> dict[str, str]:
+    """The label of each site of the old key, removed sites included. A thief can add a site, but not hide or replace one."""
+    old = succession.old
+    root = succession.root
+    account = old.network.key.public
+    accounts = (await read_ring(old.ledger(), root.public)).line_of(root.public, account)
+    removed = [(CID(each.content), each.entry) for each in await asyncio.to_thread(succession.new.catalog.deleted.since)]
+    trusted = [(cid, each) for cid, each in succession.entries.items() if cid not in succession.unverified]
+    unverified = [(cid, each) for cid, each in succession.entries.items() if cid in succession.unverified]
+    labels = await registered_labels(root, old) if succession.is_revocation else {}
+
+    def add(name: str, label: str) -> None:
+        if label not in labels.values():
+            labels.setdefault(name if is_site_name(name) and name not in labels else label, label)
+
+    for name, label in site_labels(root, old.network.name, accounts, [*trusted, *removed]).items():
+        add(name, label)
+    for label in (spare_label(account, number) for number in range(SPARES * succession.is_revocation)):
+        if (claimed := await claimant(old, label)) is not None:
+            add(claimed, label)
+    for name, label in site_labels(root, old.network.name, accounts, unverified).items():
+        add(name, label)
+    return labels
+
+
+def label_register(root: SigningKey, holder: ClientSession, number: int) -> RestorePoints:
+    """The root's record of one address that it has given to a key. No thief can hide a site from it."""
+    return RestorePoints(holder.network, f"addresses/{holder.network.key.public.hex()}/{number}", root)
+
+
+async def registered_labels(root: SigningKey, holder: ClientSession) -> dict[str, str]:
+    labels = dict[str, str]()
+    while (point := await label_register(root, holder, len(labels)).newest()) is not None:
+        name, label = point.note.decode().split()
+        labels[name] = label
+    return labels
