@@ -16,7 +16,7 @@ from dds.client.objects.renewal import RenewalOffer
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.by_address import contents_at
-from dds.client.sites.site_head import find_site
+from dds.client.sites.reading import site_named
 from dds.client.sites.sites import site_names
 from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.catalog.sync import report
@@ -127,9 +127,9 @@ async def _sites(client: ClientSession, paid: list[Room]) -> Named:
     named, seen = Named(), {client.heads.key(CATALOG_LABEL).name}
     for name in await site_names(client):
         with suppress(NotFoundError, FormatError):
-            head = await find_site(client, name)
-            named += [(CID(each.content), version_of(name)) for each in head.history.versions]
-            seen |= {head.address, head.key.name}
+            site = (await site_named(client, name)).certain()
+            named += [(CID(each.content), version_of(name)) for each in site.history.versions]
+            seen.update(site.names)
     for address in sorted({key_text(ed25519_key(room.key)) for room in paid} - seen):
         with suppress(NotFoundError, FormatError):
             version, *anchors = await contents_at(client, address)

@@ -14,12 +14,13 @@ from dds.client.links import parse_link
 from dds.client.read.by_digest import listed_upload, search_file
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import find_site, known_heads, site_address
+from dds.client.sites.reading import site_named
+from dds.client.sites.site_head import known_heads, site_address
 from dds.client.target_links import TargetLink, listed_names, parse_target
 from dds.client.undo.removed import Removed, find_removed
 from dds.client.write.local_puts import held_here, notes_of
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
-from dds.primitives.errors import DDSError, FormatError, InputError, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.errors import FormatError, InputError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.text import counted, printable
 from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
@@ -228,14 +229,12 @@ class Targets:
         catalog = self._client.catalog
         listed = await asyncio.to_thread(self._listed, site)
         removed = [CID(each.content) for each in await self._tombstones() if site_of(each) == site]
-        versions = []
-        try:
-            head = await find_site(self._client, site)
-            versions = [CID(each.content) for each in head.history.versions]
-            if head.has_build_key:
-                self.notes.append(f"{site} has a build key, which pays for its own versions: repeat this in a home that has it")
-        except DDSError as error:
-            self.notes.append(f"versions of {site} that this home has not stored may stay readable: {error.message}")
+        state = await site_named(self._client, site)
+        versions = [CID(each.content) for each in state.value.history.versions]
+        if state.value.head is not None and state.value.head.has_build_key:
+            self.notes.append(f"{site} has a build key, which pays for its own versions: repeat this in a home that has it")
+        for gap in state.gaps[:1]:
+            self.notes.append(f"versions of {site} that this home has not stored may stay readable: {gap.error.message}")
         # A build server's version that this home has renewed is listed by its ContentID.
         notes = await asyncio.to_thread(catalog.contents_of, versions)
         adopted = [note.cid for note in notes if all(each.name == cid_text(note.cid) for each in note.references)]

@@ -11,16 +11,13 @@ from typing import TYPE_CHECKING
 
 from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import ADDRESS_PREFIX
-from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import anchors_of, find_site
+from dds.client.sites.reading import site_at, site_named
 from dds.client.sites.sites import promised_until
-from dds.primitives.cid import CID, cid_text, parse_cid
-from dds.primitives.errors import DDSError, FormatError, NotFoundError
-from dds.primitives.ipns_names import ed25519_public
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, NotFoundError
 from dds.protocol._references import Reference, Role, address_of, version_of
 from dds.runtime.logs import TOLD
-from dds.wire.heads import anchor_of
 
 if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer, RenewalResult
@@ -34,17 +31,11 @@ async def contents_at(client: ClientSession, address: str) -> list[CID]:
     Raises:
         NotFoundError: nothing is published there. FormatError: it leads to no content. As `Heads.resolve`.
     """
-    name, anchors = address, list[CID]()
-    while len(anchors) < STEPS_MAX and (public := ed25519_public(name)) is not None:
-        anchors.append(anchor_of(public).content)
-        if (record := await client.heads.resolve(name)) is None:
-            hint = f"check the address; if it ended in the last week, revive it first: dds renew {cid_text(anchors[-1])}"
-            raise NotFoundError(f"nothing is published under {name} on this network", hint=hint)
-        kind, _, rest = record.path.removeprefix("/").partition("/")
-        name = rest.partition("/")[0]
-        if kind == "ipfs":
-            return [parse_cid(name), *anchors]
-    raise FormatError(f"{address} does not lead to content", hint="ask its publisher to publish it again")
+    site = (await site_at(client.heads, address, address)).certain()
+    if site.live is None:
+        hint = f"check the address; if it ended in the last week, revive it first: dds renew {cid_text(site.anchors[-1])}"
+        raise NotFoundError(f"nothing is published under {site.names[-1]} on this network", hint=hint)
+    return [site.live, *site.anchors]
 
 
 async def outdated_sites(client: ClientSession) -> list[str]:
@@ -69,11 +60,10 @@ async def _built_sites(
     owners = {each.references[0].owner for each in anchors if each.cid in chosen}
     for name in sorted(each for each in owners if not each.startswith(ADDRESS_PREFIX)):
         try:
-            head = await find_site(client, name)
-            if not (head.has_build_key and head.history.versions):
+            site = (await site_named(client, name)).certain()
+            if (head := site.head) is None or (live := site.live) is None or not head.has_build_key:
                 continue
-            live = CID(head.history.versions[0].content)
-            if live not in chosen and not any(each in listed for each in anchors_of(head)):
+            if live not in chosen and not any(each in listed for each in site.anchors):
                 continue
             if await asyncio.to_thread(client.catalog.content, live) is None:
                 await find_foreign(client.network, client.catalog, live)  # or it would fail the whole renewal
@@ -83,7 +73,7 @@ async def _built_sites(
                 "the live version of %s may not be renewed: %s; later, run: dds site renew %s", name, error.message, name
             )
             continue
-        parts = {live: version_of(name), **dict.fromkeys(anchors_of(head), address_of(name))}
+        parts = {live: version_of(name), **dict.fromkeys(site.anchors, address_of(name))}
         names |= parts
         since_ms |= {each: max(until_ms, since_ms.get(each, 0)) for each in parts}
     return names, since_ms

@@ -1,6 +1,6 @@
 """The one reader of a site: at its head or at a restore point, by its address or by its name.
 
-If too few holders answer, the value is the newest that any of them shows. Source: docs/spec/heads.md, "Sites".
+If too few holders answer, the value is the newest that any of them shows, with a doubt. Source: docs/spec/heads.md, "Sites".
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from dds.client.replicated.heads.heads import Heads
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import STEPS_MAX, TTL_S
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import SiteHead, find_site, head_of
+from dds.client.sites.site_head import SiteHead, find_site, head_of, recall_head
 from dds.client.stores.state import Gap, State
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import DDSError, FormatError
@@ -30,7 +30,7 @@ class Site:
     sequence: int = 0  # of the record that has the history; 0: there is none
     live: CID | None = None  # also of a name that has no history
     names: tuple[str, ...] = ()  # of the heads that lead to it, the address first; none at a restore point
-    has_build_key: bool = False  # known only by name
+    head: SiteHead | None = None  # only by name
 
     @property
     def anchors(self) -> list[CID]:
@@ -42,37 +42,41 @@ async def site_at(heads: Heads, address: str, name: str) -> State[Site]:
 
     No `live` and no gap: nothing is published under the last of `names`.
     """
+    first = address
     names = list[str]()
-    gaps = list[Gap]()
+    found = State(Site())
     try:
         while len(names) < STEPS_MAX and ed25519_public(address) is not None:
             names.append(address)
-            if (record := await _newest(heads, address, name, gaps)) is None:
-                return _state(Site(names=tuple(names)), name, gaps)
+            if (record := await _newest(heads, address, name, found)) is None:
+                return _state(Site(names=tuple(names)), name, found)
             kind, _, rest = record.path.removeprefix("/").partition("/")
             address = rest.partition("/")[0]
             if kind == "ipfs":
                 site = Site(_history_in(record), record.ttl_s, record.sequence, parse_cid(address), tuple(names))
-                return _state(site, name, gaps)
-        raise FormatError("it does not lead to content", hint="ask its publisher to publish it again")
+                return _state(site, name, found)
+        raise FormatError(f"{first} does not lead to content", hint="ask its publisher to publish it again")
     except DDSError as error:
-        return _state(Site(names=tuple(names)), name, [*gaps, Gap(f"the site {name}", error)])
+        found.unreadable.append(Gap(f"the site {name}", error))
+        return _state(Site(names=tuple(names)), name, found)
 
 
-async def site_named(client: ClientSession, name: str) -> State[Site]:
-    """Read the head that this home publishes a name with, even if the address does not point at it yet."""
-    gaps = list[Gap]()
+async def site_named(client: ClientSession, name: str, *, ask: bool = True) -> State[Site]:
+    """Read the head that this home publishes a name with, even if the address does not point at it yet. Without `ask`, take
+    it as the home last saw it.
+    """
+    found = State(Site())
 
     async def read(client: ClientSession, key: HeadKey) -> SiteHead:
-        return head_of(key, await _newest(client.heads, key.name, name, gaps))
+        return head_of(key, await _newest(client.heads, key.name, name, found))
 
     try:
-        head = await find_site(client, name, read)
+        head = await find_site(client, name, read if ask else recall_head)
     except DDSError as error:  # after a doubt, a missing head is no absence
-        return State(Site(), unreadable=gaps or [Gap(f"the site {name}", error)])
+        return State(Site(), unreadable=found.gaps or [Gap(f"the site {name}", error)])
     sequence = 0 if head.record is None else head.record.sequence
     names = tuple(dict.fromkeys([head.address, head.key.name]))
-    return _state(Site(head.history, head.ttl_s, sequence, _live(head.history), names, head.has_build_key), name, gaps)
+    return _state(Site(head.history, head.ttl_s, sequence, _live(head.history), names, head), name, found)
 
 
 def site_at_point(note: bytes, name: str) -> State[Site]:
@@ -81,14 +85,15 @@ def site_at_point(note: bytes, name: str) -> State[Site]:
         point = decode(note, SitePoint)
     except FormatError as error:
         return State(Site(), unreadable=[Gap(f"a restore point of the site {name}", error)])
-    return _state(Site(point.history, point.ttl_s, point.sequence, _live(point.history)), name, [])
+    return _state(Site(point.history, point.ttl_s, point.sequence, _live(point.history)), name, State(Site()))
 
 
-async def _newest(heads: Heads, head: str, name: str, gaps: list[Gap]) -> Record | None:
-    found = await heads.look_up(head, allow_stale=True)
-    if found.doubt is not None:
-        gaps.append(Gap(f"the site {name}" if found.seen is None else f"the newest state of the site {name}", found.doubt))
-    return found.seen
+async def _newest(heads: Heads, head: str, name: str, found: State[Site]) -> Record | None:
+    """Adds its gaps to `found`."""
+    lookup = await heads.look_up(head, allow_stale=True)
+    if lookup.doubt is not None:
+        (found.unreadable if lookup.seen is None else found.doubts).append(Gap(f"the site {name}", lookup.doubt))
+    return lookup.seen
 
 
 def _history_in(record: Record) -> History:
@@ -101,7 +106,7 @@ def _live(history: History) -> CID | None:
     return CID(history.versions[0].content) if history.versions else None
 
 
-def _state(site: Site, name: str, gaps: list[Gap]) -> State[Site]:
+def _state(site: Site, name: str, found: State[Site]) -> State[Site]:
     needs = {} if site.live is None else {site.live: f"the live version of {name}"}
     needs |= {CID(each.content): f"version {each.number} of {name}" for each in reversed(site.history.versions)}
-    return State(site, needs | dict.fromkeys(site.anchors, f"the address of {name}"), gaps)
+    return State(site, needs | dict.fromkeys(site.anchors, f"the address of {name}"), found.unreadable, found.doubts)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Literal
 
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import SiteHead, anchors_of, find_site, recall_head, site_address
+from dds.client.sites.reading import site_named
+from dds.client.sites.site_head import site_address
 from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import InputError
 from dds.protocol._references import Role, reference_of
 
 
@@ -34,26 +34,15 @@ async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePar
             parts.append(SitePart((await site_address(client, name)).anchor.content, name, "address"))
         except InputError:  # a file that is only named like an address
             continue
-        head, is_current = await _head(client, name, ask=ask)
-        other: Literal["old", "unknown"] = "old" if is_current or not ask else "unknown"
-        if head is not None:
-            parts += [SitePart(each, name, "address") for each in anchors_of(head) if each != parts[-1].content]
-        numbers = {CID(each.content): each.number for each in reversed(head.history.versions if head else ())}
-        live = CID(head.history.versions[0].content) if head and numbers else None
-        parts += [SitePart(cid, name, "live" if cid == live else other, number) for cid, number in numbers.items()]
+        state = await site_named(client, name, ask=ask)
+        site = state.value
+        other: Literal["old", "unknown"] = "unknown" if ask and state.gaps else "old"
+        parts += [SitePart(each, name, "address") for each in site.anchors if each != parts[-1].content]
+        numbers = {CID(each.content): each.number for each in reversed(site.history.versions)}
+        parts += [SitePart(cid, name, "live" if cid == site.live else other, number) for cid, number in numbers.items()]
         stored = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)
         parts += [SitePart(note.cid, name, other) for note in stored if note.cid not in numbers]
     return parts
-
-
-async def _head(client: ClientSession, name: str, *, ask: bool) -> tuple[SiteHead | None, bool]:
-    """Return the site's head, and whether it is certainly the newest."""
-    if ask:
-        with suppress(DDSError):
-            return await find_site(client, name), True
-    with suppress(DDSError):
-        return await find_site(client, name, recall_head), False
-    return None, False
 
 
 async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:

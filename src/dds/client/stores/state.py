@@ -31,3 +31,14 @@ class State(Generic[T]):
     needs: dict[CID, str] = field(default_factory=dict)  # the objects that hold it or that it leads to, named for the owner
     unreadable: list[Gap] = field(default_factory=list)
     doubts: list[Gap] = field(default_factory=list)  # why a newer state may exist, such as too few holders for a quorum
+
+    @property
+    def gaps(self) -> list[Gap]:
+        """Empty only if the value is complete and certainly the newest."""
+        return [*self.unreadable, *self.doubts]
+
+    def certain(self) -> T:
+        """Return the value, or raise the error of the first gap."""
+        if gaps := self.gaps:
+            raise gaps[0].error
+        return self.value

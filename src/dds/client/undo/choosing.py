@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import find_site
+from dds.client.sites.reading import site_named
 from dds.client.sites.sites import promised_until
 from dds.client.undo.removed import Names, Removed
 from dds.primitives.cid import CID, cid_text
@@ -139,7 +139,8 @@ class Choice:
             return  # the site was offline at that time, or stays erased
         versions = {each.content: each for each in own if each is not address}
         try:
-            head = await find_site(self.client, site)
+            head = (await site_named(self.client, site)).certain().head
+            assert head is not None
             listed = await asyncio.to_thread(self.client.catalog.referred, Role.VERSION, site)
             others = [Version(0, note.cid, note.size_bytes, note.put_ms) for note in listed]
             recorded = await asyncio.to_thread(

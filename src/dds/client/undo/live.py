@@ -17,9 +17,11 @@ from typing import Any, Final
 from dds.client.buckets.reader import DEFAULT_STORE, ROOM_BYTES, read_store
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
-from dds.client.sites.site_head import find_site, site_address
+from dds.client.sites.reading import site_named
+from dds.client.sites.site_head import site_address
 from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.posts import choice as posts
+from dds.client.stores.posts.reading import read_posts
 from dds.client.stores.state import State
 from dds.client.uploads import store as uploads
 from dds.client.uploads.reader import read_uploads
@@ -36,7 +38,6 @@ from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import RenewalState
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.buckets import LABEL_ENDING
-from dds.wire.catalog import open_root
 from dds.wire.heads import Anchor
 
 PAGE_OBJECTS: Final = 500
@@ -139,32 +140,31 @@ class LiveObjects:
         return is_paid or await asyncio.to_thread(self._catalog.content, anchor.content) is not None
 
     async def _of_posts(self) -> AsyncGenerator[list[Live], None]:
-        if await asyncio.to_thread(self._catalog.posts.unpacked, 1):
-            key = self._client.logs.key(posts.LABEL, posts.ROOM_BYTES)
+        key = self._client.logs.key(posts.LABEL, posts.ROOM_BYTES)
+        is_listed = await asyncio.to_thread(self._catalog.posts.unpacked, 1)
+        if is_listed or (await read_posts(self._client.logs, key, with_unconfirmed=False)).certain().posts:
             anchor = await asyncio.to_thread(lambda: key.anchor)
             yield [Live(anchor.content, "the log of small objects", segment=anchor.segment)]
 
     async def _of_catalog(self) -> AsyncGenerator[list[Live], None]:
-        key = self._client.heads.key(CATALOG_LABEL)
-        if (record := await self._client.heads.resolve(key.name)) is not None:
-            packs = open_root(key.signer.seed, record.note).packs
+        state = await self._client.catalog_sync.reader.root()
+        if state.certain() is not None:
+            anchor = self._client.heads.key(CATALOG_LABEL).anchor
             until_ms = await asyncio.to_thread(SyncState(self._catalog.database).last_end_ms, 0)
             part = partial(Live, name="the catalog", promised_ms=until_ms, may_be_removed=False)
-            anchor = part(key.anchor.content, segment=key.anchor.segment)
-            yield [anchor, *(part(CID(each.content)) for each in packs)]
+            yield [part(each, segment=anchor.segment if each == anchor.content else None) for each in state.needs]
 
     async def _of_site(self, name: str) -> AsyncGenerator[list[Live], None]:
         if not await self._is_kept((await site_address(self._client, name)).anchor):
             return
-        head = await find_site(self._client, name)
-        history = head.history
-        if history.parent and history.is_revoked:  # a build key's home, whose owner has taken the site back
+        state = await site_named(self._client, name)
+        site = state.certain()
+        if site.head is None or site.history.is_revoked:  # a build key's home, whose owner has taken the site back
             return
         self.sites += 1
-        yield [
-            Live(CID(each.content), f"version {each.number} of {name}", may_be_gone=at > 0, has_other_payer=head.has_build_key)
-            for at, each in enumerate(history.versions)
-        ]
+        version = partial(Live, has_other_payer=site.head.has_build_key)
+        anchors = site.anchors
+        yield [version(each, what, may_be_gone=each != site.live) for each, what in state.needs.items() if each not in anchors]
 
     async def _of_store(self, name: str, room_bytes: int) -> AsyncGenerator[list[Live], None]:
         key = self._client.logs.key(name + LABEL_ENDING, room_bytes)
@@ -177,7 +177,7 @@ class LiveObjects:
             reading = read_store(self._client, name, room_bytes, salvage=True, preload=[])
         async with reading as state:
             self.stores += 1
-            self.gaps += [f"the store {name}: {each}" for each in (*state.unreadable, *state.doubts)]
+            self.gaps += [f"the store {name}: {each}" for each in state.gaps]
         for page in _paged(Live(*each) for each in state.needs.items()):
             yield page
 

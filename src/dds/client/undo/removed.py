@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -17,7 +18,6 @@ from dds.client.payment.books import find_all, read_books
 from dds.client.session import ClientSession
 from dds.ledger.records import ENDED
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import UnavailableError
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES
 from dds.protocol._keeping import is_leaving
@@ -29,6 +29,8 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import CONTENT_KEY, TOMBSTONE_KEY, Changes, Tombstone, decode_entry, decode_tombstone
+
+INCOMPLETE: Final = "a part of a restore point cannot be read, so this may be incomplete"
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,11 +165,9 @@ async def _in_points(client: ClientSession, known: Sequence[Tombstone], notes: l
         state = Changes()
         for content, holders in pointers:
             if content not in packs:
-                try:
-                    packs[content] = await asyncio.to_thread(_unlisted, client.catalog, await sync.read_pack(content, holders))
-                except UnavailableError as error:
-                    packs[content] = {}
-                    notes.append(f"a part of a restore point cannot be read, so this may be incomplete: {error.message}")
+                pack = await sync.reader.packs([(content, holders)])
+                packs[content] = await asyncio.to_thread(_unlisted, client.catalog, next(iter(pack.value), {}))
+                notes += [f"{INCOMPLETE}: {each.error.message}" for each in pack.unreadable]
             state |= packs[content]
         # An object's key sorts first, so a tombstone's exact time and erasure override it.
         found |= {each.key: each for key in sorted(state) for each in _tombstones_in(key, state[key], end_ms)}

@@ -35,17 +35,17 @@ class CatalogReader:
 
     async def root(self, *, thorough: bool = False) -> State[Root | None]:
         """Read only the head. None without a gap: it was never stored, or has expired. If too few holders answer, the value
-        is the newest that any of them shows. `thorough`: see `Heads.resolve`.
+        is the newest that any of them shows, with a doubt. `thorough`: see `Heads.resolve`.
         """
         try:
             found = await self._heads.look_up(self._key.name, allow_stale=True, thorough=thorough)
             root = None if found.seen is None else open_root(self._key.signer.seed, found.seen.note)
         except DDSError as error:
             return State(None, unreadable=[Gap(WHOLE, error)])
-        gaps = [] if found.doubt is None else [Gap(WHOLE if root is None else "the newest state of the catalog", found.doubt)]
+        gaps = [] if found.doubt is None else [Gap(WHOLE, found.doubt)]
         if root is None:
             return State(None, unreadable=gaps)
-        return State(root, {self._key.anchor.content: WHOLE} | {CID(each.content): PART for each in root.packs}, gaps)
+        return State(root, {self._key.anchor.content: WHOLE} | {CID(each.content): PART for each in root.packs}, doubts=gaps)
 
     async def at_head(self, *, thorough: bool = False) -> State[Changes | None]:
         """As `root`, with all entries."""
@@ -53,21 +53,22 @@ class CatalogReader:
         if head.value is None:
             return State(None, head.needs, head.unreadable)
         packs = await self.layers(head.value.packs)
-        return State(overlay([*packs.value, head.value.tail], is_complete=True), head.needs, head.unreadable + packs.unreadable)
+        return State(overlay([*packs.value, head.value.tail], is_complete=True), head.needs, packs.unreadable, head.doubts)
 
     async def at_point(self, note: bytes) -> State[Changes]:
         try:
             pointers = decode_pointers(note)
         except FormatError as error:
             return State({}, unreadable=[Gap("a restore point of the catalog", error)])
-        packs = await self._layers(pointers)
+        packs = await self.packs(pointers)
         return State(overlay(packs.value, is_complete=True), packs.needs, packs.unreadable)
 
     async def layers(self, packs: Iterable[Pack]) -> State[list[Changes]]:
         """The changes of some packs of a root, in order."""
-        return await self._layers((each.content, each.entry.holders) for each in packs)
+        return await self.packs((each.content, each.entry.holders) for each in packs)
 
-    async def _layers(self, pointers: Iterable[tuple[bytes, bytes]]) -> State[list[Changes]]:
+    async def packs(self, pointers: Iterable[tuple[bytes, bytes]]) -> State[list[Changes]]:
+        """As `layers`, for the pointers of a restore point."""
         state = State[list[Changes]]([])
         for content, holders in dict(pointers).items():
             try:

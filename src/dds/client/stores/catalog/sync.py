@@ -56,7 +56,6 @@ from dds.wire.catalog import (
     Root,
     decode_entry,
     decode_tombstone,
-    open_pack,
     open_root,
     seal,
 )
@@ -118,8 +117,9 @@ class CatalogSync:
         """For a restored home that cannot `pull`: merge the newest catalog that any holder shows. It may be out of date, so the
         home stays in restoring mode. Raises as `pull`."""
         async with self._locked(READ_LOCK_WAIT_S):
-            if (record := await self._heads.resolve(self._key.name, allow_stale=True)) is not None:
-                await self._merge(record)
+            found = await self.reader.root()
+            if (root := found.value or found.certain()) is not None:
+                await self._merge(root)
 
     async def sync(self, *, rebuild: bool = False, give_up_unreachable: bool = False, with_point: bool = False) -> SyncResult:
         """Upload everything that this home listed at the time of the call. `rebuild` starts a new catalog from this home's and
@@ -161,8 +161,8 @@ class CatalogSync:
                 report(await self._sync())
 
     async def read_pack(self, content: bytes, holders: bytes) -> Changes:
-        """Read a pack of a restore point. Raises as `pull`."""
-        return await asyncio.to_thread(open_pack, self._key.signer.seed, await self._packs.read_from(content, holders))
+        """Raises as `pull`."""
+        return (await self.reader.packs([(content, holders)])).certain()[0]
 
     def _locked(self, wait_s: float) -> AbstractAsyncContextManager[None]:
         self._catalog.check_writable()
@@ -186,13 +186,13 @@ class CatalogSync:
         if record is None:  # it certainly was never stored, or has expired
             await asyncio.to_thread(self._notes.reset)
         else:
-            await self._merge(record, skip_unreadable=skip_unreadable)
+            await self._merge(open_root(self._key.signer.seed, record.note), skip_unreadable=skip_unreadable)
         if catalog_mode(self._home) == CatalogMode.RESTORING:
             await asyncio.to_thread(set_catalog_mode, self._home, CatalogMode.ON)
         return record
 
-    async def _merge(self, record: Record, *, skip_unreadable: bool = False) -> None:
-        root, known = open_root(self._key.signer.seed, record.note), await asyncio.to_thread(self._notes.root)
+    async def _merge(self, root: Root, *, skip_unreadable: bool = False) -> None:
+        known = await asyncio.to_thread(self._notes.root)
         unread = [] if root == known else unread_packs(root, known)
         layers = await self._read(unread, skip_unreadable=skip_unreadable)
         if len(layers) < len(unread):
@@ -209,7 +209,7 @@ class CatalogSync:
         layers = []
         for pack in packs:
             try:
-                sealed = await self._packs.read(pack)
+                layers.append(await self.read_pack(pack.content, pack.entry.holders))
             except UnavailableError as error:
                 if skip_unreadable:
                     presence = await self._packs.presence(pack)
@@ -217,7 +217,6 @@ class CatalogSync:
                     continue
                 message = f"cannot read a part of the catalog on the network: {error.message}"
                 raise UnavailableError(message, hint=REBUILD_HINT) from None
-            layers.append(await asyncio.to_thread(open_pack, self._key.signer.seed, sealed))
         return layers
 
     # -- writing ----------------------------------------------------------------------------------------------------------

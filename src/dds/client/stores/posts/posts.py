@@ -23,26 +23,26 @@ from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
 from dds.client.replicated.log.holders import count_denials
 from dds.client.replicated.log.logs import Logs
-from dds.client.replicated.log.replay import Logged, Salvage
 from dds.client.stores.catalog.sync import CatalogSync, report
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
 from dds.client.stores.posts.post_packs import PostPacks
 from dds.client.stores.posts.post_packs import TopUp as TopUp
+from dds.client.stores.posts.reading import read_posts
 from dds.client.write._earlier_copy import refer_to
 from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.ledger_client.spending import separately, spending_limit
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import (
+    ContentRefused,
     DDSError,
+    FormatError,
     InputError,
     LogFull,
     LogIncomplete,
-    NotEnoughNodes,
     NotFoundError,
-    RemoteError,
     UnavailableError,
 )
 from dds.primitives.money import AMOUNT_MAX, format_tokens
@@ -84,27 +84,23 @@ class Posts:
         Raises:
             As `Logs.salvage`.
         """
-        logs, key, known = self.log.logs, self.log.key, await asyncio.to_thread(self._catalog.posts.unpacked)
-        try:
-            found = None if (replay := await logs.read(key)) is None else Salvage(*replay, [], 0)
-        except LogIncomplete:
-            found = await logs.salvage(key)
-        except (NotEnoughNodes, RemoteError):
-            if is_synced:  # list the visible posts and forget none; the next read with a quorum corrects this
-                await self._record_glimpsed(await logs.glimpse(key), known)
-            raise
-        if found is None and is_synced:  # a restored home must list what it can revive
-            await self._record_glimpsed(await logs.glimpse_lapsed(key), known)
+        known = await asyncio.to_thread(self._catalog.posts.unpacked)
+        state = await read_posts(self.log.logs, self.log.key, with_unconfirmed=is_synced)
+        for gap in state.unreadable:
+            if isinstance(gap.error, FormatError):  # the posts that seem to be missing would be forgotten
+                raise gap.error
+        if (found := state.value.confirmed) is None:
+            # List the visible posts and forget none: a read with a quorum corrects this, and an expired log can be revived.
+            listed = {row.cid for row in known}
+            if seen := [each for each in state.value.posts if each.content not in listed]:
+                await asyncio.to_thread(self._record, 0, 0, seen, is_synced=True)
+            for gap in state.gaps:
+                if not isinstance(gap.error, ContentRefused):
+                    raise gap.error
         if found is None or not found.end:
             return []  # never written, or expired: the home keeps listing the posts that it knows
-        posts = self.log.posts_in(found.records)
-        await asyncio.to_thread(self._record, found.start, found.end, posts, is_synced, known, found.gaps)
+        await asyncio.to_thread(self._record, found.start, found.end, state.value.posts, is_synced, known, found.gaps)
         return [f"{_missing(found.gaps, known)}; {GAP_HINT}"] if found.gaps else []
-
-    async def _record_glimpsed(self, records: Sequence[Logged], known: Sequence[PostRow]) -> None:
-        listed = {row.cid for row in known}
-        if seen := [each for each in self.log.posts_in(records) if each.content not in listed]:
-            await asyncio.to_thread(self._record, 0, 0, seen, is_synced=True)
 
     async def repair(self) -> str | None:
         """Give up the records that no holder has, and pack the others. Returns the problem if they may yet come back.

@@ -42,7 +42,8 @@ async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True) 
     """`logs` may be those of another identity. `with_unconfirmed`: if the log has expired, or if the ledger or too many
     holders do not answer, take what any holder shows.
     """
-    gaps = []
+    gaps = list[Gap]()
+    doubts = list[Gap]()
     found = None
     records = list[Logged]()
     try:
@@ -53,10 +54,10 @@ async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True) 
         elif with_unconfirmed:
             records = await logs.glimpse_lapsed(key)
     except DDSError as error:
-        gaps.append(Gap(WHOLE, error))
         if with_unconfirmed and isinstance(error, NotEnoughNodes | RemoteError):
             with suppress(DDSError):
                 records = await logs.glimpse(key)
+        (doubts if records else gaps).append(Gap(WHOLE, error))
     try:
         posts = posts_in(key, records)
     except FormatError as error:
@@ -64,7 +65,7 @@ async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True) 
         posts = posts_in(key, _readable(key, records))
     gaps += [Gap(each.entry.name, ContentRefused("its holders withhold it")) for each in posts if each.post is None]
     needs = {await asyncio.to_thread(lambda: key.anchor.content): WHOLE} if posts else {}
-    return State(LoggedPosts(posts, records, found), needs, gaps)
+    return State(LoggedPosts(posts, records, found), needs, gaps, doubts)
 
 
 def _missing(found: Salvage) -> list[Gap]:
