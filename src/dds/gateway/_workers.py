@@ -14,6 +14,7 @@ import socket
 import sys
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -29,6 +30,7 @@ from dds.runtime.logs import TOLD, logging_to_file
 from dds.runtime.processes import python_command
 from dds.runtime.proxies import Proxies
 from dds.runtime.relay import Relay, receiving
+from dds.runtime.workers import Wait, Worker, start_workers
 from dds.storage.node_state.denylist import DenylistFile
 
 HANDED_OVER: Final = b"1"  # on a worker's standard input, whose end stops it or ends its lingering
@@ -60,7 +62,7 @@ class Workers:
     def start(self, count: int, port: SharedPort) -> None:
         self._port = port
         self._orders.port_fds = [each.fileno() for each in port.sockets]
-        self.tasks = [asyncio.create_task(self._keep_running(number)) for number in range(1, count)]
+        self.tasks = start_workers({f"process-{at}": Worker(partial(self._run_process, at)) for at in range(1, count)})
 
     def stop(self) -> None:
         """They finish their requests, and exit."""
@@ -82,24 +84,26 @@ class Workers:
                 pipe.close()
         await asyncio.gather(*self.tasks)
 
-    async def _keep_running(self, number: int) -> None:
+    async def _run_process(self, number: int) -> Wait | None:
+        if self._stopping.is_set():
+            return None
         orders = msgspec.structs.replace(self._orders, number=number)
-        while not self._stopping.is_set():
-            process = await asyncio.create_subprocess_exec(
-                *python_command(__name__, msgspec.json.encode(orders).decode()),
-                stdin=asyncio.subprocess.PIPE,
-                stdout=asyncio.subprocess.DEVNULL,
-                pass_fds=[orders.board_fd, *orders.port_fds],
-                start_new_session=True,  # Ctrl-C is for the main process
-            )
-            assert process.stdin is not None
-            self._pipes[number] = process.stdin
-            if self._stopping.is_set():
-                self.stop()
-            status = await process.wait()
-            if not self._stopping.is_set():
-                logging.getLogger(TOLD).warning("worker %d ended with status %d, and is started again", number, status)
-                await asyncio.sleep(RESPAWN_S)
+        process = await asyncio.create_subprocess_exec(
+            *python_command(__name__, msgspec.json.encode(orders).decode()),
+            stdin=asyncio.subprocess.PIPE,
+            stdout=asyncio.subprocess.DEVNULL,
+            pass_fds=[orders.board_fd, *orders.port_fds],
+            start_new_session=True,  # Ctrl-C is for the main process
+        )
+        assert process.stdin is not None
+        self._pipes[number] = process.stdin
+        if self._stopping.is_set():
+            self.stop()
+        status = await process.wait()
+        if self._stopping.is_set():
+            return None
+        logging.getLogger(TOLD).warning("worker %d ended with status %d, and is started again", number, status)
+        return Wait(RESPAWN_S)
 
 
 @asynccontextmanager

@@ -53,6 +53,7 @@ from dds.runtime.logs import TOLD, logging_to_file
 from dds.runtime.proxies import LOOPBACK, Proxies
 from dds.runtime.relay import receiving
 from dds.runtime.tasks import cancel_all, within
+from dds.runtime.workers import Wait, Worker, start_workers
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile
@@ -93,7 +94,7 @@ class Hosted:
     port: int
     keeper: Keeper | None
     subscriptions: Subscriptions
-    background: Sequence[asyncio.Task[NoReturn]]
+    background: Sequence[asyncio.Task[None]]
     contents: Admission | None = None
     gate: Gate = field(default_factory=Gate)
 
@@ -139,7 +140,8 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
     subscriptions = Subscriptions(settings.denylists, home.root / DENYLISTS_DIRECTORY)
     await subscriptions.refresh()
     keeper = None if settings.uploads is None else Keeper(client, settings.uploads, reads_on_demand=settings.reads_on_demand)
-    background = [asyncio.create_task(subscriptions.keep_current()), asyncio.create_task(_keep_tidy(client))]
+    tidying = Worker(partial(_tidy, client), Wait(EXPIRE_EVERY_S))
+    background = start_workers({"denylists": subscriptions.keep_current, "cache": tidying})
     async with AsyncExitStack() as stack:
         stack.push_async_callback(_stop, keeper, background, is_final=True)
         board_fd, shared, workers = -1, settings.port, None
@@ -179,7 +181,7 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
 class _Writing:
     """Runs the keeper as one of the `background` tasks, except while a successor takes over."""
 
-    def __init__(self, keeper: Keeper, background: list[asyncio.Task[NoReturn]], gate: Gate) -> None:
+    def __init__(self, keeper: Keeper, background: list[asyncio.Task[None]], gate: Gate) -> None:
         self.keeper = keeper
         self._background = background
         self._gate = gate
@@ -193,7 +195,7 @@ class _Writing:
             task.result()
         self._gate.close_store = partial(self._stop, task)
 
-    async def _stop(self, task: asyncio.Task[NoReturn]) -> Reopen | None:
+    async def _stop(self, task: asyncio.Task[None]) -> Reopen | None:
         if task.done():  # another gateway has the uploads, and a failed reload must not take them back
             return None
         self._background.remove(task)
@@ -235,14 +237,12 @@ async def _read_takedowns(client: ClientSession, admission: Admission) -> None:
         logging.getLogger(TOLD).warning("cannot read what other homes of this key have taken down; the local denylist applies")
 
 
-async def _keep_tidy(client: ClientSession) -> NoReturn:
-    while True:
-        await asyncio.sleep(EXPIRE_EVERY_S)
-        if client.disk_cache is not None:
-            client.disk_cache.tidy()
+async def _tidy(client: ClientSession) -> None:
+    if client.disk_cache is not None:
+        client.disk_cache.tidy()
 
 
-async def _stop(keeper: Keeper | None, background: Sequence[asyncio.Task[NoReturn]], *, is_final: bool = False) -> None:
+async def _stop(keeper: Keeper | None, background: Sequence[asyncio.Task[None]], *, is_final: bool = False) -> None:
     try:
         with suppress(DDSError, TimeoutError):
             if keeper is not None and keeper.current is not None:

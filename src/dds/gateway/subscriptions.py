@@ -7,8 +7,10 @@ import logging
 import re
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cached_property
+from itertools import cycle
 from pathlib import Path
-from typing import Final, NoReturn
+from typing import Final
 
 import aiohttp
 
@@ -18,6 +20,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.text import counted
 from dds.primitives.units import MIB
 from dds.runtime.logs import TOLD
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.fileops import write_atomic
 from dds.storage.homes.home import private_directory
 
@@ -68,17 +71,19 @@ class Subscriptions:
                 stamps += [] if _is_url(source) else [((about := Path(source).stat()).st_mtime_ns, about.st_size)]
         return stamps
 
-    async def keep_current(self) -> NoReturn:
-        while True:
-            looks = 1 if all(map(_is_url, self._sources)) else max(1, round(REFRESH_S / FILES_EVERY_S))
-            for _ in range(looks):
-                await asyncio.sleep(REFRESH_S / looks)
-                if self._file_stamps() != self._stamps:
-                    break
-            try:
-                await self.refresh()
-            except ConfigError as error:
-                _log.warning("the denylists are not updated: %s", error.message)
+    @cached_property
+    def keep_current(self) -> Worker:
+        looks = 1 if all(map(_is_url, self._sources)) else max(1, round(REFRESH_S / FILES_EVERY_S))
+        turns = cycle(range(1, looks + 1))
+
+        async def look() -> None:
+            if next(turns) == looks or self._file_stamps() != self._stamps:
+                try:
+                    await self.refresh()
+                except ConfigError as error:
+                    _log.warning("the denylists are not updated: %s", error.message)
+
+        return Worker(look, Wait(REFRESH_S / looks))
 
     async def _fetch(self, source: str) -> tuple[bytes | None, str]:
         """Return the list, or None if it is unchanged, and its ETag."""

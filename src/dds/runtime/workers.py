@@ -1,4 +1,4 @@
-"""Background workers: one loop that runs a step, waits, and records its state for `dds node workers`.
+"""Background workers of daemons and servers: one loop that runs a step, waits, and records its state.
 
 The owner supplies the step and the wait. Modelled on Garage's `Worker`. Source: docs/manual/monitoring.md, "Workers".
 """
@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Iterator, Mapping
-from contextlib import contextmanager, nullcontext
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager, nullcontext
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,7 +16,7 @@ from dds.primitives.errors import DDSError
 from dds.runtime.logs import FIELD_CHARS_MAX, event
 from dds.runtime.polling import Condition, polled
 from dds.runtime.supervisor import supervise
-from dds.runtime.tasks import wait_for_event
+from dds.runtime.tasks import cancel_all, wait_for_event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.workers import WorkerStatus
 
@@ -130,3 +130,13 @@ def start_workers(workers: Mapping[str, Worker]) -> list[asyncio.Task[None]]:
             worker.status.name, worker.task = name, asyncio.create_task(worker._supervised())
             tasks.append(worker.task)
     return tasks
+
+
+@asynccontextmanager
+async def in_background(workers: Mapping[str, Worker]) -> AsyncIterator[None]:
+    """Run the workers during the block."""
+    tasks = start_workers(workers)
+    try:
+        yield
+    finally:
+        await cancel_all(tasks)

@@ -32,6 +32,7 @@ from dds.runtime.logs import TOLD
 from dds.runtime.proxies import LOOPBACK, Proxies
 from dds.runtime.relay import Relay, receiving
 from dds.runtime.tasks import within
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.s3.core.rights import AccessKey
 from dds.s3.keys import Keys
 from dds.s3.server import REQUESTS_MAX, S3Server
@@ -149,21 +150,26 @@ class Hosted:
         Raises:
             Fenced: another server has taken over, or the key is revoked. DDSError: the store has failed.
         """
-        if self.stores.settings.is_replica:
-            await self._follow(warn)
-        while True:
-            if self.obstacle is not None:
-                await self._become_writer(warn)
-            try:
-                await self._watch(warn)
-            except Outdated as error:
-                self.obstacle = error
-            except Fenced:
-                raise Fenced(await self.stores.revocation_note()) from None
+        worker = self._follower(warn) if self.stores.settings.is_replica else Worker(partial(self._write, warn), NOW)
+        await worker()
+        raise AssertionError("the worker has no end")
 
-    async def _watch(self, warn: Callable[[str], None]) -> NoReturn:
-        reported, expire_at = list[str](), time.monotonic()
-        while True:
+    async def _write(self, warn: Callable[[str], None]) -> None:
+        if self.obstacle is not None:
+            await self._become_writer(warn)
+        try:
+            await self._watcher(warn)()
+        except Outdated as error:
+            self.obstacle = error
+        except Fenced:
+            raise Fenced(await self.stores.revocation_note()) from None
+
+    def _watcher(self, warn: Callable[[str], None]) -> Worker:
+        reported = list[str]()
+        expire_at = time.monotonic()
+
+        async def watch() -> Wait:
+            nonlocal reported, expire_at
             warnings = self.store.status().warnings  # raises why the store has stopped
             try:
                 await self.keys.mirror(self.store)
@@ -176,8 +182,9 @@ class Hosted:
                 if warning not in reported:
                     warn(warning)
             reported = warnings
-            with suppress(TimeoutError):
-                await within(self.store.wait_fenced(), CHECK_EVERY_S)
+            return Wait(CHECK_EVERY_S, self.store.stopped, clears=False)
+
+        return Worker(watch)
 
     async def abort_abandoned(self, warn: Callable[[str], None]) -> None:
         if (idle_ms := self.stores.settings.upload_idle_ms) is None:
@@ -190,18 +197,26 @@ class Hosted:
                     await store.abort_upload(bucket, upload.key, upload.id)
                     warn(f"aborted the abandoned upload of {bucket}/{upload.key} ({human_bytes(found.size_bytes)})")
 
-    async def _follow(self, warn: Callable[[str], None]) -> NoReturn:
+    def _follower(self, warn: Callable[[str], None]) -> Worker:
         current_at = time.monotonic()
-        while True:
-            await asyncio.sleep(DAMAGED_EVERY_S if self.store.missing else FOLLOW_EVERY_S)
+
+        def pause() -> Wait:
+            return Wait(DAMAGED_EVERY_S if self.store.missing else FOLLOW_EVERY_S)
+
+        async def follow() -> Wait:
+            nonlocal current_at
             try:
                 await self.catch_up()
-            except (*TRANSIENT, NotFoundError) as error:
+            except TRANSIENT as error:
                 if not self.server.is_behind and time.monotonic() - current_at > BEHIND_S_MAX:
                     self.server.is_behind = True
                     warn(f"cannot follow the writer, so changes and revocations do not apply here: {error.message}")
             else:
-                current_at, self.server.is_behind = time.monotonic(), False
+                current_at = time.monotonic()
+                self.server.is_behind = False
+            return pause()
+
+        return Worker(follow, first=pause())
 
     async def catch_up(self) -> None:
         """Updates a replica. It keeps a complete snapshot rather than a newer one with parts missing."""

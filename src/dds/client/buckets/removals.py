@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import shlex
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from dds.client.alerts.notices import is_large_removal, leave_notice
@@ -16,6 +16,7 @@ from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import under
 from dds.protocol.buckets.history import History
+from dds.runtime.workers import Wait, Worker
 from dds.storage.client_state.term_records import DAY_MS
 from dds.wire.buckets import FORMER, object_key
 
@@ -36,13 +37,15 @@ class RemovalWatch:
             self._buckets |= buckets
             self._changed.set()
 
-    async def run(self) -> None:
-        scanned = 0
-        while True:
-            await self._changed.wait()
-            await asyncio.sleep(max(PAUSE_S_MIN, scanned * PAUSE_PER_KEY_S))
-            self._changed.clear()
-            scanned = await self.check()
+    @cached_property
+    def run(self) -> Worker:
+        def pause(scanned: int) -> Wait:
+            return Wait(event=self._changed, debounce_s=max(PAUSE_S_MIN, scanned * PAUSE_PER_KEY_S))
+
+        async def count() -> Wait:
+            return pause(await self.check())
+
+        return Worker(count, first=pause(0))
 
     async def check(self) -> int:
         """Returns the number of keys that it has read."""

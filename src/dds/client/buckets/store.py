@@ -51,6 +51,7 @@ from dds.protocol.buckets.frames import KeyRange, under
 from dds.protocol.buckets.view import PARTS_MAX, View
 from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
+from dds.runtime.workers import Wait, Worker, start_workers
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory
 from dds.wire.buckets import (
@@ -252,11 +253,14 @@ class Store(View):
         if upkeep:
             await self._upkeep.provide_budget()
         self._has_upkeep = upkeep
-        chores = (self._upkeep.keep_log_short(), self._upkeep.run(), self._removals.run()) if upkeep else ()
-        works = journal.run(), *chores, self._keep_progress()
-        self._tasks = [asyncio.create_task(work) for work in works]
+        workers = {"store-progress": Worker(self._keep_progress, Wait(event=journal.advanced))}
+        if upkeep:
+            workers["store-checkpoints"] = self._upkeep.keep_log_short
+            workers["store-upkeep"] = self._upkeep.run
+            workers["store-removals"] = self._removals.run
         if upkeep and not self.loader.is_complete:
-            self._tasks.append(asyncio.create_task(self._upkeep.copy_index()))
+            workers["store-copy"] = self._upkeep.copy_index
+        self._tasks = [asyncio.create_task(journal.run()), *start_workers(workers)]
 
     async def list_in_catalog(self) -> None:
         """List the packs and layers of a snapshot in this home's catalog. A writer has done so."""
@@ -287,11 +291,8 @@ class Store(View):
             raise Damaged(missing)
 
     async def _keep_progress(self) -> None:
-        while True:
-            await self._journal.advanced.wait()
-            self._journal.advanced.clear()
-            await finished(asyncio.to_thread(self._save_progress))
-            await asyncio.sleep(PROGRESS_EVERY_S)
+        await finished(asyncio.to_thread(self._save_progress))
+        await asyncio.sleep(PROGRESS_EVERY_S)
 
     def _save_progress(self) -> None:
         journal = self._journal
@@ -315,9 +316,13 @@ class Store(View):
         totals = self.totals()
         return Status(totals.objects, totals.size_bytes, [*self._upkeep.warnings.values()])
 
+    @property
+    def stopped(self) -> asyncio.Event:
+        """Set once another writer takes over, or the local copy is outdated or fails. Calls then raise the reason."""
+        return self._journal.stopped
+
     async def wait_fenced(self) -> None:
-        """Wait until another writer takes over, or the local copy is outdated or fails. Calls then raise the reason."""
-        await self._journal.stopped.wait()
+        await self.stopped.wait()
 
     async def maintain(self) -> None:
         """Run a checkpoint and a round of upkeep now. `status` reports the round's failures."""

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from functools import cached_property, partial
 from typing import Final
 
 from dds.client.buckets.bodies import PACK_BYTES_MAX as PACK_BYTES_MAX
@@ -27,6 +27,7 @@ from dds.protocol.buckets.compaction import packs_to_compact
 from dds.protocol.buckets.frames import ALL_KEYS, under
 from dds.protocol.buckets.view import View
 from dds.runtime.logs import TOLD
+from dds.runtime.workers import NOW, Wait, Worker
 from dds.wire.buckets import COMPACTED, FORMER, PIECE, Piece
 
 log = logging.getLogger(__name__)
@@ -63,25 +64,30 @@ class Upkeep:
         self.warnings: dict[str, str] = {}  # by failed task
         self._endowed: set[bytes] = set()  # packs that compaction has had to leave
 
-    async def keep_log_short(self) -> None:
-        while True:
-            await self._journal.half_full.wait()
-            if not await self._run_task("a checkpoint of the buckets", self._checkpoints.make):
-                await asyncio.sleep(CHECKPOINT_RETRY_S)
+    @cached_property
+    def keep_log_short(self) -> Worker:
+        half_full = self._journal.half_full
+
+        async def shorten() -> Wait | None:
+            is_made = await self._run_task("a checkpoint of the buckets", self._checkpoints.make)
             await self._run_task("prepaying the index", self._prepay_index)
-            self._journal.half_full.clear()
+            half_full.clear()
+            return None if is_made else Wait(event=half_full, debounce_s=CHECKPOINT_RETRY_S, clears=False)
 
-    async def copy_index(self) -> None:
+        return Worker(shorten, Wait(event=half_full, clears=False))
+
+    @cached_property
+    def copy_index(self) -> Worker:
         """With a complete copy, the writer outlasts the loss of a layer, and a merge stores its rows again."""
-        while True:
-            await asyncio.sleep(COPY_PAUSE_S)
-            if await self._run_task("copying the index", self._checkpoints.loader.load_rest):
-                return
 
-    async def run(self) -> None:
-        while True:
-            await self.round()
-            await asyncio.sleep(ROUND_S)
+        async def copy() -> Wait | None:
+            return None if await self._run_task("copying the index", self._checkpoints.loader.load_rest) else Wait(COPY_PAUSE_S)
+
+        return Worker(copy, first=Wait(COPY_PAUSE_S))
+
+    @cached_property
+    def run(self) -> Worker:
+        return Worker(self.round, Wait(ROUND_S), first=NOW)
 
     async def round(self) -> None:
         async with self._one:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import asdict
-from typing import TYPE_CHECKING, Final, NoReturn
+from typing import TYPE_CHECKING, Final
 
 from dds.client.alerts.channels import channels_of, home_settings
 from dds.client.alerts.delivery import EVENTS, Alerts
@@ -22,12 +22,11 @@ from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
 from dds.client.undo.large_removals import note_large_removals
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives.errors import DDSError
 from dds.primitives.text import and_more
 from dds.protocol._verdict import Finding
 from dds.runtime.dates import date_text
 from dds.runtime.logs import event
-from dds.runtime.tasks import cancel_all
+from dds.runtime.workers import Wait, Worker, in_background
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import DAY_MS
@@ -185,23 +184,11 @@ def _content_findings(home: Home, catalog: Catalog, now_ms: int) -> list[Finding
     ]
 
 
-@asynccontextmanager
-async def watching(client: ClientSession) -> AsyncIterator[None]:
+def watching(client: ClientSession) -> AbstractAsyncContextManager[None]:
     """For a server: watch its home in the background."""
 
-    async def repeat(step: Callable[[Catalog, int], Awaitable[None]]) -> NoReturn:
-        while True:
-            await asyncio.sleep(POLL_S)
-            try:
-                await step(client.catalog, wall_clock_ms())
-            except DDSError as error:
-                event(_log, logging.INFO, "watching the home failed", error=error)
-            except Exception:  # a bug must end neither the server nor the checks
-                _log.exception("watching the home failed")
+    def worker(step: Callable[[Catalog, int], Awaitable[None]]) -> Worker:
+        return Worker(lambda: step(client.catalog, wall_clock_ms()), Wait(POLL_S), tolerate=logging.INFO)
 
     watch = Watch(client.home, lambda: nullcontext(client))
-    tasks = [asyncio.create_task(repeat(step)) for step in (watch.check, watch.tell)]
-    try:
-        yield
-    finally:
-        await cancel_all(tasks)
+    return in_background({"home-check": worker(watch.check), "home-alerts": worker(watch.tell)})

@@ -6,7 +6,8 @@ import asyncio
 import logging
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, NoReturn, TypeVar
+from functools import partial
+from typing import Final, TypeVar
 
 from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
@@ -18,7 +19,7 @@ from dds.protocol.buckets.errors import Damaged, Fenced, Outdated
 from dds.protocol.buckets.frames import NotLoaded
 from dds.protocol.uploads import SERVING_KEYS, Blob, Owners, Policy
 from dds.runtime.logs import TOLD
-from dds.runtime.tasks import cancel_all, wait_for_event, within
+from dds.runtime.workers import NOW, Wait, Worker, in_background
 from dds.storage.homes.home import Home
 from dds.storage.node_state.denylist import DenylistFile
 
@@ -73,53 +74,50 @@ class Keeper:
         await self._decisions.apply(uploads)
         return uploads
 
-    async def run(self) -> NoReturn:
-        """
+    async def run(self) -> None:
+        """Ends only with an error.
+
         Raises:
             DDSError: another gateway has taken over, or uploads cannot work in this home.
         """
-        while True:
-            try:
-                async with open_uploads(self._client, self._policy, self._preload) as self._uploads:
-                    await self._watch(self._uploads)
-            except Fenced:
-                if note := await revocation_note(self._client.home, self._client.network.configured_ledger(), has_failed=True):
-                    raise UnavailableError(note, taken_over=True) from None
-                message = "another gateway with this identity has taken over the uploads"
-                raise UnavailableError(
-                    message, hint="run only one with --uploads; any number can serve reads", taken_over=True
-                ) from None
-            except (Outdated, RemoteError, UnavailableError) as error:
-                self._obstacle = "it cannot reach its records"
-                self._warn([f"cannot accept uploads yet: {error.message}" + (f"; {error.hint}" if error.hint else "")])
-            finally:
-                self._uploads = None
-                self.tried.set()
-            await asyncio.sleep(OPEN_EVERY_S)
+        await Worker(self._write, Wait(OPEN_EVERY_S), first=NOW)()
 
-    async def _watch(self, uploads: Uploads) -> NoReturn:
+    async def _write(self) -> None:
+        try:
+            async with open_uploads(self._client, self._policy, self._preload) as self._uploads:
+                await self._watch(self._uploads)
+        except Fenced:
+            if note := await revocation_note(self._client.home, self._client.network.configured_ledger(), has_failed=True):
+                raise UnavailableError(note, taken_over=True) from None
+            message = "another gateway with this identity has taken over the uploads"
+            hint = "run only one with --uploads; any number can serve reads"
+            raise UnavailableError(message, hint=hint, taken_over=True) from None
+        except (Outdated, RemoteError, UnavailableError) as error:
+            self._obstacle = "it cannot reach its records"
+            self._warn([f"cannot accept uploads yet: {error.message}" + (f"; {error.hint}" if error.hint else "")])
+        finally:
+            self._uploads = None
+            self.tried.set()
+
+    async def _watch(self, uploads: Uploads) -> None:
         uploads.on_deletion = self.on_deletion
         with suppress(DDSError):  # first, or content that was allowed again would return to the denylist
             await self._decisions.apply(uploads)
         restore_takedowns(self._client.home, uploads.owners)
-        sweeping = asyncio.create_task(_keep_sweeping(uploads, self._decisions.has_deleted))
-        self.tried.set()
+        sweeping = Worker(partial(_sweep, uploads), Wait(SWEEP_EVERY_S, self._decisions.has_deleted))
+        async with in_background({"uploads-sweep": sweeping}):
+            self.tried.set()
+            await Worker(partial(self._check, uploads), Wait(CHECK_EVERY_S, uploads.store.stopped, clears=False), first=NOW)()
+
+    async def _check(self, uploads: Uploads) -> None:
+        warnings = uploads.store.status().warnings  # raises why the store has stopped
+        if uploads.store.money_warning:
+            warnings.append("new uploads are refused until their renewal is paid for")
         try:
-            while True:
-                warnings = uploads.store.status().warnings  # raises why the store has stopped
-                if uploads.store.money_warning:
-                    warnings.append("new uploads are refused until their renewal is paid for")
-                try:
-                    await self._decisions.apply(uploads)
-                except DDSError as error:
-                    warnings.append(f"changes to keys are not yet saved on the network: {error.message}")
-                self._warn(warnings)
-                if sweeping.done():
-                    sweeping.result()
-                with suppress(TimeoutError):
-                    await within(uploads.store.wait_fenced(), CHECK_EVERY_S)
-        finally:
-            await cancel_all([sweeping])
+            await self._decisions.apply(uploads)
+        except DDSError as error:
+            warnings.append(f"changes to keys are not yet saved on the network: {error.message}")
+        self._warn(warnings)
 
     def _warn(self, warnings: list[str]) -> None:
         for warning in warnings:
@@ -149,17 +147,14 @@ def restore_takedowns(home: Home, owners: Owners) -> None:
             denylist.add([cid_text(content)], along_with=hashed)
 
 
-async def _keep_sweeping(uploads: Uploads, urgent: asyncio.Event) -> NoReturn:
-    while True:
-        await wait_for_event(urgent, SWEEP_EVERY_S)
-        urgent.clear()
-        try:
-            is_behind = uploads.needs_sweep
-            while is_behind:
-                is_behind = await uploads.sweep() >= RELEASED_MAX // 2
-            problems = uploads.problems
-            await uploads.purge()
-            for problem in dict.fromkeys([*problems, *uploads.problems]):
-                _log.warning("deleted uploads are not erased yet: %s", problem)
-        except DDSError as error:
-            _log.warning("deleted uploads are still paid for: %s", error.message)
+async def _sweep(uploads: Uploads) -> None:
+    try:
+        is_behind = uploads.needs_sweep
+        while is_behind:
+            is_behind = await uploads.sweep() >= RELEASED_MAX // 2
+        problems = uploads.problems
+        await uploads.purge()
+        for problem in dict.fromkeys([*problems, *uploads.problems]):
+            _log.warning("deleted uploads are not erased yet: %s", problem)
+    except DDSError as error:
+        _log.warning("deleted uploads are still paid for: %s", error.message)

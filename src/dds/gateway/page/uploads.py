@@ -34,6 +34,7 @@ from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all
+from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees.named_path import check_local_name
@@ -220,11 +221,13 @@ class Uploads:
     async def run(self) -> None:
         """Remove idle uploads periodically, and all of them on cancellation."""
         try:
-            while True:
-                await asyncio.sleep(self._idle_s)
-                touched, self._touched = self._touched, set()
-                for name in [name for name, upload in self._open.items() if name not in touched and not upload.is_busy]:
-                    await self.end(name)
+            await Worker(self._end_idle, Wait(self._idle_s))()
         finally:
             for name in list(self._open):
                 await self.end(name)
+
+    async def _end_idle(self) -> None:
+        touched = self._touched
+        self._touched = set()
+        for name in [name for name, upload in self._open.items() if name not in touched and not upload.is_busy]:
+            await self.end(name)
