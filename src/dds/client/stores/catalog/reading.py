@@ -69,7 +69,7 @@ class CatalogReader:
 
     async def packs(self, pointers: Iterable[tuple[bytes, bytes]]) -> State[list[Changes]]:
         """As `layers`, for the pointers of a restore point."""
-        state = State[list[Changes]]([])
+        state: State[list[Changes]] = State([])
         for content, holders in dict(pointers).items():
             try:
                 sealed = await self._fetch(CID(content), holders)
