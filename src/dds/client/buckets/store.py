@@ -256,7 +256,7 @@ class Store(View):
         workers = {"store-progress": Worker(self._keep_progress, Wait(event=journal.advanced))}
         if upkeep:
             workers["store-checkpoints"] = self._upkeep.keep_log_short
-            workers["store-upkeep"] = self._upkeep.run
+            workers["store-upkeep"] = Worker(self._upkeep.run)
             workers["store-removals"] = self._removals.run
         if upkeep and not self.loader.is_complete:
             workers["store-copy"] = self._upkeep.copy_index

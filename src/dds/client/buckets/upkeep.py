@@ -85,9 +85,8 @@ class Upkeep:
 
         return Worker(copy, first=Wait(COPY_PAUSE_S))
 
-    @cached_property
-    def run(self) -> Worker:
-        return Worker(self.round, Wait(ROUND_S), first=NOW)
+    async def run(self) -> None:
+        await Worker(self.round, Wait(ROUND_S), first=NOW)()
 
     async def round(self) -> None:
         async with self._one:
