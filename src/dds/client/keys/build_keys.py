@@ -23,10 +23,10 @@ from dds.client.payment.books import find_all
 from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.session import ClientSession, open_client
-from dds.client.sites.delegation import find_delegation
 from dds.client.sites.site_head import (
     SiteHead,
     commit_head,
+    delegation_of,
     find_site,
     is_site_name,
     label_of,
@@ -195,7 +195,7 @@ async def _address(client: ClientSession, name: str, root: SigningKey | None) ->
         return client.network.key, require_unmoved(own, name), None
     if root is None or root.public != info.root:
         raise InputError("this needs the root key, which is not in this home", hint="pass --backup FILE")
-    if (delegation := await find_delegation(client, name)) is None:
+    if (delegation := await delegation_of(client, name, ask=True)) is None:
         raise NotFoundError(f"this key has published no site called {name}", hint="use a home that publishes it")
     address = SiteHead(site_key(client, root, name, delegation.label), None, History())
     await repoint(client, address, delegation)  # an interrupted command may not have got that far

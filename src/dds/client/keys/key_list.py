@@ -60,6 +60,9 @@ class KeyList(Message, frozen=True):
         newest = dict(sorted((*self.generations, *generations)))
         return KeyList(VERSION, heir or self.heir, tuple(newest.items()))
 
+    def with_ring(self, ring: Ring) -> KeyList:
+        return self.with_keys(ring.heir_name, [(each.name, generation_of(each.salt)) for each in ring.keys.values()])
+
     def ring(self, root: SigningKey) -> Ring:
         """Each generation is the heir of the one before it. The epochs are unknown."""
         keys = {}
@@ -77,6 +80,7 @@ class KeyList(Message, frozen=True):
 class FoundKeys:
     ring: Ring
     doubt: bool  # a head could not be read, so there may be further keys or generations
+    is_listed: bool = False  # the root has a list, so it is known whether it has moved
 
 
 async def find_keys(root: SigningKey, network: str, read: ReadNote, names: Iterable[str] = ()) -> FoundKeys:
@@ -103,7 +107,7 @@ async def find_keys(root: SigningKey, network: str, read: ReadNote, names: Itera
 
     probed = await gather_all([newest_of(name) for name in sorted({*dict(listed.generations), *names, DEFAULT_NAME})])
     known = listed.with_keys("", [(name, newest) for name, newest in probed if newest >= 0])
-    return FoundKeys(known.ring(root), any(each is not None for each in doubts))
+    return FoundKeys(known.ring(root), any(each is not None for each in doubts), found.seen is not None)
 
 
 async def ask_holders(network: Network, head: HeadKey) -> Lookup[bytes]:
@@ -120,15 +124,16 @@ async def ask_holders(network: Network, head: HeadKey) -> Lookup[bytes]:
     return Lookup(note, UnavailableError("too few nodes answer"))
 
 
-async def store_list(home: Home, network: Network, ledger: LedgerClient, lender: SigningKey, keys: Ring) -> None:
-    """Add `keys` to the list. `network`: the root's. Raises as `Heads.keep` and `Heads.update`.
+def list_payer(root: SigningKey) -> SigningKey:
+    """An account of its own pays for the list, so no thief can release it, and no succession moves it."""
+    return SigningKey(tagged_hash(b"dds/key-list-payer/v1", root.seed))
 
-    An account of its own pays, with money from `lender`, so no thief can release the list, and no succession moves it.
-    """
+
+async def store_list(home: Home, network: Network, ledger: LedgerClient, lender: SigningKey, keys: Ring) -> None:
+    """Add `keys` to the list, with money from `lender`. `network`: the root's. Raises as `Heads.keep` and `Heads.update`."""
     root = network.key
     head = derive_key(root, network.name, LABEL)
-    payer = SigningKey(tagged_hash(b"dds/key-list-payer/v1", root.seed))
-    heir = keys.keys[keys.heir].name if keys.heir in keys.keys else ""
+    payer = list_payer(root)
     async with scratch_client(home, "list", BuildSecret("", payer.seed, home.client_config())) as client:
         try:
             if await ledger_group(ledger, head.anchor.segment) is None:
@@ -142,6 +147,5 @@ async def store_list(home: Home, network: Network, ledger: LedgerClient, lender:
                     await Executor(ledger, payer).transfer(lender.public, left)
         record = await client.heads.resolve(head.name)
         before = KeyList.of(None if record is None else record.note)
-        after = before.with_keys(heir, [(each.name, generation_of(each.salt)) for each in keys.keys.values()])
-        if after != before:
+        if (after := before.with_ring(keys)) != before:
             await client.heads.update(head, record, f"/ipfs/{cid_text(head.anchor.content)}", note=encode(after))

@@ -11,8 +11,9 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.keys.journal import Journal, is_unfinished
-from dds.client.keys.key_list import KeyList, ask_holders, find_keys, store_list
-from dds.client.keys.ring import Ring, as_root, balance_of, generation_of, key_name, read_ring, secret_of
+from dds.client.keys.key_list import KeyList, ask_holders, find_keys, list_payer, store_list
+from dds.client.keys.ring import Ring, as_root, balance_of, generation_of, key_name, paid_by, read_ring, secret_of
+from dds.client.keys.site_labels import recover_addresses
 from dds.client.keys.succession import scratch_client
 from dds.client.payment._executor import Executor
 from dds.client.session import open_client
@@ -63,14 +64,17 @@ async def fund(home: Home, root: SigningKey, name: str, amount: int) -> int:
 
 def unfinished(ring: Ring, heir: bytes) -> InputError:
     name = ring.keys[heir].name
-    command = f"'dds key revoke {name}'"
-    if heir == ring.heir:
-        command = "'dds key protect', in its home or in a new one after 'dds key restore FILE --root'"
-    return InputError(f"the move to the key {name} is unfinished", hint=f"first repeat {command}")
+    if heir != ring.heir:
+        return InputError(f"the revocation of {name} is unfinished", hint=f"first repeat it: dds key revoke {name}")
+    hint = "first repeat 'dds key protect', in its home or in a new one after 'dds key restore FILE --root'"
+    return InputError(f"the move to the key {name} is unfinished", hint=hint)
 
 
-async def list_keys(home: Home, network: Network, ledger: LedgerClient, newest: SigningKey, payer: SigningKey) -> None:
-    """Bring the root's list of keys up to date. `newest` has all that it inherits. A failure is only reported."""
+async def list_keys(home: Home, network: Network, ledger: LedgerClient, newest: SigningKey, payer: SigningKey) -> int:
+    """Bring the root's list of keys up to date, and return what that cost. `newest` has all that it inherits.
+    A failure is only reported.
+    """
+    before = await paid_by(ledger, list_payer(network.key).public)
     ring = await read_ring(ledger, network.key.public)
     ready = {at: key for at, key in ring.keys.items() if at == newest.public or not await is_unfinished(network, ring, at)}
     try:
@@ -82,13 +86,19 @@ async def list_keys(home: Home, network: Network, ledger: LedgerClient, newest: 
             "to try again, run: dds key add %s --backup FILE",
             *(name, error.message, name),
         )
+    return await paid_by(ledger, list_payer(network.key).public) - before
 
 
 async def register_again(home: Home, root: SigningKey, info: KeyInfo) -> bool:
-    """Make the ledger and the list of keys know all of a root's keys. Returns whether the ledger had forgotten any."""
+    """Make the ledger and the list of keys know a root's keys, and the home's sites. Returns whether it had forgotten a key."""
     async with as_root(home, root) as (network, ledger):
         had_forgotten = await _catch_up(home, network, ledger, info.name)
         await list_keys(home, network, ledger, home.identity(), home.identity())
+        ring = await read_ring(ledger, root.public)
+    if ring.live(info.name) == info.account:
+        async with open_client(home) as client:
+            await client.refresh_catalog()
+            await recover_addresses(client, root, ring.line_of(root.public, info.account), registers=True)
     return had_forgotten
 
 
@@ -106,12 +116,11 @@ async def _catch_up(home: Home, network: Network, ledger: LedgerClient, name: st
     root = network.key
     ring = await read_ring(ledger, root.public)
     names = {name, *(each.name for each in ring.keys.values())}
-    found = (await find_keys(root, network.name, partial(ask_holders, network), names)).ring
-    generations = [(each.name, generation_of(each.salt)) for each in found.keys.values()]
+    found = await find_keys(root, network.name, partial(ask_holders, network), names)
+    listed = KeyList().with_ring(found.ring).with_keys(ring.heir_name, [])
     if (info := working_key_of(home)) is not None and info.root == root.public:
-        generations.append((info.name, generation_of(info.salt)))
-    heir = next((each.keys[each.heir].name for each in (ring, found) if each.heir), "")
-    known = KeyList().with_keys(heir, generations).ring(root)
+        listed = listed.with_keys("", [(info.name, generation_of(info.salt))])
+    known = listed.ring(root)
     lines = dict.fromkeys(each.name for each in known.keys.values())
     return any([await _register_line(home, network, ledger, known, each) for each in lines])
 

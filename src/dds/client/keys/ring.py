@@ -33,6 +33,10 @@ class Ring:
     heir: bytes  # the key to which the root itself has moved, if any
     build_keys: dict[bytes, WorkingKey]  # not among `keys`: they have their sites' names, and no generations
 
+    @property
+    def heir_name(self) -> str:
+        return self.keys[self.heir].name if self.heir in self.keys else ""
+
     def named(self, name: str) -> list[bytes]:
         """All generations. Raises NotFoundError."""
         if found := [account for account, key in self.keys.items() if key.name == name]:
@@ -96,6 +100,11 @@ async def balance_of(ledger: LedgerClient, account: bytes) -> int:
     return 0 if found is None else found.balance
 
 
+async def paid_by(ledger: LedgerClient, account: bytes) -> int:
+    """All that an account has paid for storage. A difference of balances would subtract unrelated refunds."""
+    return -sum([row.event.delta async for row in ledger.all_events(account=account) if row.event.name == "paid"])
+
+
 def secret_of(root: SigningKey, name: str, salt: bytes, config: ClientConfig) -> BuildSecret:
     """All that a home needs to work with a key, without this machine's addresses."""
     key = derive_working_key(root, name, salt)
@@ -107,10 +116,17 @@ def secret_of(root: SigningKey, name: str, salt: bytes, config: ClientConfig) ->
 
 
 @asynccontextmanager
-async def as_root(home: Home, root: SigningKey, *, needs_rules: bool = True) -> AsyncIterator[tuple[Network, LedgerClient]]:
-    """Connect to the home's network with a key that is in no file. Raises InputError if it has no working keys."""
+async def open_as_root(home: Home, root: SigningKey) -> AsyncIterator[Network]:
+    """Connect to the home's network with a key that is in no file."""
     known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
     async with open_network(root, replace(home.client_config(), iroh=False), remembered=known) as network:
+        yield network
+
+
+@asynccontextmanager
+async def as_root(home: Home, root: SigningKey, *, needs_rules: bool = True) -> AsyncIterator[tuple[Network, LedgerClient]]:
+    """As `open_as_root`. Raises InputError if the network has no working keys."""
+    async with open_as_root(home, root) as network:
         ledger = network.configured_ledger()
         upgrade = None if ledger is None else await ledger.find(UPGRADE)
         if ledger is None or (needs_rules and (upgrade is None or upgrade.version < Rules.V10)):

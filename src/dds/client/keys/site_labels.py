@@ -5,23 +5,31 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable, Sequence
 
+from dds.client.keys.addresses import builder_of, delegate
+from dds.client.keys.build_keys import register
 from dds.client.keys.ring import read_ring
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import RestorePoints
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import SPARES, claimant, spare_label
-from dds.client.sites.site_head import is_site_name, label_of
+from dds.client.sites.delegation import (
+    SPARES,
+    claimant,
+    find_delegation,
+    record_delegation,
+    recorded_delegation,
+    remember_delegation,
+    spare_label,
+)
+from dds.client.sites.delegation import site_of as site_of
+from dds.client.sites.site_head import is_site_name, label_of, mark_head, read_head, site_key
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey
 from dds.protocol._references import Role
-from dds.protocol.catalog import references_of
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Entry
-
-
-def site_of(entry: Entry) -> str:
-    """The site whose address or head an entry keeps, if any."""
-    return next((each.owner for each in references_of(entry) if each.role == Role.ADDRESS), "")
+from dds.wire.site_history import Delegation
 
 
 def site_labels(
@@ -46,6 +54,35 @@ def site_labels(
         elif root.public in accounts and content == anchor(label_of(name)):
             labels.setdefault(name, label_of(name))
     return labels
+
+
+async def recover_addresses(client: ClientSession, root: SigningKey, accounts: Sequence[bytes], *, registers: bool) -> None:
+    """Give a working home the address of each site that its catalog knows. `accounts`: as for `site_labels`.
+    `registers`: also repeat what the ledger has forgotten of them.
+    """
+    entries = await asyncio.to_thread(_site_entries, client.catalog)
+    for name, label in site_labels(root, client.network.name, accounts, entries).items():
+        address = await read_head(client, site_key(client, root, name, label))
+        builder = builder_of(root, name, address.history)
+        head = site_key(client, client.network.key, name, label)
+        if builder is not None:
+            head = site_key(client, builder, name, label_of(name))
+        if address.record is None:  # it has expired
+            if registers and await find_delegation(client, name) is None:
+                await delegate(client, name, label, address, address.history)
+        elif address.record.path == f"/ipns/{head.name}":  # otherwise a succession has yet to reach it, or has passed it on
+            found = Delegation(label, address.key.public, address.record.raw, head.signer.seed if builder else None)
+            await remember_delegation(client, name, found)
+            if registers and await recorded_delegation(client, name) != found:
+                if builder is not None:
+                    await register(client.ledger(), root, name, address.history.build_salt)
+                await mark_head(client, await read_head(client, head))
+                await record_delegation(client, name, found)
+
+
+def _site_entries(catalog: Catalog) -> list[tuple[CID, Entry]]:
+    listed = SyncState(catalog.database).entries([each.cid for each in catalog.referred(Role.ADDRESS)])
+    return [*listed.items(), *((CID(each.content), each.entry) for each in catalog.deleted.since())]
 
 
 async def inherited_labels(succession: Succession) -> dict[str, str]:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from dds.client.keys.journal import is_unfinished
-from dds.client.keys.ring import as_root, key_name, read_ring, secret_of
+from dds.client.keys.restoring import key_to_restore
+from dds.client.keys.ring import key_name, secret_of
 from dds.client.objects.segment_lock import changing_segments, only_sync
 from dds.client.stores.catalog.sync import LOCK_WAIT_S
 from dds.primitives.errors import InputError
@@ -33,30 +33,35 @@ async def use_key(home: Home, secret: BuildSecret) -> None:
     await switch_home(home, secret, keeps_unsent=True)
 
 
-async def with_working_key(home: Home, backup: Backup, name: str) -> Backup:
-    """Replace a backup's root by the named working key, or by the one that it has moved to, and prepare the home for that."""
+async def with_working_key(home: Home, backup: Backup, name: str, *, replaces: bool = False) -> Backup:
+    """Replace a backup's root by the named working key, or by the one that it has moved to, and prepare the home for that.
+    `replaces`: the caller will set aside any other key that the home has.
+
+    Raises:
+        As `key_to_restore`.
+    """
     root = backup.identity
+    if root is None:
+        return backup
     present = read_key_info(home)
-    if root is None or (home.identity_file.exists() and present is None and not name):
+    has_key = home.identity_file.exists()
+    has_root = has_key and home.identity().public == root.public
+    if not name and present is not None and present.root == root.public and not has_root:
+        name = present.name
+    if not name and (has_root or (has_key and not replaces)):  # no key is written
         return backup
     await asyncio.to_thread(backup.connect, home)
-    if not (name or (home.config_file.exists() and home.client_config().ledger)):
+    if not (name or home.config_file.exists()):
         return backup
-    async with as_root(home, root, needs_rules=False) as (network, ledger):
-        ring = await read_ring(ledger, root.public)
-        if not name and present is not None and present.root == root.public:
-            name = present.name
-        if not (name or ring.heir):
-            return backup
-        account = ring.require_live(key_name(name or ring.keys[ring.heir].name))
-        key = ring.keys[account]
-        if await is_unfinished(network, ring, account):
-            if account == ring.heir:  # `protect` finishes it, in a home with the root
-                return backup
-            raise InputError(f"the revocation of {key.name} is unfinished", hint=f"repeat it: dds key revoke {key.name}")
+    key = await key_to_restore(home, root, name and key_name(name))
+    if key is None:
+        return backup
     secret = secret_of(root, key.name, key.salt, home.client_config())
     assert secret.info is not None
-    if home.identity_file.exists():
+    if has_root:
+        raise InputError(f"{home.root} has the root key", hint="move it to a working key: dds key protect --backup FILE")
+    is_same_line = present is not None and (present.root, present.name) == (root.public, key.name)
+    if has_key and (is_same_line or not replaces):
         await use_key(home, secret)
     await asyncio.to_thread(write_key_info, home, secret.info)
     return replace(backup, seeds={**backup.seeds, IDENTITY: secret.seed})

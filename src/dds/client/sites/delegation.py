@@ -10,19 +10,26 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from dds.client.discovery.former_keys import former_keys
 from dds.client.objects.restore_points import RestorePoints
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
+from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError, UnavailableError
+from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.keys import PUBLIC_KEY_BYTES, SigningKey
+from dds.protocol._references import Role
+from dds.protocol.catalog import references_of
+from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.fileops import write_atomic
 from dds.storage.homes.home import private_directory
 from dds.storage.homes.working_key import working_key_of
+from dds.wire.catalog import Entry
 from dds.wire.codec import decode, encode
-from dds.wire.heads import verify_record
+from dds.wire.heads import anchor_of, verify_record
 from dds.wire.ipns import sign_record
-from dds.wire.site_history import Delegation, History
+from dds.wire.site_history import Delegation, History, decode_history
 
 SPARES: Final = 16  # each adds about 200 characters to a key's text
 SPARE_ENDS_MS: Final = 7_258_118_400_000  # the year 2200
@@ -51,21 +58,73 @@ async def find_delegation(client: ClientSession, name: str, *, ask: bool = True)
     if known is not None and not ask:
         return known
     try:
-        point = await RestorePoints(client.network, f"address/{name}").newest()
+        found = await recorded_delegation(client, name)
     except (RemoteError, UnavailableError):
         if known is None:
             raise
         return known
-    found = None if point is None else decode(point.note, Delegation)
     # A restored ledger may be behind the home.
     newest = max(filter(None, (known, found)), key=lambda each: verify_record(each.address, each.record), default=None)
     if newest is not None and newest != known:
-        await asyncio.to_thread(_remember, _file(client, name), newest)
+        await remember_delegation(client, name, newest)
     return newest
+
+
+async def derive_delegation(client: ClientSession, name: str, own_label: str) -> Delegation | None:
+    """Find an address by the catalog and its holders, without a restore point. None if the catalog knows no such site.
+    `own_label`: that of the site if the root itself has published it.
+
+    Raises:
+        InputError: only the root can derive it. UnavailableError, RemoteError
+    """
+    listed, removed = await asyncio.to_thread(site_anchors, client.catalog, name)
+    if not listed | removed:
+        return None
+    accounts = [client.network.key.public]
+    with suppress(RemoteError, UnavailableError):
+        accounts += await former_keys(client.network)
+    for label in own_label, *(spare_label(account, number) for account in accounts for number in range(SPARES)):
+        own = client.heads.key(label)
+        if own.anchor.content not in listed | removed:
+            continue
+        record = await client.heads.resolve(own.name)
+        parent = "" if record is None else decode_history(record.note).parent
+        public = ed25519_public(parent)
+        address = await client.heads.resolve(parent) if public else None
+        if public and address is not None and address.path == f"/ipns/{own.name}":
+            found = Delegation(label, public, address.raw)
+            await remember_delegation(client, name, found)
+            return found
+    if not listed:
+        return None
+    raise InputError(
+        f"the ledger has forgotten the address of {name}, and only the root can derive it",
+        hint="run: dds key protect --backup FILE",
+    )
+
+
+def site_anchors(catalog: Catalog, name: str) -> tuple[set[CID], set[CID]]:
+    """The anchors that the catalog lists under a site's name, and those that were removed."""
+    removed = {CID(each.content) for each in catalog.deleted.since() if site_of(each.entry) == name}
+    return {each.cid for each in catalog.referred(Role.ADDRESS, name)}, removed
+
+
+def site_of(entry: Entry) -> str:
+    """The site whose address or head an entry keeps, if any."""
+    return next((each.owner for each in references_of(entry) if each.role == Role.ADDRESS), "")
+
+
+async def recorded_delegation(client: ClientSession, name: str) -> Delegation | None:
+    point = await RestorePoints(client.network, f"address/{name}").newest()
+    return None if point is None else decode(point.note, Delegation)
 
 
 async def record_delegation(client: ClientSession, name: str, delegation: Delegation) -> None:
     await RestorePoints(client.network, f"address/{name}").mark(encode(delegation))
+    await remember_delegation(client, name, delegation)
+
+
+async def remember_delegation(client: ClientSession, name: str, delegation: Delegation) -> None:
     await asyncio.to_thread(_remember, _file(client, name), delegation)
 
 
@@ -90,11 +149,18 @@ async def next_spare(client: ClientSession, name: str) -> Delegation | None:
     info = working_key_of(client.home)
     for number, spare in enumerate(() if info is None else info.spares):
         label = spare_label(client.network.key.public, number)
-        # A restored ledger may have forgotten a claim, but the head's holders have not forgotten its site.
         taken = await claimant(client, label)
-        if taken == name or (taken is None and await client.heads.resolve(client.heads.key(label).name) is None):
+        if taken == name or (taken is None and not await _is_used(client, label, spare[:PUBLIC_KEY_BYTES])):
             return Delegation(label, spare[:PUBLIC_KEY_BYTES], spare[PUBLIC_KEY_BYTES:])
     return None
+
+
+async def _is_used(client: ClientSession, label: str, address: bytes) -> bool:
+    """A restored ledger may have forgotten a claim, but the catalog and the head's holders have not forgotten its site."""
+    anchor = anchor_of(address).content
+    if await asyncio.to_thread(lambda: client.catalog.content(anchor) or client.catalog.deleted.of(anchor)):
+        return True
+    return await client.heads.resolve(client.heads.key(label).name) is not None
 
 
 def require_address(client: ClientSession, delegation: Delegation | None) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from typing import Final
 
@@ -16,7 +16,7 @@ from dds.client.replicated.expired import writing_off
 from dds.client.replicated.heads.keys import HeadKey, PublicHead, derive_key
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import find_delegation, next_spare
+from dds.client.sites.delegation import derive_delegation, find_delegation, next_spare
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import HeadConflict, InputError, NotFoundError
 from dds.primitives.ipns_names import ed25519_public
@@ -84,10 +84,19 @@ def _delegated_key(client: ClientSession, name: str, delegation: Delegation) -> 
     return site_key(client, client.network.key, name, delegation.label)
 
 
+async def delegation_of(client: ClientSession, name: str, *, ask: bool) -> Delegation | None:
+    """None if the site is new. Raises as `find_delegation` and `derive_delegation`."""
+    return await find_delegation(client, name, ask=ask) or await derive_delegation(client, name, label_of(name))
+
+
 async def known_heads(client: ClientSession, name: str) -> list[HeadKey | PublicHead]:
-    """A site's address, and in a working home the head that it points at. Asks no holder."""
+    """A site's address, and in a working home the head that it points at. Asks only if the home has no copy of the address."""
     own = client.heads.key(label_of(name))
-    if working_key_of(client.home) is None or (delegation := await find_delegation(client, name, ask=False)) is None:
+    delegation = None
+    if working_key_of(client.home) is not None:
+        with suppress(InputError):  # `find_site` reports it
+            delegation = await delegation_of(client, name, ask=False)
+    if delegation is None:
         return [own]
     return [PublicHead(own.label, delegation.address), _delegated_key(client, name, delegation)]
 
@@ -130,7 +139,7 @@ async def find_site(
     """
     label = label_of(name)
     if working_key_of(client.home) is not None:
-        delegation = await find_delegation(client, name, ask=read is not recall_head) or await next_spare(client, name)
+        delegation = await delegation_of(client, name, ask=read is not recall_head) or await next_spare(client, name)
         if delegation is not None:
             head = await read(client, _delegated_key(client, name, delegation))
             history = replace(head.history, parent=PublicHead(label, delegation.address).name)

@@ -18,10 +18,11 @@ from dds.apps.cli.common.root_key import PassphraseOption, read_backup
 from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore, refresh_catalog
 from dds.apps.cli.content.own_contents import newest_private, private_contents
-from dds.primitives.errors import DDSError, RemoteError, UnavailableError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import id_text
 
 if TYPE_CHECKING:
+    from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import Home
     from dds.storage.homes.key_backup import Backup
 
@@ -112,7 +113,8 @@ def restore(
     """Restore keys, the network's configuration and your catalog from a backup.
 
     Restores nothing if this home already has different keys, unless you pass --replace. Of a protected identity it
-    restores a working key; if that may have been copied, use 'dds key revoke' instead.
+    restores a working key; if that may have been copied, use 'dds key revoke' instead. If it cannot tell whether the
+    identity is protected, it restores the root only with --root.
     """
     from dds.storage.homes.key_backup import write_keys
     from dds.storage.homes.working_key import working_key_of
@@ -122,7 +124,7 @@ def restore(
     identity = opened.identity
     former = None if root else working_key_of(home)
     if not root:
-        opened = _with_working_key(session, home, opened, name)
+        opened = _with_working_key(session, home, opened, name, replace)
     keys = write_keys(home.root, opened, replace=replace)
     if former is not None and (present := working_key_of(home)) is not None and present.account != former.account:
         keys = [dataclasses.replace(key, state="replaced") if key.public == present.account else key for key in keys]
@@ -134,22 +136,39 @@ def restore(
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
         after_restore(session)
+        if not (root or home.config_file.exists()):
+            _warn(session, "this is the root key; if you have protected it, run 'dds key protect --backup FILE' after joining")
+        if identity is not None and working_key_of(home) is not None:
+            _restore_addresses(session, home, identity)
         sync_further_keys(session, identity)
 
 
-def _with_working_key(session: Session, home: Home, opened: Backup, name: str) -> Backup:
+def _with_working_key(session: Session, home: Home, opened: Backup, name: str, replaces: bool) -> Backup:
     from dds.client.keys.switching import with_working_key
+    from dds.storage.homes.key_backup import IDENTITY
 
     try:
-        return run_async(with_working_key(home, opened, name))
-    except (RemoteError, UnavailableError):
-        if name:
+        return run_async(with_working_key(home, opened, name, replaces=replaces), verbose=session.verbose)
+    except UnavailableError as error:
+        others = {path: seed for path, seed in opened.seeds.items() if path != IDENTITY}
+        if name or all(path.startswith("wallets/") for path in others):
             raise
-    # The backup may hold the keys of the very ledger that does not answer.
-    session.say(
-        "the ledger does not answer, so the root key is restored; if you had protected it, repeat 'dds key protect' later"
-    )
-    return opened
+        # They may be the keys of the very ledger and nodes that do not answer.
+        _warn(session, f"{IDENTITY} is not restored: {error.message}; {error.hint}")
+        return dataclasses.replace(opened, seeds=others)
+
+
+def _restore_addresses(session: Session, home: Home, root: SigningKey) -> None:
+    from dds.client.keys.restoring import restore_addresses
+
+    try:
+        run_async(restore_addresses(home, root), verbose=session.verbose)
+    except DDSError as error:
+        _warn(session, f"the addresses of your sites are not restored yet: {error.message}; repeat this command later")
+
+
+def _warn(session: Session, text: str) -> None:
+    dataclasses.replace(session, json=False).say(f"warning: {text}")
 
 
 PASSPHRASE_CHARS_MIN, PASSPHRASE_BYTES_MAX = passphrases.PASSPHRASE_CHARS_MIN, passphrases.PASSPHRASE_BYTES_MAX  # released
