@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Collection, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, suppress
 
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.checkpoints import Checkpoints
+from dds.client.buckets.finding import Found
 from dds.client.buckets.journal import Cut, Journal
 from dds.client.buckets.layers import Layers, described
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
 from dds.client.buckets.reader import read_store, unreadable_point
 from dds.client.buckets.terms import Terms
+from dds.client.keys.store_index import GROWTH_BYTES_MAX, InheritedIndex
 from dds.client.replicated.log.replay import Logged
 from dds.primitives.cid import CID
-from dds.primitives.errors import InputError, InsufficientBalance
+from dds.primitives.errors import FormatError, InputError, InsufficientBalance, UnavailableError
+from dds.protocol.buckets import inheriting
+from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.continuity import Stretch
 from dds.protocol.buckets.frames import KeyRange
 from dds.protocol.buckets.history import History
+from dds.protocol.buckets.restoring import Version
 from dds.runtime.dates import date_text
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.wire import buckets
@@ -77,3 +82,38 @@ async def shortfall(self: Terms, packs: Collection[bytes]) -> str | None:
             until = date_text(min(ends[cid].ends_ms for cid in contents))
             return f"the buckets are paid for until {until}, and cannot be renewed: {error.message}; add tokens before then"
     return None
+
+
+def later_versions(kept: History, later: History, since_ms: int) -> Iterator[Version | None]:
+    for age in inheriting.Age.THEN, inheriting.Age.NOW:
+        for each in inheriting.versions_of(later, age, since_ms):
+            if each is None:
+                yield None
+            elif not inheriting.is_same(kept.current(*each[:2]), each[2]):
+                with suppress(FormatError):
+                    pieces = inheriting.pieces_of(each[2], kept, later, lambda at, piece: True)
+                    yield Version(*each, pieces, replaces=False, loses_grant=True)
+
+
+def add_unverified(change: Transaction, version: Version, ending: str, now_ms: int) -> str:
+    places = [(name, version.key) for name in change.buckets() if name == version.bucket or name.endswith(ending)]
+    if any(inheriting.is_same(change.current(*each), version.found) for each in places):
+        return ""
+    return inheriting.place_unverified(change, version, ending, now_ms, only_aside=False)[0]
+
+
+async def read_layers(self: InheritedIndex, layers: Sequence[bytes]) -> list[str]:
+    return described(await self.load(PointNote(0, [*layers])))
+
+
+async def read_log(self: InheritedIndex, found: Found) -> list[str]:
+    missing = await read_layers(self, [each.content for each in found.stretch.root.layers])
+    return found.missing + missing + self.view.replay(found.commits)
+
+
+async def add_later(self: InheritedIndex, layers: Sequence[bytes], commits: Iterable[Commit] = ()) -> None:
+    with closing(InheritedIndex(self._succession, self._key, self._packs, GROWTH_BYTES_MAX)) as later:
+        missing = await read_layers(later, layers) + later.view.replay(commits)
+        await self.merge([later], [later, self])
+    if missing:
+        raise UnavailableError(missing[0])

@@ -218,8 +218,11 @@ class Owners:
                 yield CID(blob.content), digest
             if blob.owners and blob.size > CHUNK_BYTES:
                 yield labelled_id(blob_label(bytes.fromhex(digest)), blob.content), digest
-        for name, raw in self._view.settings_under(_RECORD):
-            yield CID(decode(raw, KeptRecord).id), name
+        for name, record in self.records():
+            yield CID(record.id), name
+
+    def records(self) -> Iterator[tuple[str, KeptRecord]]:
+        return ((name, decode(raw, KeptRecord)) for name, raw in self._view.settings_under(_RECORD))
 
     def owners_of(self, digest: str) -> list[tuple[str, Upload]]:
         """Looks at every key."""
@@ -327,6 +330,26 @@ class Changes(Owners):
             for key, upload in owners:
                 if self.user(key).access is not Access.BLOCKED:
                     blob = self._add_owner(key, digest, blob, upload.uploaded_s).blob
+
+    def inherit(self, key: str, upload: Upload) -> None:
+        """Give a key an upload from another state of the store, whatever its access and quota. A refused one only loses the
+        record of its deletion, so that no sweep erases it.
+        """
+        blob = self.blob(upload.digest)
+        if blob is None or not blob.owners:
+            blob = Blob(upload.blob.content, upload.blob.size, upload.blob.type)
+        if not self.is_refused(blob.content, upload.digest):
+            self._add_owner(key, upload.digest, blob, min(max(0, upload.uploaded_s), self._now_ms // 1000))
+        elif not blob.owners:
+            self._set(_BLOB + upload.digest, None)
+
+    def note_deleted(self, digest: str, blob: Blob) -> None:
+        """For a blob that another state of the store has deleted."""
+        self._set(_BLOB + digest, Blob(blob.content, min(max(0, blob.size), BLOB_BYTES_MAX), "", deleted_ms=self._now_ms))
+
+    def set_record(self, name: str, record: KeptRecord | None) -> None:
+        """Counts nothing: call `recount` afterwards."""
+        self._set(_RECORD + name, record)
 
     def _add_owner(self, key: str, digest: str, blob: Blob, now_s: int) -> Upload:
         self._set(_BLOB + digest, blob := replace(blob, owners=blob.owners + 1))

@@ -48,6 +48,7 @@ class Finder:
         self._client, self._key, self._packs = client, key, packs
         self.progress = ProgressFile(client.home.buckets_dir, key.signer.public)
         self.reached, self._has_packs = Progress(), False
+        self.distrusts = False  # a thief may have written the log, so an unknown format is only damage
 
     async def look(self, *, ask_ledger: bool = True, fetched: Fetched | None = None) -> Found | None:
         """Read the log. Returns None if it has no anchor. `fetched`: see `read_chain`.
@@ -74,13 +75,12 @@ class Finder:
         root, missing = Root(), []
         try:
             root = root_of(self._key.signer.seed, seen.note)
-        except UnsupportedVersion:
-            raise
-        except FormatError:
-            pass
+        except FormatError as error:
+            if isinstance(error, UnsupportedVersion) and not self.distrusts:
+                raise
         if not root.store and (seen.note or seen.records or self.reached.store or self._has_packs):
             missing.append("the root of the index")
-        commits, unreadable = read_commits(self._key.signer.seed, seen.records)
+        commits, unreadable = read_commits(self._key.signer.seed, seen.records, distrusts=self.distrusts)
         stretch = Stretch(root, seen.start, seen.end)
         if seen.gaps:
             silent = f" (no answer from {counted(seen.silent, 'holder')})" if seen.silent else ""
@@ -150,14 +150,14 @@ async def read_what_is_left(client: ClientSession, key: LogKey, fetched: Fetched
     return None if seen is None else Salvage(*seen, [], 0)
 
 
-def read_commits(secret: bytes, records: Iterable[Logged]) -> tuple[list[Commit], int]:
+def read_commits(secret: bytes, records: Iterable[Logged], *, distrusts: bool = False) -> tuple[list[Commit], int]:
     """Return the readable commits and the number of unreadable ones. Raises UnsupportedVersion for a newer format."""
     commits, unreadable = [], 0
     for sealed in from_records(each.data for each in records):
         try:
             commits.append(commit_of(secret, sealed))
-        except UnsupportedVersion:
-            raise
-        except FormatError:
+        except FormatError as error:
+            if isinstance(error, UnsupportedVersion) and not distrusts:
+                raise
             unreadable += 1
     return commits, unreadable

@@ -55,6 +55,7 @@ class Layers:
     def __init__(self, secret: bytes, index: BucketIndex, packs: BucketPacks) -> None:
         self._secret, self._index, self._packs = secret, index, packs
         self._stamps: dict[bytes, int] = {}  # by layer: it and those below have every change up to this local stamp
+        self.whole: set[bytes] = set()  # the layers that `apply` has read to their end
         self.loader = Loader(secret, index, packs)
 
     async def apply_root(self, root: Root, preload: Sequence[KeyRange] | None = None) -> list[Gap]:
@@ -87,6 +88,8 @@ class Layers:
                 with self._index.applying():
                     if error := await self._read(content, lambda changes: self._index.apply(changes, {})):
                         gaps.append(Gap(f"layer {number} of {len(contents)} of the index", error))
+                    else:
+                        self.whole.add(content)
             self._stamps[content] = self._index.stamp
         return gaps
 

@@ -28,6 +28,13 @@ class RemovedKey(NamedTuple):
 
 
 class History(View):
+    def live(self, kind: type[T], row: bytes) -> T | None:
+        return self._find(kind, row)
+
+    def live_rows(self, prefix: bytes) -> Iterator[tuple[bytes, bytes]]:
+        """Not decoded, so that a caller can skip an invalid one."""
+        return self._under(prefix)
+
     def last_known(self, kind: type[T], row: bytes) -> T | None:
         """A piece, pack or bucket as it is, or as it was when it was removed."""
         if (found := self._find(kind, row)) is not None:
