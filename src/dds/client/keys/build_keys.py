@@ -20,7 +20,7 @@ from dds.client.keys.ring import as_root, balance_of, read_ring
 from dds.client.keys.succession import Succession, scratch_client
 from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
-from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget
+from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget, warn_of_draining
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.session import ClientSession, open_client
 from dds.client.sites.site_head import (
@@ -116,6 +116,7 @@ async def create_build_key(
         await repoint(client, address, await delegate(client, name, delegation.label, address, note, key))
     if ledger is not None:  # only now: revoking finds the account by the salt in the head
         await register(ledger, root, name, salt)
+        await warn_of_draining(ledger, client.network.key, client.catalog.path, budget)
         await Executor(ledger, client.network.key).transfer(identity.public, budget)
         if await is_supported(ledger):  # the site outlives its last build for as long as the key has money
             await set_budget(ledger, identity, budget)

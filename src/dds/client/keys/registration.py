@@ -16,6 +16,7 @@ from dds.client.keys.ring import Ring, as_root, balance_of, generation_of, key_n
 from dds.client.keys.site_labels import recover_addresses
 from dds.client.keys.succession import scratch_client
 from dds.client.payment._executor import Executor
+from dds.client.payment.renewal_budget import warn_of_draining
 from dds.client.session import open_client
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError
@@ -48,6 +49,7 @@ async def add(home: Home, root: SigningKey, name: str, budget: int) -> BuildSecr
             raise InputError(f"the account has {format_tokens(balance)}, less than the budget", hint="lower --budget")
         await Executor(ledger, root).add_key(key, name, salt)
         if missing > 0:
+            await warn_of_draining(ledger, payer, home.catalog_file, missing)
             await Executor(ledger, payer).transfer(key.public, missing)
         await list_keys(home, network, ledger, key, payer)
     return secret_of(root, name, salt, home.client_config())

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.client.payment.books import find_all, has_budgets, read_books
+from dds.client.revoked import require_current
 from dds.erasure.geometry import CUSTOM_CLASS, contract_class
 from dds.ledger.months import month_price
 from dds.ledger.price_limit import NO_LIMIT
@@ -54,7 +55,8 @@ async def is_supported(ledger: LedgerClient) -> bool:
 
 
 async def set_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
-    """Raises LedgerRefused, RemoteError."""
+    """Raises LedgerRefused, RemoteError, or ConfigError if the key has an heir."""
+    await require_current(ledger, key.public)
     if await budget_limit(ledger, key) != limit:
         await ledger.submit(key, SetRenewalBudget(limit))
 
@@ -69,8 +71,9 @@ async def provide_budget(ledger: LedgerClient, key: SigningKey, catalog: Catalog
     """Give the identity an ample limit if it never had one, or if its limit is `replacing` and is no longer ample.
 
     Raises:
-        LedgerRefused, RemoteError, UnavailableError
+        As `set_budget`. UnavailableError
     """
+    await require_current(ledger, key.public)
     books = await read_budget_books(ledger, key, catalog)
     if books.budget is None or books.budget.limit == replacing == 0:  # contracts are read only while the budget is on
         await set_budget(ledger, key, replacing := _ample_limit(books))

@@ -258,6 +258,16 @@ class LedgerSession:
         paid = [row.event.contract async for row in self.client.all_events(account=publisher) if row.event.contract]
         return list(dict.fromkeys([*own, *paid, *StandingTerms(self.home.terms_dir).contracts()]))
 
+    async def own_contract(self, text: str) -> tuple[bytes, Contract]:
+        """As `contract`, for a change. Raises ConfigError if the wallet has an heir, which has all its contracts."""
+        await self.require_current()
+        return await self.contract(text)
+
+    async def require_current(self) -> None:
+        from dds.client.revoked import require_current
+
+        await require_current(self.client, self.key.public)
+
     async def warn_of_draining(self, amount: int) -> None:
         """Call before asking to pay `amount` base units from the account."""
         from dds.ledger.records import RENEWAL_BUDGETS

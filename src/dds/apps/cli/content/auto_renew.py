@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, with_client
-from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError, UnavailableError
 from dds.primitives.money import TOKEN, format_tokens, parse_tokens, short_tokens
 
 if TYPE_CHECKING:
@@ -28,37 +28,38 @@ def set_auto_renewal(session: Session, amount: str) -> None:
     if not session.open_home().client_config().ledger:
         raise InputError("this network has no ledger: content has no term to renew")
     limit = parse_limit(amount)
-    _write_limit(session, limit)
-    if not limit:
-        with_client(session, lambda client: _set_on_ledger(client, 0))
-        left = "any money that was set aside for renewals is still used"
-        session.result({"renew_limit": 0}, f"automatic renewal is off; {left}; see the dates: {command_hint('list', session)}")
-        return
+    before = _write_limit(session, limit)
     try:
-        funded = with_client(session, lambda client: _turn_on(client, limit))
+        funded = with_client(session, lambda client: _set_on_ledger(client, limit))
+    except ConfigError:
+        _write_limit(session, before)
+        raise
     except DDSError as error:
         error.hint = "the limit is saved in this home, but may not be in effect: run the command again"
         raise
+    if funded is None:
+        left = "any money that was set aside for renewals is still used"
+        session.result({"renew_limit": 0}, f"automatic renewal is off; {left}; see the dates: {command_hint('list', session)}")
+        return
+    if funded.budget is not None:  # another home may have been faster
+        limit = funded.budget
     session.result({"renew_limit": limit, **fields(funded)}, "\n".join(_lines(session, limit, funded)))
 
 
-async def _set_on_ledger(client: ClientSession, limit: int) -> None:
+async def _set_on_ledger(client: ClientSession, limit: int) -> Funded | None:
+    """Returns the new state, unless renewal is now off."""
     from dds.client.payment.renewal_budget import is_supported, set_budget
 
     if await is_supported(client.ledger()):
         await set_budget(client.ledger(), client.network.key, limit)
-
-
-async def _turn_on(client: ClientSession, limit: int) -> Funded:
-    await _set_on_ledger(client, limit)
-    return await client.fund_renewals(limit)
+    return await client.fund_renewals(limit) if limit else None
 
 
 async def set_limit(session: Session, client: ClientSession, limit: int) -> None:
     """Set the limit, for a command that has a client open and reports the limit itself."""
     if client.network.configured_ledger() is not None:
         _write_limit(session, limit)
-        await (_turn_on(client, limit) if limit else _set_on_ledger(client, 0))
+        await _set_on_ledger(client, limit)
 
 
 def keep_by_budget(session: Session, *, keep: bool) -> bool:
@@ -122,18 +123,22 @@ def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
     _write_limit(session, limit)
 
     try:
-        lines = _lines(session, limit, with_client(session, lambda client: _turn_on(client, limit)))
+        funded = with_client(session, lambda client: _set_on_ledger(client, limit))
+        lines = [] if funded is None else _lines(session, limit, funded)
     except DDSError as error:  # the put has succeeded
         lines = [f"the limit is saved, and the next put or the daemon makes the deposit: {error.message}"]
     for line in lines:
         session.say(line)
 
 
-def _write_limit(session: Session, limit: int) -> None:
+def _write_limit(session: Session, limit: int) -> int:
+    """Returns the limit that the home had."""
     from dds.storage.homes.home import write_client_config
 
     home = session.open_home()
-    write_client_config(home.config_file, replace(home.client_config(), renew_limit=limit))
+    before = home.client_config()
+    write_client_config(home.config_file, replace(before, renew_limit=limit))
+    return before.renew_limit
 
 
 def _lines(session: Session, limit: int, funded: Funded) -> list[str]:

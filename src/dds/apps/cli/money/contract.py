@@ -153,6 +153,7 @@ def open_contract(
     named, units = class_geometry(class_name, k, m), parse_tokens(deposit)
 
     async def work(desk: LedgerSession) -> None:
+        await desk.require_current()
         geometry = named
         if class_name == ARCHIVE_CLASS and k is None:
             geometry = await read_archive(desk.client, session.open_home().client_config().archive)
@@ -199,7 +200,7 @@ def set_contract(
         raise InputError("nothing to change", hint="give --term, --price-max, --renew or --no-renew")
 
     async def work(desk: LedgerSession) -> None:
-        identifier, record = await desk.contract(contract)
+        identifier, record = await desk.own_contract(contract)
         params = await desk.params()
         if renew is not None:
             done = await desk.send(SetRenewing(identifier, renew))
@@ -236,7 +237,7 @@ def topup(
     units = positive_tokens(amount)
 
     async def work(desk: LedgerSession) -> None:
-        identifier, record = await desk.contract(contract)
+        identifier, record = await desk.own_contract(contract)
         if record.publisher != desk.key.public:
             session.say(
                 f"note: this contract belongs to {account_text(record.publisher)}; only that account can withdraw from it"
@@ -331,7 +332,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
     async def work(desk: LedgerSession) -> None:
-        identifier, record = await desk.contract(contract)
+        identifier, record = await desk.own_contract(contract)
         (standing,) = await standings_of(desk, [(identifier, record)])
         if _pays_for_buckets(desk, standing):
             session.say("warning: this contract pays for your S3 buckets; cancelling it deletes them with all their objects")

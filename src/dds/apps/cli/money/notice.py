@@ -8,8 +8,9 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, with_ledger
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
-from dds.apps.cli.common.session import Session
-from dds.primitives.errors import InputError, UnavailableError
+from dds.apps.cli.common.session import Session, command_hint, with_client
+from dds.primitives.errors import DDSError, InputError, UnavailableError
+from dds.primitives.text import counted, printable
 
 
 def notice(
@@ -23,9 +24,11 @@ def notice(
     """Show or set how long removed data stays paid and can be restored.
 
     The default is 14 days. A longer period applies to removals from now on; a shorter one begins only after the present one.
+    Removed data is not renewed, so it stays paid no longer than it is prepaid.
     A working key can only lengthen its own. With --backup, the root sets the period of all its keys.
     """
-    from dds.ledger.notice import notice_epochs, notice_epochs_max
+    from dds.client.undo.notice import short_undo
+    from dds.ledger.notice import expired_epochs, notice_epochs, notice_epochs_max
     from dds.ledger.records import CHAIN, NOTICES, PARAMS, UPGRADE
     from dds.ledger.versions import Rules
     from dds.primitives.amounts import duration_text
@@ -38,7 +41,7 @@ def notice(
         raise InputError("--backup sets the period of the root and its working keys, not of a wallet", hint="leave out one")
     root = None if backup is None or period is None else root_key(session, backup, passphrase_file)
 
-    async def work(desk: LedgerSession) -> None:
+    async def work(desk: LedgerSession) -> tuple[dict[str, int | None], str, bool]:
         params, upgrade = await desk.client.find_many([(PARAMS, b""), (UPGRADE, b"")])
         if upgrade is None or upgrade.version < Rules.V10:
             raise UnavailableError(f"a notice period requires ledger rules {Rules.V10}", hint="see: dds ledger status")
@@ -59,6 +62,22 @@ def notice(
             from_ms = epoch_begins_ms(params, chosen.since_epoch)
             result |= {"next_notice_ms": next_ms, "next_from_ms": from_ms}
             text += f"; from {date_text(from_ms)} on, for {duration_text(next_ms)}"
-        session.result(result, text)
+        return result, text, wallet is None and present_ms > expired_epochs(params) * params.epoch_ms
 
-    with_ledger(session, work, wallet=wallet)
+    result, text, may_be_short = with_ledger(session, work, wallet=wallet)
+    notice_ms = result["notice_ms"] or 0
+    short = None
+    if may_be_short and session.open_home().identity_file.exists():
+        try:
+            short = with_client(session, lambda client: short_undo(client, notice_ms))
+        except DDSError as error:  # the period is set
+            result["restorable_ms"] = None
+            text += f", or less if an object is not prepaid as long; the dates cannot be read now: {error.message}"
+    if short is not None:
+        text += (
+            ", but only as far as it is prepaid\n"
+            f"that is less for {counted(short.objects, 'object')}: if {printable(short.name)} "
+            f"were removed now, it would stay paid until {date_text(short.paid_until_ms)}, and could be restored for "
+            f"{duration_text(short.restorable_ms)}\nto prepay more, run: {command_hint('renew --all --term TERM', session)}"
+        )
+    session.result({"restorable_ms": notice_ms if short is None else short.restorable_ms, **result}, text)

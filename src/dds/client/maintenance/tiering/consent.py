@@ -18,6 +18,7 @@ from dds.client.objects.home_terms import HomeNeeds, all_contents, needs_of_home
 from dds.client.payment.books import read_books
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.client.results import Progress
+from dds.client.revoked import require_current
 from dds.client.transfer.restripe import restripe
 from dds.client.write.widening import named_encoding
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
@@ -87,6 +88,7 @@ class AutoTiering:
 
     async def set_budget(self, amount: int | None, archive_rent_ppm: int | None = None) -> None:
         """Set the move budget. An argument of None keeps its current value."""
+        await require_current(self.ledger, self.network.key.public)
         before = await self.budget() or MoveBudget(archive_rent_ppm=ARCHIVE_RENT_PPM)
         limit = before.archive_rent_ppm if archive_rent_ppm is None else archive_rent_ppm
         await self.ledger.submit(self.network.key, SetMoveBudget(before.pool if amount is None else amount, limit))
@@ -148,6 +150,7 @@ class AutoTiering:
 
     async def forbid(self, contents: Collection[CID] = ()) -> int:
         """Withdraw the consent for these objects, or for all. Returns the number of segments that had one."""
+        await require_current(self.ledger, self.network.key.public)
         chosen, needs = await self._needs(contents)
         if unknown := [content for content in contents if content not in needs]:
             raise UnavailableError(f"the manifest of {cid_text(unknown[0])} is unavailable", hint="try again later")
