@@ -5,9 +5,10 @@ from unittest.mock import patch
 import pytest
 
 from dds.client.keys import registration
+from dds.primitives.ids import id_text
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_protected_sites import publish, shown
-from tests.sim.test_restore import data
+from tests.sim.test_restore import data, wait_days
 from tests.sim.test_working_keys import back_up, files_with, protect
 from tests.support.virtual_time import play
 
@@ -122,3 +123,26 @@ async def the_ledger_forgets_keys_and_sites(world):
 
 def test_a_restored_ledger_neither_issues_a_key_again_nor_changes_an_address(tmp_path):
     play(the_ledger_forgets_keys_and_sites, tmp_path)
+
+
+async def the_ledger_has_never_seen_the_root(world):
+    it, me = await begin(world)
+    snapshot = world.snapshot(world.ledger)
+    world.connect(first := world.new_host("first"))
+    it.home = me.home = first
+    assert (await world.pay(id_text(account(first)))).ok
+    backup = await protect(it)
+    await me.put("diary", data(1), "--private", "--term", "2y")
+    await roll_back(world, snapshot)
+    assert (await world.pay(id_text(account(first)))).ok
+    assert "not stored" not in await say(it, "key protect --yes", *backup)
+    await it.dds(first, "recover --yes")
+    await wait_days(world, 200)
+    world.power_off(world.ledger)
+    it.home = me.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key restore", *backup[1:])
+    assert account(it.home) == account(first) and await me.get("diary") == data(1)
+
+
+def test_a_new_ledger_learns_the_keys_and_keeps_their_list(tmp_path):
+    play(the_ledger_has_never_seen_the_root, tmp_path)

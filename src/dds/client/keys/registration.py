@@ -152,13 +152,19 @@ async def _register_line(home: Home, network: Network, ledger: LedgerClient, kno
     if has_moved and not (known.heir or ring.heir):  # an earlier release has stored no list
         links.insert(0, (root.public, line[0]))
     executor = Executor(ledger, root)
+
+    async def give_reserve() -> None:
+        if not await balance_of(ledger, root.public) and (reserve := await balance_of(ledger, key.public) // RESERVE_PART):
+            await Executor(ledger, key).transfer(root.public, reserve)
+
+    if missing:  # on a new ledger, only the working key may have an account
+        await give_reserve()
     for salt in missing:
         await executor.add_key(derive_working_key(root, name, salt), name, salt)
     for former, heir in links:
         await executor.revoke_key(former, heir)
     for former, _ in links:
         await executor.move_segments(former, key.public, needed, take_back=True)
-        if former == root.public and (reserve := await balance_of(ledger, key.public) // RESERVE_PART):
-            await Executor(ledger, key).transfer(root.public, reserve)
+        await give_reserve()
         await Journal(network, former).finish()
     return bool(links or missing)
