@@ -16,7 +16,7 @@ CONTRACT_CHANGES = {"OpenContract", "SetContract", "SetRenewing", "CancelContrac
 STAKES = {"Bond", "FundPool", "RegisterNode"}
 NOT_CLIENTS = ("wire/", "ledger/", "harness/", "devnet/")
 ALLOWED = {
-    "client/payment/_executor.py": GUARDED - {"SetContract", "SetRenewing", "CancelContract", "TopUp"},
+    "client/payment/_executor.py": GUARDED - {"CancelContract", "TopUp"},
     "client/payment/escrowed/": GUARDED - {"Pay", "Prepay"},
     # Commands whose only job is to send it:
     "apps/cli/money/contract.py": CONTRACT_CHANGES,

@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from dds.client.keys import objects
+from dds.client.keys import catalogs
 from dds.client.replicated.log.logs import Logs
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
@@ -183,7 +183,7 @@ async def a_laptop_is_stolen(world, is_wiped):
     done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     await wait_days(world, 10)
     assert await me.names() == (["first", "second"] if is_wiped else ["first", "late", "second"]), done
-    assert is_wiped or any(each.endswith(f"not yours: late ({late['content']})") for each in done["notes"])
+    assert is_wiped or [(each["name"], each["content"]) for each in done["differences"]] == [("late", late["content"])]
     assert (await me.get("first"), await me.get(late["link"])) == (data(1, 900), data(4))
     assert (await it.dds(it.home, "key link", late["content"]))["link"] == late["link"]
     assert (await it.dds(it.home, "stat", late["content"]))["paid_until_ms"] >= late["payment"]["until_ms"]
@@ -282,14 +282,15 @@ async def a_revocation_meets_outages(world):
     await it.dds(it.home, "list")
     with Catalog(it.home.home.catalog_file) as listed:  # this home's entries count as a thief's
         listed.rename(listed.newest_named("packed").cid, "forged")
-    for owner, name in ((objects, "_read_point"), (Posts, "inherit")):
+    for owner, name in ((catalogs._Reading, "point"), (Posts, "inherit")):
         with (
             patch.object(owner, name, side_effect=NotEnoughNodes("offline")),
-            patch.object(objects, "_read_head", return_value={}),
+            patch.object(catalogs._Reading, "head", return_value={}),
         ):
             assert "offline" in (await world.dds(it.home, *words)).error
     await it.dds(it.home, *words)
-    assert await me.names() == ["logged", "packed", "photo"]
+    assert await me.names() == ["forged", "logged", "packed", "photo"]
+    assert sorted(each["name"] for each in await me.rows()) == ["logged", "packed", "photo"]
 
 
 def test_an_outage_leaves_a_revocation_unfinished_and_lets_no_forged_name_win(tmp_path):

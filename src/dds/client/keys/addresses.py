@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
+from dds.client.keys.catalogs import OUTAGES
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import RestorePoints
 from dds.client.replicated.heads.heads import VALIDITY_MS
@@ -16,17 +16,18 @@ from dds.client.replicated.heads.keys import HeadKey, PublicHead
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.sites.delegation import find_delegation, record_delegation
+from dds.client.sites.reading import site_at_point
 from dds.client.sites.site_head import SiteHead, site_key
 from dds.erasure.geometry import CUSTOM_CLASS
 from dds.primitives.cid import CID
-from dds.primitives.errors import FormatError, NotFoundError
+from dds.primitives.errors import NotFoundError
 from dds.primitives.keys import SigningKey
 from dds.protocol._references import puts, united, version_of
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.heads import next_sequence
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.working_key import derive_working_key
-from dds.wire.codec import decode, encode
+from dds.wire.codec import encode
 from dds.wire.heads import verify_record
 from dds.wire.ipns import sign_record
 from dds.wire.site_history import SALT_BYTES, Delegation, History, SitePoint
@@ -68,8 +69,9 @@ async def last_trusted(
     later = list[SitePoint]()
     for key in writers:
         for point in await RestorePoints(client.network, head.name, key).read():
-            with suppress(FormatError):
-                (trusted if point.latest_ms <= since_ms else later).append(decode(point.note, SitePoint))
+            if not (state := site_at_point(point.note, head.label)).gaps:
+                site = state.value
+                (trusted if point.latest_ms <= since_ms else later).append(SitePoint(site.sequence, site.ttl_s, site.history))
     return max(trusted, key=lambda each: each.sequence, default=None), later
 
 
@@ -90,7 +92,8 @@ async def inherit_versions(succession: Succession, name: str, history: History) 
         entries[content] = with_references(replace(found, put_ms=put_ms), united([*names, version_of(name)]))
     await asyncio.to_thread(SyncState(catalog.database).adopt, entries)
     for content in sorted(set(missing) - entries.keys()):
-        if not isinstance(error := succession.failed[content], NotFoundError):
+        error = succession.failed[content]
+        if isinstance(error, OUTAGES) or not (isinstance(error, NotFoundError) or content in succession.unverified):
             succession.problems.append(f"version {versions[content].number} of {name}: {error.message}")
 
 

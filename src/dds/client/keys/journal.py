@@ -17,6 +17,7 @@ class Journal:
     def __init__(self, network: Network, account: bytes) -> None:
         self._begun = RestorePoints(network, f"succession/{account.hex()}/begun")
         self._finished = RestorePoints(network, f"succession/{account.hex()}/finished")
+        self._settings = RestorePoints(network, f"succession/{account.hex()}/settings")
 
     async def balance(self) -> int | None:
         """What the old key had when it began."""
@@ -26,12 +27,25 @@ class Journal:
     async def begin(self, balance: int) -> None:
         await self._begun.mark(balance.to_bytes(AMOUNT_BYTES, "big"))
 
+    async def settings(self) -> bytes | None:
+        """The old key's last settings, which the ledger forgets when it sets them back."""
+        point = await self._settings.newest()
+        return None if point is None else point.note
+
+    async def note_settings(self, settings: bytes) -> None:
+        await self._settings.mark(settings)
+
+    async def spent(self) -> int | None:
+        """What the heir had paid for storage when it ended; None if that was not recorded."""
+        point = await self._finished.newest()
+        return int.from_bytes(point.note, "big") if point and point.note else None
+
     async def finished_ms(self) -> int | None:
         point = await self._finished.newest()
         return None if point is None else point.latest_ms
 
-    async def finish(self) -> None:
-        await self._finished.mark(b"")
+    async def finish(self, spent: int | None = None) -> None:
+        await self._finished.mark(b"" if spent is None else spent.to_bytes(AMOUNT_BYTES, "big"))
 
 
 async def is_unfinished(network: Network, ring: Ring, heir: bytes) -> bool:

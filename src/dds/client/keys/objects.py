@@ -1,233 +1,217 @@
-"""The steps of a succession that follow the catalog: objects, posts, private keys, and segments that nothing lists.
+"""The steps of a succession that follow the catalog: objects, what was erased, and segments that nothing lists.
 
-Source: docs/spec/keys.md, "Succession".
+protocol/inheriting.py decides what is kept. Source: docs/spec/keys.md, "What is kept".
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterable, Sequence
-from contextlib import asynccontextmanager, suppress
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
 
-from dds.client.buckets.finding import read_what_is_left
+from dds.client._erasing import purge_due
+from dds.client.keys.catalogs import OUTAGES, entries_in, note_entries, rows_of, tombstones_in
+from dds.client.keys.catalogs import distrusting as distrusting  # released here, as are the next four
+from dds.client.keys.catalogs import note_unverified as note_unverified
+from dds.client.keys.catalogs import read_catalog as read_catalog
+from dds.client.keys.differences import changes_of_live, removed_text, stored_text
+from dds.client.keys.plan import Aspect
+from dds.client.keys.posts import empty_posts as empty_posts
+from dds.client.keys.posts import inherit_posts as inherit_posts
 from dds.client.keys.succession import Succession
+from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.removal import Release
 from dds.client.objects.revival import Reviver
-from dds.client.replicated.log.replay import Logged
-from dds.client.stores.catalog.points import SCOPE
-from dds.client.stores.catalog.sync import LABEL
-from dds.client.stores.packs import InternalPacks
-from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
+from dds.client.stores.catalog.reading import LABEL
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import (
-    DDSError,
-    FormatError,
-    InsufficientBalance,
-    LinkDown,
-    NotEnoughNodes,
-    OverLimit,
-    RemoteError,
-    StorageError,
-    UnavailableError,
-)
+from dds.primitives.errors import NotEnoughNodes, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.primitives.text import counted
-from dds.protocol._references import Role
-from dds.protocol.catalog import overlay, references_of, with_references
-from dds.runtime.dates import date_text
+from dds.protocol._references import ADDRESS_PREFIX, Reference, Role
+from dds.protocol.catalog import references_of, with_references
+from dds.protocol.inheriting import stored_as
+from dds.protocol.restoring import reference_of
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire import catalog as wire
-from dds.wire.catalog import Changes, Entry
+from dds.wire.catalog import Changes, Entry, Tombstone
 
-LATER_POINTS_MAX: Final = 16  # read after a theft; the owner's come first
-UNVERIFIED_MAX: Final = 100_000  # entries
-UNVERIFIED_S_MAX: Final = 600.0  # for reading one state that a thief may have written
 NAMES_SHOWN_MAX: Final = 10
-POSTS_LOG: Final = "the key's log of small objects"
 UNLISTED_DATA: Final = (
     "to find paid data that no catalog has named, run 'dds catalog check'; it takes a thief's for that of another home"
 )
-OUTAGES: Final = (NotEnoughNodes, RemoteError, LinkDown, StorageError, InsufficientBalance)  # they say nothing about the data
 
 
-async def read_catalog(succession: Succession, cached: Changes) -> Changes:
-    """Return the old catalog that can be trusted. After a theft, note what later states add as unverified."""
+def erased_since(succession: Succession) -> dict[CID, list[Tombstone]]:
+    """The objects that were erased after the restore point and are not listed again, with their tombstones."""
+    removals = _removals(succession)
+    erased = {cid: some for cid, some in removals.items() if any(each.is_erased for each in some)}
+    return {cid: some for cid, some in erased.items() if _live(succession, cid) is None}
+
+
+def _removals(succession: Succession) -> dict[CID, list[Tombstone]]:
+    removals = defaultdict[CID, list[Tombstone]](list)
+    for each in succession.later.tombstones.values():
+        removals[CID(each.content)].append(each)
+    return removals
+
+
+def _live(succession: Succession, content: CID) -> Entry | None:
     if succession.since_ms is None:
-        try:
-            return await _read_head(succession, cached)
-        except DDSError as error:
-            succession.problems.append(f"the catalog on the network: {error.message}")
-            return cached
-    point, later = await succession.points(SCOPE)
-    trusted = Changes()
-    try:
-        if point is not None:
-            trusted = await _read_point(succession, point.note)
-            succession.notes.append(f"objects are as at the restore point of {date_text(point.time_ms)}")
-    except DDSError as error:
-        succession.problems.append(f"the catalog's restore point: {error.message}")
-    for each in later[:LATER_POINTS_MAX]:
-        async with distrusting(succession, "a later restore point"):
-            note_unverified(succession, await _read_point(succession, each.note))
-    async with distrusting(succession, "the key's last catalog"):
-        note_unverified(succession, await _read_head(succession, {}))
-    return trusted
+        return succession.entries.get(content)
+    return succession.later.live(content, succession.new.network.now_ms())
 
 
-@asynccontextmanager
-async def distrusting(succession: Succession, what: str) -> AsyncIterator[None]:
-    """After a theft, nothing that the block reads can stop the succession. An outage leaves it unfinished."""
-    if succession.since_ms is None:
-        yield
-        return
-    try:
-        async with asyncio.timeout(UNVERIFIED_S_MAX):
-            yield
-    except OUTAGES as error:
-        succession.problems.append(f"{what}: {error.message}")
-    except (DDSError, TimeoutError, ValueError, OverflowError):
-        succession.notes.append(f"{what} cannot be read, so what was stored after the restore point may be missing")
+async def inherit_catalog(succession: Succession, trusted: Changes, *, is_late: bool = False) -> dict[CID, Entry]:
+    """List the trusted objects, and find the unverified ones. It spends nothing. Returns all that it has inherited.
+    Anchors and packs are left to the steps of their sites and stores. `is_late`: a further home may be an old copy.
+    """
+    if not succession.entries:
+        note_entries(succession, trusted)
+    await _pass_records(succession, trusted)
+    posts_log = await succession.old.posts.anchor()
+    plain = {
+        cid: with_references(entry, references)
+        for cid, entry in succession.entries.items()
+        if cid != posts_log and cid not in succession.obsolete and (references := _plain_references(succession, cid))
+    }
+    found = await succession.inherit(plain)
+    for content in plain.keys() - found.keys():
+        _blame_outage(succession, content)
+    kept = {cid: _with_copy(succession, cid, plain[cid], found[cid]) for cid in plain if cid in found}
+    succession.later_listed = {cid: kept[cid] for cid in kept.keys() & succession.unverified}
+    listed = {cid: kept[cid] for cid in kept.keys() - succession.unverified}
+    for content in sorted(plain.keys() - found.keys()):
+        error = succession.failed[content]
+        is_gone = isinstance(error, NotFoundError) or (content in succession.unverified and not isinstance(error, OUTAGES))
+        is_live = not is_late and _live(succession, content) is not None
+        if is_live or not is_gone:
+            (succession.notes if is_gone else succession.problems).append(f"{plain[content].name}: {error.message}")
+        if content not in succession.unverified and (is_live or not is_gone):
+            listed[content] = plain[content]
+        elif not is_gone:  # if the owner gives up, it is listed with the segments that its entry names
+            succession.later_listed[content] = replace(plain[content], needs=succession.later.entries[content].needs)
+    await succession.list_entries(listed)
+    _name_differences(succession, entries_in(trusted), kept | listed | succession.later_listed, tombstones_in(trusted))
+    succession.obsolete_rooms.add(succession.old.heads.key(LABEL).anchor.segment)
+    return kept
 
 
-async def _read_head(succession: Succession, if_absent: Changes) -> Changes:
-    key = succession.old.heads.key(LABEL)
-    if (record := await succession.new.heads.resolve(key.name, thorough=True)) is None:
-        return if_absent
-    root = wire.open_root(key.signer.seed, record.note)
-    return overlay([*await _read_packs(succession, [CID(each.content) for each in root.packs]), root.tail], is_complete=True)
-
-
-async def _read_point(succession: Succession, note: bytes) -> Changes:
-    return overlay(await _read_packs(succession, [CID(each[0]) for each in wire.decode_pointers(note)]), is_complete=True)
-
-
-async def _read_packs(succession: Succession, packs: Sequence[CID]) -> list[Changes]:
-    new = succession.new
-    found = await succession.inherit(packs)
-    layers = []
-    for pack in dict.fromkeys(packs):
-        if pack not in found:
-            raise succession.failed[pack]
-        sealed = await InternalPacks(new.network, new.catalog, new.storing).read(pack, (), wire.PACK_BYTES_MAX)
-        layers.append(await asyncio.to_thread(wire.open_pack, succession.old.heads.key(LABEL).signer.seed, sealed))
-        succession.obsolete.add(pack)  # only now: a forged point may name any object
-    return layers
-
-
-def note_unverified(succession: Succession, catalog: Changes) -> None:
-    """Take only names and salts from its entries. A forged date or setting would spend the heir's money."""
-    now_ms = succession.new.network.now_ms()
-    rows = _rows(catalog, wire.CONTENT_KEY)
-    for raw in _rows(catalog, wire.TOMBSTONE_KEY).values():
-        with suppress(FormatError):
-            if (removed := wire.decode_tombstone(raw)).removed_ms > (succession.since_ms or 0):
-                rows.setdefault(removed.content, wire.encode(removed.entry))
-    for key, raw in rows.items():
-        if key not in succession.entries and len(succession.unverified) < UNVERIFIED_MAX:
-            with suppress(FormatError, ValueError):
-                cid_text(CID(key))
-                said = wire.decode_entry(raw)
-                bare = Entry(said.name, said.size_bytes, said.class_name, said.kind, min(max(0, said.put_ms), now_ms))
-                references = [each._replace(put_ms=0, until_ms=0) for each in references_of(said)]
-                succession.entries[CID(key)] = with_references(replace(bare, private=said.private), references)
-                succession.unverified.add(CID(key))
-
-
-async def inherit_catalog(succession: Succession, trusted: Changes) -> None:
-    """Anchors and packs are left to the steps of their sites and stores."""
-    entries = {CID(key): wire.decode_entry(raw) for key, raw in _rows(trusted, wire.CONTENT_KEY).items()}
-    succession.entries |= entries
-    succession.unverified -= entries.keys()
-    succession.secrets = _rows(trusted, wire.SECRET_KEY)
+async def _pass_records(succession: Succession, trusted: Changes) -> None:
+    """Tombstones, keys, pins and private names. What stays erased leaves `entries`."""
     catalog = succession.new.catalog
-    tombstones = [*map(wire.decode_tombstone, _rows(trusted, wire.TOMBSTONE_KEY).values())]
-    await _pass_keys(succession, [each.private for each in (*succession.entries.values(), *(one.entry for one in tombstones))])
+    entries = succession.entries
+    erased = {} if succession.with_erased else erased_since(succession)
+    for content in erased:
+        entries.pop(content, None)
+    # A tombstone is outdated once its reference is listed again, as after a restore.
+    again = {(cid, each.key) for cid in succession.later.entries.keys() - erased for each in references_of(entries[cid])}
+    tombstones = [each for each in tombstones_in(trusted) if (each.content, reference_of(each).key) not in again]
+    tombstones += [each for some in erased.values() for each in some]
+    for each in tombstones:
+        segments = {*unpack_needs(each.entry.needs or b""), *map(SegmentID, each.erased_from)}
+        succession.removed_segments |= segments
+        if each.is_erased and succession.since_ms is not None and each.content not in succession.entries:
+            succession.left_erased.setdefault(CID(each.content), set()).update(segments)
+    succession.secrets = rows_of(trusted, wire.SECRET_KEY)
+    named = (*succession.entries.values(), *(each.entry for each in (*tombstones, *succession.later.tombstones.values())))
+    await succession.pass_keys(each.private for each in named)
     await asyncio.to_thread(catalog.deleted.add, tombstones)
     others = {key: value for key, value in trusted.items() if key.startswith((wire.PINS_KEY, wire.PRIVATE_NAME_KEY))}
-    await asyncio.to_thread(SyncState(catalog.database).adopt_rows, others)
-    posts_log = await succession.old.posts.anchor()
-    await succession.keep({cid: each for cid, each in entries.items() if _is_plain(each) and cid != posts_log})
-    succession.obsolete_rooms.add(succession.old.heads.key(LABEL).anchor.segment)
+    await asyncio.to_thread(SyncState(catalog.database).adopt_rows, others | succession.later.private_names)
+
+
+def _plain_references(succession: Succession, content: CID) -> list[Reference]:
+    """Those that no other step lists. An upload that is no longer listed was erased, and its store decides about it."""
+    now = _live(succession, content)
+    live = {each.key for each in (references_of(now) if now else ())}
+    found = []
+    for each in references_of(succession.entries[content]):
+        is_foreign = each.role == Role.ADDRESS and each.owner.startswith(ADDRESS_PREFIX)
+        if each.role == Role.UPLOAD and each.key not in live:
+            said = succession.later.entries.get(content) or succession.entries[content]
+            succession.deleted_uploads[content] = {*unpack_needs(said.needs or b"")}
+        elif not each.role.is_exclusive or each.role == Role.ANCHOR or is_foreign:
+            found.append(each)
+    return found
+
+
+def _blame_outage(succession: Succession, content: CID) -> None:
+    """An object is not gone while the segments that its last entry names cannot be read."""
+    estate = succession.estate
+    said = succession.later.entries.get(content)
+    for at in unpack_needs((said and said.needs) or b""):
+        if isinstance(estate.unread.get(at), OUTAGES) and estate.entries[at].sponsors:
+            succession.failed[content] = NotEnoughNodes(estate.unread[at].message)
+
+
+def _with_copy(succession: Succession, content: CID, entry: Entry, found: Entry) -> Entry:
+    entry = replace(entry, needs=found.needs, holders=found.holders)
+    if content in succession.unverified:
+        private = entry.private and (*entry.private[:2], min(max(0, entry.private[2]), found.size_bytes))
+        entry = replace(entry, size_bytes=found.size_bytes, class_name=found.class_name, kind=found.kind, private=private)
+    said = succession.later.entries.get(content)
+    is_its_copy = said is not None and unpack_needs(said.needs or b"").keys() == unpack_needs(found.needs or b"").keys()
+    return stored_as(entry, said) if said and is_its_copy else entry
+
+
+def _name_differences(
+    succession: Succession, before: Mapping[CID, Entry], kept: Mapping[CID, Entry], removed_before: Sequence[Tombstone]
+) -> None:
+    """Sites and stores name their own."""
+    if succession.since_ms is None:
+        return
+    now_ms = succession.new.network.now_ms()
+    removals = _removals(succession)
+    was_removed = {each.content: each for each in removed_before}
+    for content, entry in sorted({**succession.later.first, **before}.items(), key=lambda each: (each[1].name, each[0])):
+        if not any(
+            each.role in (Role.PUT, Role.ANCHOR) or each.owner.startswith(ADDRESS_PREFIX) for each in references_of(entry)
+        ):
+            continue
+        then = before.get(content)
+        now = _live(succession, content)
+        is_erased = any(each.is_erased for each in removals.get(content, ()))
+        if then and now:
+            found = [*changes_of_live(then, now, kept.get(content, then))]
+        elif content in succession.left_erased:
+            found = [(Aspect.CONTENT, f"{removed_text(removals[content])}, and stays erased")]
+        elif content not in succession.failed and content not in kept:
+            continue  # the log of posts
+        elif now is None:
+            happened = [] if then else [stored_text(entry.put_ms, entry.private is not None, now_ms)]
+            result = "it is back" if content in kept else "nodes no longer have it"
+            aspect = Aspect.VISIBILITY if is_erased and content in kept else Aspect.CONTENT
+            found = [(aspect, f"{', and '.join([*happened, removed_text(removals.get(content, ()))])}; {result}")]
+        else:
+            happened = [stored_text(entry.put_ms, entry.private is not None, now_ms)]
+            if content in was_removed:
+                happened = [f"{removed_text([was_removed[content]])}, and restored or stored again"]
+            aspect = Aspect.VISIBILITY if content in was_removed and was_removed[content].is_erased else Aspect.CONTENT
+            found = [(aspect, f"{happened[0]}; {'it is kept' if content in kept else 'nodes no longer have it'}")]
+        for aspect, text in found:
+            succession.plan.differ(aspect, entry.name, text, cid_text(content))
 
 
 async def inherit_unverified(succession: Succession) -> None:
     """List what only a later state names. Call it last, so that no forged entry takes the place of a true one."""
-    state = SyncState(succession.new.catalog.database)
-    unlisted = succession.unverified - (await asyncio.to_thread(state.entries, succession.unverified)).keys()
-    unlisted -= {
-        *succession.obsolete,
-        *(each.content for each in await asyncio.to_thread(succession.new.catalog.deleted.since)),
-    }
-    named = {cid: [each for each in references_of(succession.entries[cid]) if not each.role.is_exclusive] for cid in unlisted}
+    estate = succession.estate
     entries = {}
-    for content, found in (await succession.inherit(sorted(cid for cid in named if named[cid]))).items():
-        if not succession.obsolete_rooms.isdisjoint(unpack_needs(found.needs or b"")):
-            continue
-        said = succession.entries[content]
-        private = said.private and (*said.private[:2], min(max(0, said.private[2]), found.size_bytes))
-        entries[content] = with_references(replace(found, put_ms=said.put_ms, private=private), named[content])
-    await asyncio.to_thread(state.adopt, entries)
-    _note_later(succession, [f"{each.name[:80]} ({cid_text(content)})" for content, each in entries.items()])
-
-
-async def inherit_posts(succession: Succession) -> None:
-    """Pack the old key's log of posts, as the heir."""
-    succession.obsolete_rooms.add(succession.old.posts.log.key.anchor.segment)
-    async with distrusting(succession, POSTS_LOG):
-        await _pack_posts(succession, await _read_posts(succession))
-
-
-async def empty_posts(succession: Succession) -> None:
-    """Pack what other homes have posted until the old log was released. Then empty it, or it would serve erased posts."""
-    records = await _read_posts(succession)
-    await _pack_posts(succession, records)
-    await succession.new.catalog_sync.sync(with_point=True)
-    log = succession.old.posts.log
-    contents = [each.content for each in log.posts_in(records)]
-    listed = await asyncio.to_thread(succession.new.catalog.contents_of, contents)
-    if records and len(listed) == len(contents) and not succession.problems:  # truncating has no notice period
-        with suppress(DDSError):  # it ends with its notice anyway
-            await log.drop(records)
-
-
-async def _read_posts(succession: Succession) -> list[Logged]:
-    log = succession.old.posts.log
-    try:
-        if succession.since_ms is None and await log.logs.extent(log.key) is not None:
-            await log.close()
-            await log.open()  # this fences the other homes
-        found = await read_what_is_left(succession.old, log.key)
-    except NotEnoughNodes as error:
-        succession.problems.append(f"{POSTS_LOG}: {error.message}")
-        return await log.logs.glimpse(log.key) if succession.gives_up else []
-    if found is None:
-        return await log.logs.glimpse_lapsed(log.key)
-    if found.gaps:
-        report = succession.problems if found.silent else succession.notes
-        report.append(f"{POSTS_LOG} lacks {counted(sum(map(len, found.gaps)), 'record')}")
-    return found.records
-
-
-async def _pack_posts(succession: Succession, records: Sequence[Logged]) -> None:
-    posts = succession.old.posts.log.posts_in(records)
-    await _pass_keys(succession, [each.entry.private for each in posts])
-    anchor_ms = await succession.old.posts.term.ends_ms()
-    if succession.since_ms is None:  # the anchor may have been released already
-        anchor_ms = max([anchor_ms, *(each.entry.ends_ms for each in posts)])
-    else:  # a forged record must not rename or extend a true object
-        posts = await asyncio.to_thread(lambda: [each for each in posts if not succession.new.catalog.content(each.content)])
-    try:
-        refused = await succession.new.posts.inherit(posts, anchor_ms)
-    except (UnavailableError, OverLimit) as error:  # the log has their only copies, so it must stay
-        succession.problems.append(f"{POSTS_LOG}: {error.message}")
-        return
-    succession.problems += [f"{each.entry.name[:80]}: nodes withhold or refuse it" for each in refused]
-    if succession.since_ms is not None:
-        _note_later(succession, [f"{each.entry.name[:80]} ({cid_text(each.content)})" for each in posts])
+    for content, entry in succession.later_listed.items():
+        needs = unpack_needs(entry.needs or b"").keys()
+        if content not in succession.obsolete and succession.obsolete_rooms.isdisjoint(needs):
+            entries[content] = entry
+        if content not in succession.inherited:
+            await succession.move(needs & (estate.early | estate.late.keys()))
+    await succession.list_entries(entries)
+    # These are claims about the time before the theft. They come last too, or one could hide a site or a version.
+    catalog = succession.new.catalog
+    removals = [each for each in succession.later.tombstones.values() if not each.is_erased or not succession.with_erased]
+    removals = await asyncio.to_thread(lambda: [each for each in removals if not catalog.references(CID(each.content))])
+    await succession.move({at for each in removals for at in unpack_needs(each.entry.needs or b"")}, take_back=False)
+    await asyncio.to_thread(catalog.deleted.add, removals)
 
 
 async def inherit_unlisted(succession: Succession) -> None:
@@ -235,29 +219,35 @@ async def inherit_unlisted(succession: Succession) -> None:
     estate = succession.estate
     await estate.read_history()
     own = {at for at, epoch in estate.first_epochs.items() if epoch <= estate.since_epoch}
-    since = estate.since
-    for each in await asyncio.to_thread(succession.new.catalog.deleted.since):  # the owner's, in the epoch of the theft
-        since["unsponsored"] -= {*unpack_needs(each.entry.needs or b""), *each.erased_from}
-    since["unsponsored"] -= estate.given_up
+    released = estate.since["unsponsored"] - estate.given_up - succession.removed_segments
+    released = released.difference(*succession.deleted_uploads.values())
     if succession.since_ms is not None:  # a thief may have paid for these again; what the heir lists stays
         await estate.look_up(own)
         succession.obsolete_rooms |= estate.given_up | {at for at in own & estate.entries.keys() if estate.entries[at].room}
         succession.notes.append(UNLISTED_DATA)
-    await succession.move(own & since["unsponsored"])
-    await succession.move(own - since["unsponsored"], take_back=False)
-    await _revive(succession, since["refund"] | since["returned"])
-
-
-async def _revive(succession: Succession, ended: set[SegmentID]) -> None:
-    """What has expired since the theft may have lacked only the money that the thief took."""
+    await succession.move(own & released)
+    await succession.move(own - released, take_back=False)
     new = succession.new
-    due = [cid for cid, each in succession.inherited.items() if not ended.isdisjoint(unpack_needs(each.needs or b""))]
-    listed = [
-        each.cid for each in await asyncio.to_thread(new.catalog.contents_of, due) if each.cid not in succession.unverified
-    ]
+    listed = [each.cid for each in await asyncio.to_thread(new.catalog.contents_of, _expired(succession, succession.inherited))]
     reviver = Reviver(new.network, new.catalog, new.ledger())
     revived = await reviver.pay_again(await reviver.ended(listed), "", lambda offer: True)
     succession.problems += [f"{row.name}: {row.problem}" for row in revived.contents if row.problem]
+
+
+def _expired(succession: Succession, entries: Mapping[CID, Entry]) -> list[CID]:
+    """What has expired since the theft may have lacked only the money that the thief took."""
+    ended = succession.estate.since["refund"] | succession.estate.since["returned"]
+    return [cid for cid, each in entries.items() if not ended.isdisjoint(unpack_needs(each.needs or b""))]
+
+
+async def plan_revivals(succession: Succession, kept: Mapping[CID, Entry]) -> None:
+    await succession.estate.read_history()
+    entries = succession.estate.entries
+    for content in _expired(succession, kept):
+        entry = kept[content]
+        if not all(entries[at].sponsors for at in unpack_needs(entry.needs or b"")):
+            succession.plan.differ(Aspect.DATE, entry.name, "has expired; it is paid again", cid_text(content))
+            await succession.plan.add_cost(succession.new, entry.size_bytes, max(entry.ends_ms or 0, entry.promised_ms))
 
 
 async def release_obsolete(succession: Succession) -> None:
@@ -269,32 +259,17 @@ async def release_obsolete(succession: Succession) -> None:
     await Release(new.ledger(), new.network.key, new.catalog, new.network, exclusive=segments).run(segments)
 
 
-async def _pass_keys(succession: Succession, privates: Iterable[tuple[bytes, str, int] | None]) -> None:
-    keys = Keys(succession.old.network.key.seed, lambda name: succession.secrets.get(name, b""))
-    if succession.is_revocation:  # its seed also opens what no catalog has listed
-        salts = [name.removeprefix(SECRET_PREFIX) for name in succession.secrets if name.startswith(SECRET_PREFIX)]
-        passed = bequest(keys, salts, is_exposed=True)
-        passed[REVOKED_SECRETS] = succession.secrets.get(REVOKED_SECRETS, b"") + succession.old.network.key.seed
-    else:
-        # The heir's catalog may know better: a further home can follow after a revocation.
-        salts = await asyncio.to_thread(
-            lambda: [each[0] for each in privates if each and not succession.new.keys.key_of(each[0])]
-        )
-        passed = bequest(keys, salts, is_exposed=False)
-    await asyncio.to_thread(succession.new.catalog.secrets.put, passed)
+async def purge_erased(succession: Succession) -> None:
+    """An erased object's bytes must not stay because the heir has taken back something in the same segment."""
+    catalog = succession.new.catalog
 
+    def queue(content: CID, segments: Collection[SegmentID]) -> bool:
+        if catalog.references(content) or not (shared := catalog.terms.needed(segments)):
+            return False
+        catalog.removed.add(content, shared, succession.new.network.now_ms(), is_erased=True)
+        return True
 
-def _note_later(succession: Succession, names: Sequence[str]) -> None:
-    if names:
-        shown = ", ".join(sorted(names)[:NAMES_SHOWN_MAX]) + ", ..." * (len(names) > NAMES_SHOWN_MAX)
-        succession.notes.append(
-            f"kept {counted(len(names), 'object')} from after the restore point; remove what is not yours: {shown}"
-        )
-
-
-def _is_plain(entry: Entry) -> bool:
-    return any(not each.role.is_exclusive or each.role == Role.ANCHOR for each in references_of(entry))
-
-
-def _rows(catalog: Changes, kind: bytes) -> dict[bytes, bytes]:
-    return {key[1:]: value for key, value in catalog.items() if value is not None and key.startswith(kind)}
+    erased = succession.left_erased | succession.deleted_uploads
+    if await asyncio.to_thread(lambda: [cid for cid, segments in erased.items() if queue(cid, segments)]):
+        purged = await purge_due(succession.new, bytes_max=UNLIMITED_BYTES, only_erased=True)
+        succession.notes += [f"a segment still holds erased data: {each}; run: dds compact --purge" for each in purged.problems]

@@ -41,6 +41,7 @@ class Plan:
     differences: list[Difference] = field(default_factory=list)
     erased: list[str] = field(default_factory=list)  # since the chosen time; the owner chooses whether they return
     cost: int = 0  # base units, at most, for the new heads, logs, indexes and packs
+    problems: list[str] = field(default_factory=list)  # what cannot be read now
 
     def differ(self, aspect: Aspect, name: str, text: str, content: str = "") -> None:
         self.differences.append(Difference(aspect, name, text, content))

@@ -6,56 +6,48 @@ Source: docs/spec/keys.md.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
-from dds.client.keys import objects, stores
-from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.journal import Journal, is_unfinished
-from dds.client.keys.manifests import inherit_remains
-from dds.client.keys.registration import RESERVE_PART, ROOT_HEIR, current_ring, list_keys, unfinished
+from dds.client.keys.plan import Plan
+from dds.client.keys.registration import RESERVE_PART, current_ring, list_keys, unfinished
 from dds.client.keys.registration import add as add  # released here, as are the next two
 from dds.client.keys.registration import fund as fund
 from dds.client.keys.registration import register_again as register_again
+from dds.client.keys.renewal_settings import Settings, changed_settings, keep_renewing
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, secret_of
-from dds.client.keys.sites import inherit_sites
+from dds.client.keys.steps import Options as Options
+from dds.client.keys.steps import Steps
 from dds.client.keys.succession import SCRATCH, Succession, scratch_client
 from dds.client.keys.switching import switch_home
 from dds.client.objects.home_terms import all_contents
 from dds.client.payment._executor import Executor
 from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.payment._holds import locked
-from dds.client.session import open_client
-from dds.ledger.records import ACCOUNTS
+from dds.client.session import ClientSession, open_client
+from dds.ledger.notice import NOTICE_MS
+from dds.ledger.records import ACCOUNTS, PARAMS
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.runtime.dates import date_text
-from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.read_only import has_rows
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import set_aside
-from dds.storage.homes.working_key import working_key_of
-from dds.wire.catalog import Changes
+from dds.storage.homes.working_key import KeyInfo, derive_working_key, working_key_of
+from dds.wire.codec import decode, encode
 
 HEIR_BALANCE_MIN: Final = TOKEN  # base units; a thief leaves nothing
-PROBLEMS_SHOWN_MAX: Final = 5
+DEFAULTS: Final = Options()
+UNUSED_REPEAT_MS: Final = 3_600_000  # later, `--unused` replaces even a key that has stored nothing
 EARLIER_CHANGES: Final = "to undo earlier changes within their notice period, run: dds restore --at TIME --erased"
-
-
-@dataclass(frozen=True, slots=True)
-class Options:
-    budget: int | None = None  # base units that the heir keeps; the root gets the rest
-    give_up_unreachable: bool = False
-    on_step: Callable[[str], None] = lambda doing: None
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,9 +59,11 @@ class Outcome:
     root_balance: int
     notes: list[str]
     is_installed: bool = False  # the home now works with the heir
+    plan: Plan = field(default_factory=Plan)
+    is_repeated: bool = False  # an earlier command had finished it
 
 
-async def protect(home: Home, root: SigningKey, name: str, options: Options = Options()) -> Outcome:
+async def protect(home: Home, root: SigningKey, name: str, options: Options = DEFAULTS) -> Outcome:
     """Move a home from its root to a working key. Further homes of that root follow the first one, whatever `name` is."""
     name = key_name(name)
     if home.identity().public != root.public:
@@ -83,7 +77,7 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = Op
         elif ring.live(name) is not None and await Journal(network, root.public).balance() is None:
             raise InputError(f"there is a working key called {name} already", hint="choose another with --name")
         heir = secret_of(root, name, ring.next_salt(name), home.client_config())
-        outcome = await _succeed(home, network, ledger, None, heir, None, options)
+        outcome = await _succeed(home, network, ledger, ring, None, heir, None, options)
     return await _install(home, outcome)
 
 
@@ -92,7 +86,7 @@ async def revoke(
     root: SigningKey,
     name: str,
     since_ms: int | None,
-    options: Options = Options(),
+    options: Options = DEFAULTS,
 ) -> Outcome:
     """Replace a working key by its next generation. `since_ms`: from when somebody else may have used it.
     The home gets the new key if it has none, an unused one, or an earlier generation.
@@ -102,22 +96,47 @@ async def revoke(
         ring = await current_ring(home, network, ledger, name)
         account = await _to_revoke(network, ring, name)
         key = ring.keys[account]
+        config = home.client_config()
+        secret = secret_of(root, name, key.salt, config)
+        *_, former, _ = None, *ring.line_of(root.public, account)
+        began_ms = (former and await Journal(network, former).finished_ms()) or 0
         notes = []
-        if since_ms is not None:  # nobody had the key before its own succession ended
-            former = next((each for each, one in ring.keys.items() if one.heir == account), root.public)
-            has_former = former != root.public or ring.heir == account
-            began_ms = (has_former and await Journal(network, former).finished_ms()) or 0
-            if since_ms < began_ms:
+        if former in ring.keys and key.revoked_epoch < 0 and await _is_repeated(network, ledger, ring, former, since_ms):
+            notes += [_already_revoked(name, began_ms), *[EARLIER_CHANGES] * (since_ms is not None)]
+            async with scratch_client(home, "new", secret) as client:
+                await client.catalog_sync.pull(is_patient=True)
+                outcome = replace(await _outcome(ledger, root, secret, client, 0, [], Plan()), is_repeated=True)
+        else:
+            if since_ms is not None and since_ms < began_ms:  # nobody had the key before its own succession ended
                 notes.append(f"the revoked key had replaced another on {date_text(began_ms)}; {EARLIER_CHANGES}")
                 since_ms = began_ms
-        config = home.client_config()
-        heir = secret_of(root, name, ring.next_salt(name, is_heir=key.revoked_epoch < 0), config)
-        outcome = await _succeed(home, network, ledger, secret_of(root, name, key.salt, config), heir, since_ms, options)
+            heir = secret_of(root, name, ring.next_salt(name, is_heir=key.revoked_epoch < 0), config)
+            outcome = await _succeed(home, network, ledger, ring, secret, heir, since_ms, options)
         if await _has_unused_key(home, ledger):
             notes.append(f"this home's unused key is now in {await asyncio.to_thread(set_aside, home.identity_file)}")
     outcome = replace(outcome, notes=outcome.notes + notes)
     is_its_home = not home.identity_file.exists() or home.identity().public in ring.named(name)
     return await _install(home, outcome) if is_its_home else outcome
+
+
+async def _is_repeated(network: Network, ledger: LedgerClient, ring: Ring, former: bytes, since_ms: int | None) -> bool:
+    """Whether the command means the revocation that has replaced `former`, and not that of its heir."""
+    key = ring.keys[former]
+    journal = Journal(network, former)
+    ended_ms = await journal.finished_ms() or 0
+    age_ms = network.now_ms() - ended_ms
+    if since_ms is None:
+        return key.stolen_epoch < 0 and age_ms < UNUSED_REPEAT_MS and await journal.spent() == await _spent(ledger, key.heir)
+    (params,) = await ledger.find_many([(PARAMS, b"")])
+    is_same_time = key.stolen_epoch == max(0, params.epoch_of(since_ms))
+    return key.stolen_epoch >= 0 and since_ms < ended_ms and (is_same_time or age_ms < NOTICE_MS)
+
+
+def _already_revoked(name: str, ended_ms: int) -> str:
+    return (
+        f"nothing has changed, because {name} was already replaced on {date_text(ended_ms)}. If somebody else may have the new "
+        f"key too, say when that one was last safe: dds key revoke {name} --since '{date_text(ended_ms + 60_000)}'"
+    )
 
 
 async def _has_unused_key(home: Home, ledger: LedgerClient) -> bool:
@@ -145,6 +164,7 @@ async def _succeed(
     home: Home,
     network: Network,
     ledger: LedgerClient,
+    ring: Ring,
     former: BuildSecret | None,
     heir: BuildSecret,
     since_ms: int | None,
@@ -156,7 +176,6 @@ async def _succeed(
     new_key = SigningKey(heir.seed)
     account = root.public if former is None else SigningKey(former.seed).public
     journal = Journal(network, account)
-    executor = Executor(ledger, root)
     is_finished = await journal.finished_ms() is not None
     async with AsyncExitStack() as stack:
         await stack.enter_async_context(locked(home.root / f"{SCRATCH}.lock", 0, "this home is changing a key", shared=False))
@@ -166,23 +185,21 @@ async def _succeed(
         if former is None and (jobs := await asyncio.to_thread(old.catalog.jobs.resumable, network.now_ms())):
             hint = "finish it, or run: dds job abandon PATH"
             raise InputError(f"the put of {jobs[0].path} is unfinished, and another key could not resume it", hint=hint)
-        if (had := await journal.balance()) is None and former is None:
-            await journal.begin(had := await balance_of(ledger, account))
-        if not is_finished:
-            options.on_step("passing the account to the new key")
-            await executor.add_key(new_key, heir.info.name, heir.info.salt)
-            await executor.revoke_key(account, new_key.public, since_ms)
-            if had is None:  # only now, because a fee must not delay the freeze
-                await journal.begin(had := await balance_of(ledger, new_key.public))
-            if lent := await balance_of(ledger, root.public):  # a thief leaves nothing for the new heads and logs
-                await executor.transfer(new_key.public, lent)
-        money = await balance_of(ledger, new_key.public)
-        spent_before = await _spent(ledger, new_key.public)
+        money = sum([await balance_of(ledger, each) for each in {root.public, account, new_key.public}])
         unlimited = replace(heir.config, unattended_limit=max(money, heir.config.unattended_limit))
         new = await stack.enter_async_context(scratch_client(home, "new", BuildSecret("", heir.seed, unlimited, heir.info)))
-        succession = Succession(root, old, new, since_ms, options.give_up_unreachable)
+        formers = [_key_of(root, ring, each) for each in ring.line_of(root.public, account)[:-1]]
+        succession = Succession(root, old, new, since_ms, options.give_up_unreachable, former_keys=formers)
+        steps = Steps(home, succession, stack, options, is_late=is_finished)
+        if former is None and not is_finished:  # nothing is urgent, so the owner sees the quote before anything changes
+            await steps.quote_protection()
+        had = await journal.balance()
+        if not is_finished:
+            options.on_step("passing the account to the new key")
+            had = await _pass_account(succession, ledger, journal, ring, heir.info, had)
+        spent_before = await _spent(ledger, new_key.public)
         try:
-            await _run_steps(home, succession, options, is_finished=is_finished)
+            await steps.run()
         except DDSError as error:
             remedy = f"send tokens to {account_text(new_key.public)}" if isinstance(error, InsufficientBalance) else error.hint
             error.hint = f"{remedy + '; ' if remedy else ''}the old key no longer works, so repeat this command soon"
@@ -195,10 +212,46 @@ async def _succeed(
             kept = kept_by_heir(total, had or 0, cost) if options.budget is None else options.budget
             if left > kept:
                 await Executor(ledger, new_key).transfer(root.public, left - kept)
-            await journal.finish()
-        count = await asyncio.to_thread(lambda: sum(not each.role.is_exclusive for each in all_contents(new.catalog)))
-    balances = [await balance_of(ledger, each.public) for each in (new_key, root)]
-    return Outcome(heir, count, cost, balances[0], balances[1], [*dict.fromkeys(succession.problems + succession.notes)])
+            await journal.finish(spent_before + cost)
+        notes = [*dict.fromkeys(succession.problems + succession.notes)]
+        return await _outcome(ledger, root, heir, new, cost, notes, succession.plan)
+
+
+async def _pass_account(
+    succession: Succession, ledger: LedgerClient, journal: Journal, ring: Ring, heir: KeyInfo, had: int | None
+) -> int:
+    """Freeze the old key. Returns what it had when the succession began, which `had` is after an earlier attempt."""
+    account = succession.old.network.key.public
+    executor = Executor(ledger, succession.root)
+    key = ring.keys.get(account)
+    if had is None and key is None:
+        await journal.begin(had := await balance_of(ledger, account))
+    settings = decode(await journal.settings() or encode(Settings()), Settings)
+    if key is not None and key.revoked_epoch < 0 and succession.since_ms is not None:
+        settings = await changed_settings(ledger, account, key, succession.since_ms)
+        if settings != Settings():
+            with suppress(DDSError):  # it only serves a repetition, and must not prevent the freeze
+                await journal.note_settings(encode(settings))
+    await executor.add_key(succession.new.network.key, heir.name, heir.salt)
+    await executor.revoke_key(account, heir.account, succession.since_ms)
+    if had is None:  # only now, because a fee must not delay the freeze
+        await journal.begin(had := await balance_of(ledger, heir.account))
+    if lent := await balance_of(ledger, succession.root.public):  # a thief leaves nothing for the new heads and logs
+        await executor.transfer(heir.account, lent)
+    await keep_renewing(succession, settings)
+    return had
+
+
+def _key_of(root: SigningKey, ring: Ring, account: bytes) -> SigningKey:
+    return root if account == root.public else derive_working_key(root, ring.keys[account].name, ring.keys[account].salt)
+
+
+async def _outcome(
+    ledger: LedgerClient, root: SigningKey, heir: BuildSecret, new: ClientSession, cost: int, notes: list[str], plan: Plan
+) -> Outcome:
+    count = await asyncio.to_thread(lambda: sum(not each.role.is_exclusive for each in all_contents(new.catalog)))
+    balance, root_balance = [await balance_of(ledger, each.public) for each in (new.network.key, root)]
+    return Outcome(heir, count, cost, balance, root_balance, notes, plan=plan)
 
 
 async def _spent(ledger: LedgerClient, account: bytes) -> int:
@@ -210,59 +263,6 @@ def kept_by_heir(total: int, had: int, cost: int) -> int:
     """What the old key had, or something to go on with; but the root keeps enough for two more successions."""
     reserve = min(total // 2, max(total // RESERVE_PART, 2 * cost))
     return min(max(had, HEIR_BALANCE_MIN), total - reserve)
-
-
-async def _run_steps(home: Home, succession: Succession, options: Options, *, is_finished: bool) -> None:
-    """With `is_finished`, a further home of the root adds only what the old catalog on the network never had."""
-    new = succession.new
-    await new.catalog_sync.pull(is_patient=True)
-    options.on_step("taking over the objects")
-    if not is_finished:
-        await stores.stop_uploads(succession)
-    cached, pending = await asyncio.to_thread(_local_catalog, home, succession.old.network.key)
-    trusted = Changes() if is_finished else await objects.read_catalog(succession, cached)
-    if succession.since_ms is None:
-        trusted |= pending
-    else:
-        objects.note_unverified(succession, cached | pending)
-    await objects.inherit_catalog(succession, trusted)
-    if not succession.is_revocation or ROOT_HEIR in succession.secrets:
-        await asyncio.to_thread(new.catalog.secrets.put, {ROOT_HEIR: b"1"})
-    if not is_finished:
-        await objects.inherit_posts(succession)
-    options.on_step("taking over sites, buckets and uploads")
-    await inherit_sites(succession, is_finished=is_finished)
-    await stores.inherit_stores(succession, is_finished=is_finished)
-    if not succession.problems or options.give_up_unreachable:  # a repetition would not replace a forged entry by the true one
-        await objects.inherit_unverified(succession)
-    await objects.inherit_unlisted(succession)
-    await inherit_keys(new.ledger(), succession.root, succession.old.network.key.public, new.network.key, succession.since_ms)
-    await inherit_remains(succession)
-    options.on_step("storing the catalog")
-    await new.dates()  # the catalog is paid for as long as the ledger says that the objects are
-    succession.notes += (await new.catalog_sync.sync(with_point=True)).notes
-    _require_complete(succession)
-    await objects.release_obsolete(succession)
-    if succession.since_ms is None and not is_finished:
-        await objects.empty_posts(succession)
-        _require_complete(succession)
-
-
-def _require_complete(succession: Succession) -> None:
-    if succession.problems and not succession.gives_up:
-        raise UnavailableError(
-            f"not everything could be taken over: {'; '.join(succession.problems[:PROBLEMS_SHOWN_MAX])}",
-            hint="wait until more nodes are online, or pass --give-up-unreachable",
-        )
-
-
-def _local_catalog(home: Home, key: SigningKey) -> tuple[Changes, Changes]:
-    """The key's catalog as this home last read it, and the home's changes since."""
-    if not home.identity_file.exists() or home.identity().public != key.public:
-        return {}, {}
-    with Catalog(home.catalog_file) as catalog:
-        state = SyncState(catalog.database)
-        return state.synchronized(), state.pending(with_pins=True)
 
 
 async def _install(home: Home, outcome: Outcome) -> Outcome:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass, replace
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from msgspec import structs
 
-from dds.client.keys.addresses import anchor_options, builder_of, delegate, inherit_versions, last_trusted, repoint
+from dds.client.keys.addresses import anchor_options, builder_of, delegate, inherit_versions, repoint
 from dds.client.keys.build_keys import freeze, register, retire
-from dds.client.keys.objects import distrusting
+from dds.client.keys.plan import Aspect
 from dds.client.keys.site_labels import inherited_labels, label_register, registered_labels, site_of
+from dds.client.keys.site_versions import history_after_theft
 from dds.client.keys.succession import Succession
 from dds.client.payment.books import read_books
 from dds.client.replicated.heads.holders import ledger_group
@@ -20,29 +22,46 @@ from dds.client.replicated.heads.names import TTL_S
 from dds.client.sites.delegation import find_delegation
 from dds.client.sites.site_head import SiteHead, commit_head, label_of, mark_head, read_head, site_key
 from dds.client.stores.packs import anchor_ends_ms
+from dds.erasure.geometry import Geometry
+from dds.ledger.records import SEGMENTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, NotFoundError
 from dds.primitives.keys import SigningKey
-from dds.primitives.text import counted
-from dds.protocol._references import address_of
+from dds.protocol._references import ADDRESS_PREFIX, address_of
 from dds.protocol._replacement import paying
 from dds.protocol.catalog import with_references
 from dds.protocol.terms import DAY_MS, paid_until_ms
-from dds.runtime.dates import date_text
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Tombstone
+from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.site_history import History
 
 UNVERIFIED_MS_MAX: Final = 20 * 365 * DAY_MS  # how far the heir matches a date that a thief or a stranger may have bought
 
 
+async def quote_sites(succession: Succession) -> None:
+    """Each site gets a new head, which lasts as long as its address."""
+    for name, label in (await inherited_labels(succession)).items():
+        anchor = site_key(succession.new, succession.root, name, label).anchor
+        ends_ms = [await anchor_ends_ms(each.network, anchor.segment) for each in (succession.old, succession.new)]
+        stored = await succession.new.ledger().find(SEGMENTS, anchor.segment)
+        like = [Geometry(each.k, each.m) for each in (stored.stripes[:1] if stored else ())]
+        await succession.plan.add_cost(succession.new, ANCHOR_BYTES * (1 if stored else 2), max(map(max, ends_ms)), like)
+
+
 async def inherit_sites(succession: Succession, *, is_finished: bool = False) -> None:
-    """`is_finished`: a further home of the root adds the sites that only it knew."""
+    await hand_over(await prepare_sites(succession, is_finished=is_finished))
+
+
+async def prepare_sites(succession: Succession, *, is_finished: bool = False) -> list[Handover]:
+    """List the addresses and versions, which is free. `is_finished`: a further home of the root adds those only it knew."""
     new = succession.new
     labels = await inherited_labels(succession)
     trusted = {cid: each for cid, each in succession.entries.items() if cid not in succession.unverified}
-    await succession.keep({cid: each for cid, each in trusted.items() if site_of(each) not in ("", *labels)})  # others' sites
+    foreign = {cid: each for cid, each in trusted.items() if site_of(each) not in ("", *labels)}
+    await succession.keep({cid: each for cid, each in foreign.items() if not site_of(each).startswith(ADDRESS_PREFIX)})
     registered = await registered_labels(succession.root, new)
+    handovers = []
     for name, label in labels.items():
         known = await find_delegation(new, name)
         if known is not None and known.label != label:
@@ -51,45 +70,102 @@ async def inherit_sites(succession: Succession, *, is_finished: bool = False) ->
             if name not in registered:
                 await label_register(succession.root, new, len(registered)).mark(f"{name} {label}".encode())
                 registered[name] = label
-            await _inherit(succession, name, label)
+            handover = Handover(succession, name, label, SiteHead(site_key(new, succession.root, name, label), None, History()))
+            if await handover.attempt(handover.prepare):
+                handovers.append(handover)
+    return handovers
 
 
-async def _inherit(succession: Succession, name: str, label: str) -> None:
-    new = succession.new
-    address = SiteHead(site_key(new, succession.root, name, label), None, History())
-    try:
-        await _Handover(succession, name, label, address).run()
-    except InsufficientBalance:
-        raise
-    except DDSError as error:
-        succession.problems.append(f"the site {name}: {error.message}")
-        if await find_delegation(new, name) is None:  # if the user gives up, the next publication takes the address back
-            await delegate(new, name, label, address, History())
+async def hand_over(handovers: Sequence[Handover]) -> None:
+    for each in handovers:
+        await each.attempt(each.run)
 
 
 @dataclass(slots=True)
-class _Handover:
+class Handover:
     succession: Succession
     name: str
     label: str
     address: SiteHead
+    _removal: Tombstone | None = None
+    _builder: SigningKey | None = None
+    _history: History = field(default_factory=History)  # for the heir's head
+    _ttl_s: int = TTL_S
+
+    async def attempt(self, step: Callable[[], Awaitable[None]]) -> bool:
+        new = self.succession.new
+        try:
+            await step()
+        except InsufficientBalance:
+            raise
+        except DDSError as error:
+            self.succession.problems.append(f"the site {self.name}: {error.message}")
+            if (
+                await find_delegation(new, self.name) is None
+            ):  # if the user gives up, the next publication takes the address back
+                await delegate(new, self.name, self.label, SiteHead(self.address.key, None, History()), History())
+            return False
+        return True
+
+    async def prepare(self) -> None:
+        """A build key ends with a revocation, because the revoked key could sign for its head."""
+        succession = self.succession
+        new = succession.new
+        self._removal = await self._list_address()
+        self.address = await read_head(new, self.address.key)
+        self._builder = builder = builder_of(succession.root, self.name, self.address.history)
+        if builder is not None and not succession.is_revocation:
+            return
+        is_frozen = builder is not None and await freeze(new, succession.root, self.name, self.address.history.build_salt)
+        is_listed = await self._is_listed()
+
+        async def inherit(history: History) -> None:
+            if builder is not None:
+                await retire(succession, self.name, builder, history if is_frozen else History())
+            await inherit_versions(succession, self.name, history)
+
+        head = await read_head(new, self._head(new.network.key))
+        old = succession.old.network.key
+        former = self._head(old) if builder is None else self._built_head(builder)
+        if head.record is None and succession.since_ms is not None:
+            writers = [old, *filter(None, [builder])]
+            found = await history_after_theft(
+                succession, self.name, self.address, former, writers, inherit if is_listed else None
+            )
+        else:
+            head = head if head.record else await read_head(new, former)
+            found = head.history, head.ttl_s
+            if is_listed:
+                await inherit(head.history)
+        self._history = structs.replace(found[0], parent=self.address.key.name, build_salt=b"")
+        self._ttl_s = found[1]
+        if builder is not None:
+            succession.notes.append(f"the build key of {self.name} is revoked too; for a new one: dds site key {self.name}")
+        if is_listed and found[0].versions and not await self._is_listed(CID(found[0].versions[0].content)):
+            succession.notes.append(f"the live version of {self.name} could not be taken over; publish it again")
+        anchor = self.address.key.anchor.content
+        was_listed = succession.since_ms is not None and anchor in succession.entries
+        if was_listed and is_listed and succession.later.live(anchor, new.network.now_ms()) is None:
+            succession.plan.differ(Aspect.VISIBILITY, f"the site {self.name}", "was removed; it is online again")
+
+    async def _is_listed(self, content: CID | None = None) -> bool:
+        catalog = self.succession.new.catalog
+        return await asyncio.to_thread(catalog.content, content or self.address.key.anchor.content) is not None
 
     async def run(self) -> None:
         succession = self.succession
         new = succession.new
-        removal = await self._list_address()
-        self.address = await read_head(new, self.address.key)
-        builder = builder_of(succession.root, self.name, self.address.history)
-        history = self.address.history
+        history = self._history
         built = None
-        if builder is not None and not succession.is_revocation:
-            built = self._built_head(builder)
+        if self._builder is not None and not succession.is_revocation:
+            history = self.address.history
+            built = self._built_head(self._builder)
             await register(new.ledger(), succession.root, self.name, history.build_salt)
             # A revocation reads none of the root's points, and an older release has written none.
             await mark_head(new, await read_head(new, built))
             await succession.keep({cid: each for cid, each in succession.entries.items() if cid == built.anchor.content})
         else:
-            history = await self._move_history(builder, removal)
+            await self._fill_head()
         delegation = await delegate(new, self.name, self.label, self.address, history, built)
         if await ledger_group(new.ledger(), self.address.key.anchor.segment) is not None:
             await repoint(new, self.address, delegation)
@@ -122,57 +198,22 @@ class _Handover:
         found = await succession.inherit([anchor])  # it is newer than the catalog
         if point is not None and not found and not isinstance(succession.failed[anchor], NotFoundError):
             raise succession.failed[anchor]
-        await succession.keep({cid: with_references(each, [address_of(self.name)]) for cid, each in found.items()})
+        keep_term = succession.entries[anchor].keep_term if anchor in succession.entries else None
+        for entry in found.values():
+            await succession.keep(
+                {anchor: with_references(structs.replace(entry, keep_term=keep_term), [address_of(self.name)])}
+            )
         return None
 
-    async def _move_history(self, builder: SigningKey | None, removal: Tombstone | None) -> History:
-        """Fill the heir's head. A build key ends too, because the revoked key could sign for its head."""
-        succession = self.succession
-        new = succession.new
+    async def _fill_head(self) -> None:
+        new = self.succession.new
         head = await read_head(new, self._head(new.network.key))
-        is_frozen = builder is not None and await freeze(new, succession.root, self.name, self.address.history.build_salt)
-        history, ttl_s = (head.history, head.ttl_s) if head.record else await self._former_state(builder)
-        history = structs.replace(history, parent=self.address.key.name, build_salt=b"")
-        if builder is not None:
-            await retire(succession, self.name, builder, history if is_frozen and removal is None else History())
-            succession.notes.append(f"the build key of {self.name} is revoked too; for a new one: dds site key {self.name}")
-        is_listed = await asyncio.to_thread(new.catalog.content, self.address.key.anchor.content) is not None
-        if is_listed:
-            await inherit_versions(succession, self.name, history)
-            if history.versions and await asyncio.to_thread(new.catalog.content, CID(history.versions[0].content)) is None:
-                succession.notes.append(f"the live version of {self.name} could not be taken over; publish it again")
-        if history.versions and (is_listed or self.address.record is not None):
+        is_listed = await self._is_listed()
+        if self._history.versions and (is_listed or self.address.record is not None):
             await self._store_head(head.key, is_listed=is_listed)
-            await commit_head(new, head, history, ttl_s)
-        if removal is not None:
-            await asyncio.to_thread(self._remove_with, removal, head.key)
-        return history
-
-    async def _former_state(self, builder: SigningKey | None) -> tuple[History, int]:
-        """The history and its TTL."""
-        succession = self.succession
-        new = succession.new
-        old = succession.old.network.key
-        key = self._head(old) if builder is None else self._built_head(builder)
-        if succession.since_ms is None:
-            head = await read_head(new, key)
-            return head.history, head.ttl_s
-        point, later = await last_trusted(new, self.address, key, [old, *filter(None, [builder])], succession.since_ms)
-        if point is None:
-            history = History()
-            for first in later[0].history.versions[:1] if later else ():
-                async with distrusting(succession, f"the site {self.name}"):
-                    for content, found in (await succession.inherit([CID(first.content)])).items():
-                        history = history.with_version(content, found.size_bytes, new.network.now_ms())
-                        succession.notes.append(
-                            f"the site {self.name} is new, and shows its first version; check that it is yours"
-                        )
-            return history, TTL_S
-        if later and point.history.versions:
-            live = point.history.versions[0]
-            shown = f"version {live.number} of {date_text(live.published_ms)}"
-            succession.notes.append(f"the site {self.name} shows {shown}, without {counted(len(later), 'later change')}")
-        return point.history, point.ttl_s
+            await commit_head(new, head, self._history, self._ttl_s)
+        if self._removal is not None:
+            await asyncio.to_thread(self._remove_with, self._removal, head.key)
 
     async def _store_head(self, key: HeadKey, *, is_listed: bool) -> None:
         """Readers need both anchors, so the new one lasts as long as the address, whoever pays for that."""

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import AsyncIterator, Collection, Mapping
+from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -22,10 +22,12 @@ from dds.client.keys.plan import Plan
 from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment._executor import Executor
 from dds.client.session import ClientSession, open_client
+from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
+from dds.protocol.inheriting import Later, joined
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
@@ -67,6 +69,12 @@ class Succession:
     problems: list[str] = field(default_factory=list)  # while there are any, the succession is unfinished
     plan: Plan = field(default_factory=Plan)
     with_erased: bool = True  # what was erased after `since_ms` returns; final once the plan is confirmed
+    former_keys: Sequence[SigningKey] = ()  # those that the old key has succeeded, including the root
+    later: Later = field(default_factory=Later)
+    later_listed: dict[CID, Entry] = field(default_factory=dict)  # the unverified objects that were found
+    left_erased: dict[CID, set[SegmentID]] = field(default_factory=dict)  # no step may inherit these
+    deleted_uploads: dict[CID, set[SegmentID]] = field(default_factory=dict)  # only their store may
+    removed_segments: set[SegmentID] = field(default_factory=set)  # of what stays removed
     estate: Estate = field(init=False)
 
     def __post_init__(self) -> None:
@@ -92,7 +100,9 @@ class Succession:
 
     async def inherit(self, contents: Collection[CID]) -> dict[CID, Entry]:
         """Make objects the heir's, without listing them. Their entries are named by ContentID. The others are in `failed`."""
-        await inherit_objects(self, [each for each in dict.fromkeys(contents) if each not in self.inherited])
+        self.failed |= {each: NotFoundError("it was erased") for each in contents if each in self.left_erased}
+        wanted = [each for each in dict.fromkeys(contents) if each not in self.inherited and each not in self.left_erased]
+        await inherit_objects(self, wanted)
         return {each: self.inherited[each] for each in contents if each in self.inherited}
 
     async def keep(self, entries: Mapping[CID, Entry]) -> None:
@@ -106,4 +116,32 @@ class Succession:
                 listed[content] = entry
                 error = self.failed[content]
                 (self.notes if isinstance(error, NotFoundError) else self.problems).append(f"{entry.name}: {error.message}")
-        await asyncio.to_thread(SyncState(self.new.catalog.database).adopt, listed)
+        await self.list_entries(listed)
+
+    async def list_entries(self, entries: Mapping[CID, Entry]) -> None:
+        """Add entries to the heir's catalog. An object that it has already gets their names and renewal marks."""
+        state = SyncState(self.new.catalog.database)
+
+        def write() -> None:
+            own = state.entries(entries)
+            state.relist({cid: both for cid, each in own.items() if (both := joined(each, entries[cid])) != each})
+            state.adopt(entries)
+
+        await asyncio.to_thread(write)
+
+    async def pass_keys(self, privates: Iterable[tuple[bytes, str, int] | None]) -> None:
+        """Give the heir the keys of these private objects. They are derived, so they need no readable restore point."""
+        old = self.old.network.key
+        salts = {each[0] for each in privates if each}
+        if self.is_revocation:
+            salts |= {name.removeprefix(SECRET_PREFIX) for name in self.secrets if name.startswith(SECRET_PREFIX)}
+        else:  # the heir's catalog may know better: a further home can follow after a revocation
+            salts = await asyncio.to_thread(lambda: {each for each in salts if not self.new.keys.key_of(each)})
+        passed = dict[bytes, bytes]()
+        if self.is_revocation:  # their seeds also open what no catalog has listed
+            passed[REVOKED_SECRETS] = b"".join(
+                each.seed for each in (*self.former_keys, old) if each.public != self.root.public
+            )
+        if not self.is_revocation or any(each.public == self.root.public for each in self.former_keys):
+            passed |= bequest(Keys(self.root.seed), salts, is_exposed=self.is_revocation)
+        await asyncio.to_thread(self.new.catalog.secrets.put, passed)

@@ -66,6 +66,8 @@ from dds.wire.ledger import (
     RevokeKey,
     SealStripes,
     SegmentEntry,
+    SetContract,
+    SetRenewing,
     Transfer,
     Unsponsor,
     WithdrawEscrow,
@@ -315,6 +317,13 @@ class Executor:
     async def revoke_key(self, account: bytes, heir: bytes, since_ms: int | None = None, *, passes_budget: bool = True) -> None:
         """The heir gets the account's settings as they were at `since_ms`."""
         await self.ledger.submit(self.key, RevokeKey(account, heir, built_in_contracts(), since_ms, passes_budget))
+
+    async def loosen_contract(self, name: bytes, contract: Contract, price_max: int, *, renews: bool) -> None:
+        """Raise its price limit and turn its renewal on, where it does not allow as much."""
+        if price_max > contract.price_max:
+            await self.ledger.submit(self.key, SetContract(name, contract.term_epochs, price_max))
+        if renews and not contract.renews:
+            await self.ledger.submit(self.key, SetRenewing(name, True))
 
     async def restore_encodings(
         self, account: bytes, since_ms: int, epoch: int, entries: Collection[SegmentEntry]

@@ -3,27 +3,32 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.asking import GiveUpOption
+from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_session import YesOption, confirm
 from dds.apps.cli.common.ledger_text import epoch_date, table
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
-from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.apps.cli.common.session import Session, command_hint, printable, run_async
 from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text
 from dds.primitives.money import parse_tokens, short_tokens
 from dds.primitives.text import counted
+from dds.storage.disk.fileops import write_atomic
 
 if TYPE_CHECKING:
+    from dds.client.keys.plan import Plan
     from dds.client.keys.procedure import Options, Outcome
 
+DIFFERENCES_SHOWN_MAX: Final = 50
+DIFFERENCES_FILE: Final = "differences.txt"  # in the home
 NameArgument = Annotated[str, typer.Argument(metavar="NAME", help="The working key, such as laptop or server.")]
 KeptOption = Annotated[
     str | None,
@@ -61,8 +66,8 @@ def protect(
     if backup.resolve().is_relative_to(home.root.resolve()):
         raise InputError(f"{backup} is inside the home, and would be lost with it", hint="move it elsewhere")
     root = root_key(session, backup, passphrase_file)
-    confirm(session, f"Remove the root key from this home? Only {backup} and its passphrase will bring it back.", yes=yes)
-    _succeed(session, lambda options: procedure.protect(home, root, name, options), budget, give_up_unreachable)
+    asking = _Asking(session, f"Remove the root key from this home? Only {backup} and its passphrase will bring it back.", yes)
+    _succeed(asking, lambda options: procedure.protect(home, root, name, options), budget, give_up_unreachable)
     sync_further_keys(session)
     session.say(f"keep copies of {backup} away from this machine, and delete older copies of {home.identity_file.name}")
 
@@ -79,6 +84,12 @@ def revoke(
     unused: Annotated[
         bool, typer.Option("--unused", help="Nobody else has used the key: keep everything as it is now.")
     ] = False,
+    erased: Annotated[
+        bool | None,
+        typer.Option(
+            "--erased/--no-erased", help="Whether what was erased since then comes back. [default: ask; with --yes, it does]"
+        ),
+    ] = None,
     backup: BackupOption = None,
     budget: KeptOption = None,
     give_up_unreachable: GiveUpOption = False,
@@ -87,8 +98,9 @@ def revoke(
 ) -> None:
     """Revoke a working key, and restore all that it had under a new one.
 
-    Undoes what a thief has done within the notice period, 14 days by default. The new key has the same name. A new home gets it
-    at once, as does one that had the old key.
+    Freezes the key at once, and then shows a plan with a quote. It keeps all that is stored now, and brings back what was
+    removed since the given time, within the notice period of 14 days by default. The new key has the same name. A new home gets
+    it at once, as does one that had the old key.
     """
     from dds.apps.cli.content.site import take_back
     from dds.client.keys import procedure
@@ -103,42 +115,90 @@ def revoke(
     since_ms = None if since is None else parse_moment(since, wall_clock_ms())
     root = root_key(session, backup, passphrase_file)
     home = session.open_home()
-    undoing = "" if since_ms is None else f", and undo its changes since the last restore point before {date_text(since_ms)}"
+    undoing = "" if since_ms is None else f", and compare all that it has with {date_text(since_ms)}"
     confirm(session, f"Revoke {name} on all machines{undoing}?", yes=yes)
     if run_async(is_build_key(home, root, name), verbose=session.verbose):
         take_back(session, name, root, since_ms, discard=False, yes=yes)
         return
-    done = _succeed(session, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
+    asking = _Asking(session, "Give the new key all this?", yes, erased, is_frozen=True)
+    done = _succeed(asking, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
     sync_further_keys(session, root)
     if not done.is_installed:
         command = f"dds key restore FILE --name {name} --home DIR"
         session.say(f"this home keeps its own key; to make one with {name} and its wallets, run: {command}")
+    if done.is_repeated:
+        return
     if since_ms is not None:
         session.say("wallets and nodes keep their keys: move the tokens of any wallet that was on that machine")
     session.say("if you used 'dds tier auto', run it again")
     session.say(f"the old key is revoked; for another machine, this prints the new one: dds key add {name} --backup FILE")
 
 
-def _succeed(session: Session, run: Callable[[Options], Awaitable[Outcome]], budget: str | None, gives_up: bool) -> Outcome:
+@dataclass(slots=True)
+class _Asking:
+    session: Session
+    question: str
+    yes: bool
+    erased: bool | None = None
+    is_frozen: bool = False  # a no then leaves something to do
+    shown: int = 0  # differences
+
+    def with_erased(self, names: Sequence[str]) -> bool:
+        some = ", ".join(names[:DIFFERENCES_SHOWN_MAX]) + ", ..." * (len(names) > DIFFERENCES_SHOWN_MAX)
+        self.session.say(printable(f"erased since then: {some}"))
+        if self.erased is None and self.yes:
+            self.session.say("a thief may have erased that, so it comes back; if you did, repeat: dds rm NAME --erase")
+        elif self.erased is None:
+            return ask_yes("Bring that back? Say no only if you erased all of it yourself.")
+        return self.erased is not False
+
+    def confirm(self, plan: Plan) -> bool:
+        self.show(plan)
+        for problem in plan.problems:
+            self.session.say(printable(f"warning: {problem}"))
+        self.session.say(f"new heads, logs and indexes cost up to {short_tokens(plan.cost, up=True)}")
+        if not self.yes and (self.session.json or not sys.stdin.isatty()):
+            raise InputError("this command moves tokens and needs confirmation", hint="pass --yes to confirm")
+        return self.yes or ask_yes(self.question, abort=not self.is_frozen)
+
+    def show(self, plan: Plan) -> None:
+        """Print the differences that are new. A long list goes into a file."""
+        lines = [printable(f"{each.aspect}: {each.name} {each.text}") for each in plan.differences]
+        for line in lines[self.shown :][:DIFFERENCES_SHOWN_MAX]:
+            self.session.say(line)
+        if (more := len(lines) - self.shown - DIFFERENCES_SHOWN_MAX) > 0:
+            path = self.session.open_home().root / DIFFERENCES_FILE
+            write_atomic(path, "".join(f"{each}\n" for each in lines).encode())
+            self.session.say(f"and {more:,} more; {path} lists all")
+        self.shown = len(lines)
+
+
+def _succeed(asking: _Asking, run: Callable[[Options], Awaitable[Outcome]], budget: str | None, gives_up: bool) -> Outcome:
     from dds.client.keys.procedure import Options
 
+    session = asking.session
+
     async def work() -> Outcome:
-        return await run(Options(None if budget is None else parse_tokens(budget), gives_up, session.say))
+        kept = None if budget is None else parse_tokens(budget)
+        return await run(Options(kept, gives_up, session.say, asking.confirm, asking.with_erased))
 
     with exits.resumable(True):
         done = run_async(work(), verbose=session.verbose)
     info = done.secret.info
     assert info is not None
-    shown = ("objects", "cost", "balance", "root_balance", "notes", "is_installed")
+    asking.show(done.plan)
+    shown = ("objects", "cost", "balance", "root_balance", "notes", "is_installed", "is_repeated")
+    planned = {"quote": done.plan.cost, "differences": done.plan.differences, "erased": done.plan.erased}
     lines = [
         f"{'this home now has' if done.is_installed else 'there is a new'} working key {info.name}, "
         f"with {counted(done.objects, 'object')} and {short_tokens(done.balance)}",
         f"its account is {account_text(info.account)}",
         f"this cost {short_tokens(done.cost, up=True)}; the root keeps {short_tokens(done.root_balance)} for a revocation",
     ]
-    session.result({"name": info.name, "account": info.account, **{each: getattr(done, each) for each in shown}}, lines)
+    data = {"name": info.name, "account": info.account, **{each: getattr(done, each) for each in shown}, **planned}
+    session.result(data, lines)
     for note in done.notes:
-        session.say(f"note: {note}")
+        session.say(printable(f"note: {note}"))
     return done
 
 

@@ -1,0 +1,97 @@
+"""Keeps the date of an object that was repacked or moved after the chosen time.
+
+The heir takes the earlier copy, since a thief's index may list blocks that it lacks. So that copy is extended to the later
+one's end, and the later one is released. Source: docs/spec/keys.md, "What is kept".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from dds.client.keys.plan import Aspect
+from dds.client.keys.succession import Succession
+from dds.ledger.records import PARAMS
+from dds.ledger.rent import sponsored_bytes, stripe_count
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.ids import SegmentID
+from dds.protocol._keeping import SLACK_EPOCHS
+from dds.protocol._replacement import paying
+from dds.protocol.terms import paid_until_ms
+from dds.runtime.dates import date_text
+from dds.storage.client_state.term_records import unpack_needs
+from dds.wire.catalog import Entry
+
+REFUND_FACTOR: Final = 16  # the extension may cost this many times the later copies' refund: a forged copy can be tiny
+
+
+@dataclass(slots=True)
+class LaterCopies:
+    succession: Succession
+    _segments: dict[CID, set[SegmentID]] = field(default_factory=dict)  # to release
+    _ends_ms: dict[CID, int] = field(default_factory=dict)  # to promise
+
+    async def plan(self, kept: Mapping[CID, Entry]) -> None:
+        """`kept`: the inherited objects, with their segments."""
+        succession = self.succession
+        estate = succession.estate
+        said = {cid: unpack_needs(succession.later.entries[cid].needs or b"") for cid in kept.keys() & succession.later.entries}
+        said = {cid: each for cid, each in said.items() if each.keys() - unpack_needs(kept[cid].needs or b"").keys()}
+        await estate.read_history()
+        await estate.look_up(at for each in said.values() for at in each)
+        (params,) = await succession.new.ledger().find_many([(PARAMS, b"")])
+        wanted = dict[SegmentID, int]()  # the end of each earlier segment that must be extended
+        for content, later in said.items():
+            if not all(paying(estate.entries.get(at)) for at in later):
+                continue
+            self._segments[content] = later.keys() & estate.late.keys()
+            end = min(map(self._end, later))
+            for at in unpack_needs(kept[content].needs or b""):
+                if self._end(at) + SLACK_EPOCHS < end:
+                    wanted[at] = max(end, wanted.get(at, 0))
+                    self._ends_ms[content] = paid_until_ms(params, end)
+        epoch = params.epoch_of(succession.new.network.now_ms())
+        cost = sum(self._bytes(at) * (end - max(epoch, self._end(at))) for at, end in wanted.items())
+        refund = sum(self._bytes(at) * (self._end(at) - epoch) for at in set[SegmentID]().union(*self._segments.values()))
+        if cost > REFUND_FACTOR * refund:
+            self._leave(kept)
+            return
+        sizes = Counter[int]()
+        for at, end in wanted.items():
+            shape = estate.entries[at].stripes[0]
+            sizes[end] += self._bytes(at) * shape.k // (shape.k + shape.m)
+        for end, size_bytes in sizes.items():
+            await succession.plan.add_cost(succession.new, size_bytes, paid_until_ms(params, end))
+
+    def _leave(self, kept: Mapping[CID, Entry]) -> None:
+        for content, end_ms in self._ends_ms.items():
+            text = f"a later copy is paid until {date_text(end_ms)}, but the kept one is not; extend it with 'dds renew'"
+            self.succession.plan.differ(Aspect.DATE, kept[content].name, text, cid_text(content))
+            del self._segments[content]
+        self._ends_ms.clear()
+
+    def _end(self, at: SegmentID) -> int:
+        return max((each.prepaid_end for each in self.succession.estate.entries[at].sponsors), default=0)
+
+    def _bytes(self, at: SegmentID) -> int:
+        stripes = self.succession.estate.entries[at].stripes
+        return sponsored_bytes(stripes, (1 << stripe_count(stripes)) - 1)
+
+    async def run(self) -> None:
+        """Call it once all is listed. The next synchronization pays, and releases a later copy only after that."""
+        succession = self.succession
+        keeping = succession.new.catalog.keeping
+        await succession.move({at for each in self._segments.values() for at in each}, take_back=False)
+
+        def record() -> None:
+            for content, segments in self._segments.items():
+                if content in self._ends_ms:
+                    keeping.promise(content, self._ends_ms[content])
+                    keeping.doubt(content)
+                if not succession.problems:  # otherwise something that is not listed yet may need them
+                    keeping.queue(segments, content)
+
+        await asyncio.to_thread(succession.new.catalog.database.batch, "recording later copies", record)

@@ -1,0 +1,63 @@
+"""Names the ledger's settings that a revocation sets back, and keeps those that renew more.
+
+Source: docs/spec/keys.md, "What is kept".
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dds.client.keys.plan import Aspect
+from dds.client.keys.succession import Succession
+from dds.client.payment._executor import Executor
+from dds.client.payment.books import find_all
+from dds.client.payment.renewal_budget import budget_limit, limit_text, set_budget
+from dds.ledger.key_records import WorkingKey
+from dds.ledger.records import CONTRACTS, NOTICES, RENEWAL_BUDGETS, contract_id
+from dds.ledger_client.client import LedgerClient
+from dds.wire.codec import Message
+
+CONTRACTS_MAX: Final = 16  # that fit in a restore point
+
+
+class Terms(Message, frozen=True):
+    class_name: str
+    term_epochs: int
+    price_max: int
+    renews: bool
+
+
+class Settings(Message, frozen=True):
+    """Those that a key has changed since the chosen time, as they were before its revocation."""
+
+    limit: int | None = None
+    contracts: tuple[Terms, ...] = ()
+    has_notice: bool = False
+
+
+async def changed_settings(ledger: LedgerClient, account: bytes, key: WorkingKey, since_ms: int) -> Settings:
+    changed = [*dict.fromkeys(each.entry for each in key.changes if each.time_ms >= since_ms)]
+    budget = await ledger.find(RENEWAL_BUDGETS, account) if RENEWAL_BUDGETS.key(account) in changed else None
+    names = [each[1:] for each in changed if each[:1] == CONTRACTS.prefix][:CONTRACTS_MAX]
+    found = filter(None, await find_all(ledger, CONTRACTS, names))
+    terms = tuple(Terms(each.class_name, each.term_epochs, each.price_max, each.renews) for each in found)
+    return Settings(None if budget is None else budget.limit, terms, NOTICES.key(account) in changed)
+
+
+async def keep_renewing(succession: Succession, last: Settings) -> None:
+    """Whoever has turned renewal on or raised a limit, setting that back could let objects expire. It costs nothing now."""
+    ledger = succession.new.ledger()
+    key = succession.new.network.key
+    plan = succession.plan
+    if last.limit is not None:
+        limit = max(last.limit, await budget_limit(ledger, key) or 0)
+        await set_budget(ledger, key, limit)
+        plan.differ(Aspect.SETTING, "automatic renewal", f"was changed; it is {f'on, {limit_text(limit)}' if limit else 'off'}")
+    names = [contract_id(key.public, each.class_name) for each in last.contracts]
+    for name, terms, contract in zip(names, last.contracts, await find_all(ledger, CONTRACTS, names), strict=True):
+        if contract is not None and terms != Terms(terms.class_name, contract.term_epochs, contract.price_max, contract.renews):
+            await Executor(ledger, key).loosen_contract(name, contract, terms.price_max, renews=terms.renews)
+            text = "was changed; it has its earlier term, and the higher price limit; see: dds contract list"
+            plan.differ(Aspect.SETTING, f"the contract {terms.class_name}", text)
+    if last.has_notice:
+        plan.differ(Aspect.SETTING, "the notice period", "was changed, and is set back; see: dds wallet notice")

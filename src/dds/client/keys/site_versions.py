@@ -1,0 +1,95 @@
+"""Finds the versions that a site keeps after a theft, and names what differs. Source: docs/spec/keys.md, "Sites"."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from typing import Final
+
+from msgspec.structs import replace
+
+from dds.client.keys.addresses import last_trusted
+from dds.client.keys.plan import Aspect
+from dds.client.keys.succession import Succession
+from dds.client.replicated.heads.keys import HeadKey
+from dds.client.replicated.heads.names import TTL_S
+from dds.client.sites.site_head import SiteHead, read_head
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, FormatError, NotFoundError
+from dds.primitives.keys import SigningKey
+from dds.protocol.catalog import references_of
+from dds.protocol.inheriting import kept_history
+from dds.runtime.dates import date_text
+from dds.wire.site_history import History, SitePoint, Version
+
+LATER_POINTS_MAX: Final = 1024  # of one site; the owner's come first
+
+
+async def history_after_theft(
+    succession: Succession,
+    name: str,
+    address: SiteHead,
+    head: HeadKey,
+    writers: Sequence[SigningKey],
+    inherit: Callable[[History], Awaitable[None]] | None,
+) -> tuple[History, int]:
+    """Returns the history and its TTL. `inherit` lists a history's versions; None if the site stays removed."""
+    new = succession.new
+    point, later = await last_trusted(new, address, head, writers, succession.since_ms or 0)
+    later = sorted(later[:LATER_POINTS_MAX], key=lambda each: each.sequence if len(writers) > 1 else 0)
+    then = point or SitePoint(0, TTL_S, History())
+    histories = [each.history for each in later]
+    with suppress(DDSError):  # a point has only the newest versions
+        histories.append((await read_head(new, head)).history)
+    versions = {each.content: each for history in histories for each in history.versions if _may_be_version(succession, each)}
+    for content in (each.anchor.content for each in (address.key, head)):
+        versions.pop(content, None)
+    trusted = {each.content: each for each in then.history.versions}
+    succession.unverified |= {CID(each) for each in versions.keys() - trusted.keys() - succession.entries.keys()}
+    versions |= trusted
+    stored = set(versions)
+    if inherit is not None:
+        await inherit(replace(then.history, versions=tuple(versions.values())))
+        listed = {each.cid for each in await asyncio.to_thread(new.catalog.contents_of, map(CID, versions))}
+        failed = {cid for cid, error in succession.failed.items() if not isinstance(error, NotFoundError)}
+        stored = {*listed, *(failed & trusted.keys())}
+    history = kept_history(then.history, histories, stored, new.network.now_ms())
+    if inherit is not None and later:
+        _name_differences(succession, name, then, later[-1], history)
+    return history if history.versions else then.history, then.ttl_s
+
+
+def _may_be_version(succession: Succession, version: Version) -> bool:
+    """A site would release a pack or an anchor that a forged history calls a version."""
+    content = CID(version.content)
+    try:
+        cid_text(content)
+    except (FormatError, ValueError):
+        return False
+    entry = succession.entries.get(content)
+    return content not in succession.obsolete and not any(
+        each.role.is_exclusive for each in (references_of(entry) if entry else ())
+    )
+
+
+def _name_differences(succession: Succession, name: str, then: SitePoint, now: SitePoint, kept: History) -> None:
+    plan = succession.plan
+    title = f"the site {name}"
+    if kept.versions:
+        shown = next((each for each in kept.versions if each.number == kept.versions[0].restores), kept.versions[0])
+        text = f"shows version {shown.number} of {date_text(shown.published_ms)}"
+        if not then.history.versions:
+            text = f"is new, so check that it is yours; it {text}"
+        elif then.history.versions[0].content != shown.content:
+            text += f", since nodes no longer have version {then.history.versions[0].number}"
+        last = next((each for each in kept.versions for live in now.history.versions[:1] if each.content == live.content), None)
+        if last is not None and last.content != shown.content:
+            text += (
+                f". If the version of {date_text(last.published_ms)} is yours, run: dds site rollback {name} --to {last.number}"
+            )
+        plan.differ(Aspect.CONTENT, title, text, cid_text(CID(shown.content)))
+    if then.history.versions and now.history.keep != then.history.keep:
+        plan.differ(Aspect.SETTING, title, f"had its number of versions changed to {now.history.keep}; it keeps {kept.keep}")
+    if now.ttl_s != then.ttl_s:
+        plan.differ(Aspect.SETTING, title, f"had its TTL changed to {now.ttl_s} s; it is {then.ttl_s} s again")
