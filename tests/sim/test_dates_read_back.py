@@ -68,7 +68,7 @@ async def a_key_gets_a_small_budget(world):
     backup = await back_up(it)
     before = await listed(it)
     assert not shortened(before, before, world.now_ms())
-    await it.dds(it.home, "key protect --budget 0.00002 --yes", *backup)
+    assert "dds key fund" in await say(it, "key protect --budget 0.00002 --yes", *backup)
     assert any("photo" in each.name and "key fund" in each.text for each in shortened(before, await listed(it), world.now_ms()))
     await it.dds(it.home, "key fund main 1", *backup)
     assert not shortened(before, await listed(it), world.now_ms())

@@ -133,7 +133,8 @@ async def every_manifest_is_forged(world):
     await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
     await with_client(world, thief, lambda client: manifests.attack(client, [true[0].content], Random(1)))
     for stored, before in zip((photo, album, last), true, strict=True):
-        (after,) = await served(it, stored)
+        (after,) = [each for each in await served(it, stored) if each.publisher == it.home.home.identity().public]
+        assert await served(it, stored, after.body.segments[0].holders) == [after]  # others hold only the thief's copy
         assert essence(after) == essence(before)
         assert await is_readable(world, it, stored["content"])
         assert 340 < await days(it, stored) < 365

@@ -81,7 +81,7 @@ async def _read_trusted(succession: Succession, reading: _Reading) -> tuple[int,
             succession.problems.append(f"the catalog's restore point: {error.message}")
             break
         else:
-            succession.notes.append(f"objects are compared with the restore point of {date_text(point.time_ms)}")
+            succession.notes.append(f"differences are from the objects as at the restore point of {date_text(point.time_ms)}")
             return point.time_ms, later
     return 0, later
 

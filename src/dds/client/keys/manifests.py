@@ -49,6 +49,7 @@ class Succession(Protocol):
     old: ClientSession
     new: ClientSession
     since_ms: int | None
+    gives_up: bool
     estate: Estate
     entries: dict[CID, Entry]
     unverified: set[CID]
@@ -269,8 +270,10 @@ class _Page:
         kept = {}
         for cid, keepers in found.items():
             m = min(each.n - each.k for each in self.needs[cid].values())
-            silent = sum(self._silences[node] > 0 for node in self._holders(self.manifests[cid]))
-            if are_enough(keepers, m, absent=min(silent, m // 2)):  # the keepers pass it on when those return
+            lacking = [self._silences[node] > 0 for node in self._holders(self.manifests[cid]) if node not in keepers]
+            # The keepers pass it on when silent holders return. One that refuses has lost its share, and waiting cannot help.
+            absent = min(sum(lacking), m // 2) + lacking.count(False)
+            if self.succession.gives_up or are_enough(keepers, m, absent=absent):
                 kept[cid] = keepers[: m + 1]
         return kept
 

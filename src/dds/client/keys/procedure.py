@@ -12,6 +12,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
+from dds.client.keys.dates import shortened
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.plan import Plan
 from dds.client.keys.registration import RESERVE_PART, current_ring, list_keys, unfinished
@@ -19,7 +20,7 @@ from dds.client.keys.registration import add as add  # released here, as are the
 from dds.client.keys.registration import fund as fund
 from dds.client.keys.registration import register_again as register_again
 from dds.client.keys.renewal_settings import Settings, changed_settings, keep_renewing
-from dds.client.keys.ring import Ring, as_root, balance_of, key_name, secret_of
+from dds.client.keys.ring import Ring, as_root, balance_of, key_name, paid_by, secret_of
 from dds.client.keys.steps import Options as Options
 from dds.client.keys.steps import Steps
 from dds.client.keys.succession import SCRATCH, Succession, scratch_client
@@ -126,7 +127,7 @@ async def _is_repeated(network: Network, ledger: LedgerClient, ring: Ring, forme
     ended_ms = await journal.finished_ms() or 0
     age_ms = network.now_ms() - ended_ms
     if since_ms is None:
-        return key.stolen_epoch < 0 and age_ms < UNUSED_REPEAT_MS and await journal.spent() == await _spent(ledger, key.heir)
+        return key.stolen_epoch < 0 and age_ms < UNUSED_REPEAT_MS and await journal.spent() == await paid_by(ledger, key.heir)
     (params,) = await ledger.find_many([(PARAMS, b"")])
     is_same_time = key.stolen_epoch == max(0, params.epoch_of(since_ms))
     return key.stolen_epoch >= 0 and since_ms < ended_ms and (is_same_time or age_ms < NOTICE_MS)
@@ -191,28 +192,35 @@ async def _succeed(
         formers = [_key_of(root, ring, each) for each in ring.line_of(root.public, account)[:-1]]
         succession = Succession(root, old, new, since_ms, options.give_up_unreachable, former_keys=formers)
         steps = Steps(home, succession, stack, options, is_late=is_finished)
+        dates = None
         if former is None and not is_finished:  # nothing is urgent, so the owner sees the quote before anything changes
             await steps.quote_protection()
+            dates = await old.dates()
         had = await journal.balance()
         if not is_finished:
             options.on_step("passing the account to the new key")
             had = await _pass_account(succession, ledger, journal, ring, heir.info, had)
-        spent_before = await _spent(ledger, new_key.public)
+        spent_before = await paid_by(ledger, new_key.public)
         try:
             await steps.run()
         except DDSError as error:
             remedy = f"send tokens to {account_text(new_key.public)}" if isinstance(error, InsufficientBalance) else error.hint
             error.hint = f"{remedy + '; ' if remedy else ''}the old key no longer works, so repeat this command soon"
             raise
-        await list_keys(home, network, ledger, new_key, new_key)
+        list_cost = await list_keys(home, network, ledger, new_key, new_key)
         left = await balance_of(ledger, new_key.public)
-        cost = await _spent(ledger, new_key.public) - spent_before
+        spent = await paid_by(ledger, new_key.public)
+        cost = spent - spent_before + list_cost
         if not is_finished:
             total = left + await balance_of(ledger, root.public)
             kept = kept_by_heir(total, had or 0, cost) if options.budget is None else options.budget
+            if dates is None and options.budget is not None:
+                dates = await new.dates()
             if left > kept:
                 await Executor(ledger, new_key).transfer(root.public, left - kept)
-            await journal.finish(spent_before + cost)
+            await journal.finish(spent)
+            if dates:  # the balance pays for automatic renewals
+                succession.plan.differences += shortened(dates, await new.dates(), network.now_ms())
         notes = [*dict.fromkeys(succession.problems + succession.notes)]
         return await _outcome(ledger, root, heir, new, cost, notes, succession.plan)
 
@@ -252,11 +260,6 @@ async def _outcome(
     count = await asyncio.to_thread(lambda: sum(not each.role.is_exclusive for each in all_contents(new.catalog)))
     balance, root_balance = [await balance_of(ledger, each.public) for each in (new.network.key, root)]
     return Outcome(heir, count, cost, balance, root_balance, notes, plan=plan)
-
-
-async def _spent(ledger: LedgerClient, account: bytes) -> int:
-    """All that an account has paid for storage. A difference of balances would subtract unrelated refunds."""
-    return -sum([row.event.delta async for row in ledger.all_events(account=account) if row.event.name == "paid"])
 
 
 def kept_by_heir(total: int, had: int, cost: int) -> int:

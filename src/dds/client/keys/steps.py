@@ -11,13 +11,15 @@ from contextlib import AsyncExitStack
 from dataclasses import dataclass, replace
 from typing import Final
 
-from dds.client.keys import catalogs, objects, posts, sites, stores
+from dds.client.keys import catalogs, key_list, objects, posts, sites, stores
 from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.later_copies import LaterCopies
 from dds.client.keys.manifests import inherit_remains
 from dds.client.keys.plan import Aspect, Plan
 from dds.client.keys.registration import ROOT_HEIR
 from dds.client.keys.succession import Succession
+from dds.client.replicated.heads.holders import ledger_group
+from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import ClientSession
 from dds.client.stores.catalog.packs import FORECAST_MS_MAX
 from dds.ledger.records import PARAMS
@@ -32,7 +34,7 @@ from dds.wire.catalog import CONTENT_KEY, Changes, encode
 from dds.wire.heads import ANCHOR_BYTES
 
 PROBLEMS_SHOWN_MAX: Final = 5
-CATALOG_PACKS: Final = 2  # the last posts and the list of keys are stored after the first
+CATALOG_PACKS: Final = 2  # the last posts are packed after the first
 
 
 @dataclass(frozen=True, slots=True)
@@ -162,8 +164,13 @@ class Steps:
         until_ms = max(until_ms, paid_until_ms(params, max(ends, default=0)))
         tombstones = [*await asyncio.to_thread(owner.catalog.deleted.since), *succession.later.tombstones.values()]
         size_bytes = sum(map(len, [*map(encode, succession.entries.values()), *map(encode, tombstones)]))
-        for part_bytes in (ANCHOR_BYTES, ANCHOR_BYTES, *[size_bytes] * CATALOG_PACKS):  # the second head lists the keys
+        for part_bytes in (ANCHOR_BYTES, *[size_bytes] * CATALOG_PACKS):
             await succession.plan.add_cost(new, part_bytes, until_ms)
+        if (
+            await ledger_group(new.ledger(), derive_key(succession.root, new.network.name, key_list.LABEL).anchor.segment)
+            is None
+        ):
+            await succession.plan.add_cost(new, ANCHOR_BYTES, new.network.now_ms() + key_list.KEPT_MS)
         if not self.options.confirm(replace(succession.plan, problems=[*succession.problems])):
             raise InputError("the plan was declined, and nothing was paid")
 
