@@ -145,8 +145,10 @@ async def every_manifest_is_forged(world):
         return [await each.have(cid_of(b"new"), {key}) for each in lists for key in keys]
 
     assert await with_client(world, world.founder, is_listed) == [True, False, True, False]
+    (own,) = [each for each in await served(it, photo) if each.publisher == it.home.home.identity().public]
     await me.rm("photo", "--erase")
-    assert not await served(it, photo)
+    assert not await served(it, photo, own.body.segments[0].holders)
+    assert not await is_readable(world, it, photo["content"])
 
 
 def essence(manifest):
