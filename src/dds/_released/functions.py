@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
 from dds.api import shutdown
 from dds.client.discovery.resolver import Found
 from dds.client.maintenance.tiering import manifests
+from dds.client.objects.renewal import RenewalOffer, RenewalResult
+from dds.client.objects.revival import Confirm, Renew, Reviver
 from dds.content import names, redirect_rules
 from dds.content.block import child_refs
 from dds.content.dagpb import PBLink
@@ -22,7 +24,7 @@ from dds.ledger.params import Params
 from dds.ledger.state import State
 from dds.primitives import text
 from dds.primitives.cid import CID
-from dds.primitives.errors import ConfigError
+from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import SegmentID
 from dds.protocol import group
@@ -116,3 +118,32 @@ def _of_network(state: State, network: str) -> State:
     if network != state.chain.network:
         raise ConfigError(f"the state belongs to the network {state.chain.network}, not {network}")
     return state
+
+
+async def revive_and_renew(
+    self: Reviver,
+    contents: Sequence[CID],
+    term: str,
+    confirm: Confirm,
+    renew: Renew,
+    *,
+    anchors: Mapping[CID, CID],
+    adopt: bool,
+) -> RenewalResult:
+    """Without a function that quotes, the only way to a quote is to decline it."""
+
+    async def quote(others: Sequence[CID]) -> RenewalOffer | None:
+        offers: list[RenewalOffer] = []
+
+        def decline(offer: RenewalOffer) -> bool:
+            offers.append(offer)
+            return False
+
+        try:
+            await renew(others, decline)
+        except InputError:
+            if not offers:
+                raise
+        return next(iter(offers), None)
+
+    return await self.renew(contents, term, confirm, renew, quote, anchors=anchors, adopt=adopt)

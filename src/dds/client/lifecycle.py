@@ -50,18 +50,23 @@ class Lifecycle:
     ) -> RenewalResult:
         async with using_segments(self._catalog), relying(self.network, self._catalog, self._ledger):
             with quoted(confirm) as limiting:
-                return await self._renew(contents, term, limiting, adopt=adopt, listed=listed, since_ms=since_ms or {})
+                renewal, adoption = await self._renewal(contents, term, adopt=adopt, listed=listed, since_ms=since_ms)
+                renewal.confirm = limiting
+                result = await renewal.run()
+                if adoption is not None:
+                    await adoption.end(result)
+                return result
 
-    async def _renew(
-        self,
-        contents: Sequence[CID],
-        term: str,
-        confirm: Callable[[RenewalOffer], bool],
-        *,
-        adopt: bool,
-        listed: Collection[CID],
-        since_ms: Mapping[CID, int],
-    ) -> RenewalResult:
+    async def quote_renewal(
+        self, contents: Sequence[CID], term: str, *, adopt: bool, listed: Collection[CID], since_ms: Mapping[CID, int] | None
+    ) -> RenewalOffer | None:
+        """See `Renewal.quote`."""
+        renewal, _ = await self._renewal(contents, term, adopt=adopt, listed=listed, since_ms=since_ms)
+        return await renewal.quote()
+
+    async def _renewal(
+        self, contents: Sequence[CID], term: str, *, adopt: bool, listed: Collection[CID], since_ms: Mapping[CID, int] | None
+    ) -> tuple[Renewal, Adoption | None]:
         unknown = [cid for cid in dict.fromkeys(contents) if adopt and self._catalog.content(cid) is None]
         waiting = {each.content for each in await asyncio.to_thread(held_here, self._home, unknown)}
         foreign = [cid for cid in unknown if cid not in waiting]
@@ -74,11 +79,11 @@ class Lifecycle:
         implied = [note for note in needed if note not in notes]
         found = await load_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
         others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
-        one = Renewal(ledger, self.network.key, self._catalog, found, term, confirm, since_ms=since_ms)
+        one = Renewal(ledger, self.network.key, self._catalog, found, term, since_ms=since_ms or {})
         one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
         one.sharing = await asyncio.to_thread(count_sharing, self._catalog, found.needs)
         if not others:
-            return await one.run()
+            return one, None
         adoption = Adoption(self.network, self._catalog, ledger, others)
         one.found = await adoption.beside(found)
 
@@ -88,9 +93,7 @@ class Lifecycle:
 
         one.contracts = adoption.contracts
         one.begin = begin
-        result = await one.run()
-        await adoption.end(result)
-        return result
+        return one, adoption
 
     async def recover(self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
         if self._ledger is None:

@@ -446,6 +446,12 @@ class ContentWriter(Reader):
             )
             return replace(result, contents=[*result.contents, *failed])
 
+        async def quote(wanted: Sequence[CID]) -> RenewalOffer | None:
+            """A post has no term of its own until it is packed."""
+            unpacked = {row.content for row in await self._log.pack_to_renew(wanted, self.refresh_catalog, confirm)}
+            packed = [cid for cid in wanted if cid not in unpacked]
+            return await self._own_terms().quote_renewal(packed, term, adopt=adopt, listed=listed, since_ms=since_ms)
+
         if (ledger := self._paying_ledger()) is None:
             return self._changed(await renew(contents, confirm))
         await self._look_for(contents)
@@ -453,5 +459,5 @@ class ContentWriter(Reader):
         logged = await self._log.logged(contents)
         anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}
         reviver = Reviver(self.network, self._catalog, ledger)
-        result = await reviver.renew(contents, term, confirm, renew, anchors=anchors, adopt=adopt)
+        result = await reviver.renew(contents, term, confirm, renew, quote, anchors=anchors, adopt=adopt)
         return self._changed(await self._log.after_revival(result, lambda posts, rest: renew(posts, confirm, rest)))

@@ -20,7 +20,6 @@ from dds.primitives.errors import (
     FormatError,
     InputError,
     LedgerRefused,
-    LogIncomplete,
     NotFoundError,
     UnavailableError,
     UnsupportedVersion,
@@ -59,7 +58,7 @@ class Finder:
         # Read this first, because a server in this home may be writing.
         self.reached, self._has_packs = await asyncio.to_thread(self.progress.read), bool(await self._packs.notes())
         if ask_ledger:
-            seen = await read_what_is_left(self._client, self._key, fetched)
+            seen = await self._client.logs.read_what_is_left(self._key, fetched)
         else:
             seen = None if (holders := await self._claimants()) is None else (await read_chain(holders)).salvage
         return None if seen is None else self.examine(seen)
@@ -141,13 +140,10 @@ class Finder:
         return holders if await holders.find() else None
 
 
-async def read_what_is_left(client: ClientSession, key: LogKey, fetched: Fetched | None = None) -> Salvage | None:
-    """Read the log, waiting for slow holders only if records are missing. Raises as `Logs.salvage`."""
-    try:
-        seen = await client.logs.read(key, fetched)
-    except LogIncomplete:
-        return await client.logs.salvage(key)
-    return None if seen is None else Salvage(*seen, [], 0)
+async def read_what_is_left(
+    client: ClientSession, key: LogKey, fetched: Fetched | None = None
+) -> Salvage | None:  # released name
+    return await client.logs.read_what_is_left(key, fetched)
 
 
 def read_commits(secret: bytes, records: Iterable[Logged], *, distrusts: bool = False) -> tuple[list[Commit], int]:

@@ -16,7 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dds.client.buckets.finding import read_commits, read_what_is_left
+from dds.client.buckets.finding import read_commits
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.writer import Log
 from dds.client.session import ClientSession
@@ -303,7 +303,7 @@ class Journal:
 
     async def _check_turn(self) -> None:
         """Raise Fenced if another writer has taken over. Does not open the log, which would fence that writer."""
-        seen = await read_what_is_left(self._client, self.key)
+        seen = await self._client.logs.read_what_is_left(self.key)
         if seen is not None and is_taken_over(self.root, root_of(self._secret, seen.note)):
             raise Fenced
 

@@ -3,31 +3,26 @@
 from __future__ import annotations
 
 import asyncio
-import tempfile
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import closing
-from pathlib import Path
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.client.objects.home_terms import load_terms
-from dds.client.objects.recovery import Recovering, find_revivable
+from dds.client.objects.recovery import Recovering, find_revivable, scratch_catalog
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.objects.segment_lock import using_segments
 from dds.client.session import ClientSession
 from dds.ledger.records import Course
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
-from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.protocol._keeping import SLACK_EPOCHS
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
-from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import pack_needs
-from dds.storage.disk.scratch import PREFIX
-from dds.storage.homes.home import private_directory
 from dds.wire.buckets import Pack
 
 MANIFEST_WAIT_S: Final = 30.0  # and a second for each pack
@@ -43,24 +38,14 @@ class Sponsoring:
         self.spent = 0
 
     async def quote(self, packs: Mapping[bytes, Pack]) -> set[bytes]:
-        """Uses a scratch catalog: a running server would release packs that the home lists and its index does not."""
-
-        def decline(offer: RenewalOffer) -> bool:
-            self.offer = offer
-            return False
-
-        failed: set[bytes] = set()
         if not packs:
-            return failed
-        with (
-            tempfile.TemporaryDirectory(prefix=PREFIX, dir=private_directory(self._client.home.spool_dir)) as directory,
-            closing(Catalog(Path(directory) / self._client.catalog.path.name)) as catalog,
-        ):
-            try:
-                await self._sponsor(catalog, packs, decline, failed)
-            except InputError:
-                if self.offer is None:
-                    raise
+            return set()
+        async with scratch_catalog(self._client.home.spool_dir) as catalog:
+            failed, due, until_ms = await self._find(catalog, packs)
+            if due:
+                plan = await Recovering(self._client.network, catalog, self._client.ledger(), unpaid=until_ms).plan(due)
+                self.offer = plan.offer
+                failed.update(plan.problems)
         return failed
 
     async def pay(self, packs: Mapping[bytes, Pack]) -> set[bytes]:
@@ -69,20 +54,27 @@ class Sponsoring:
                 raise UnavailableError("the restore now costs more than was quoted", hint="run it again for a new quote")
             return True
 
-        failed: set[bytes] = set()
-        async with using_segments(self._client.catalog):
-            with quoted(within_quote) as limiting:
-                await self._sponsor(self._client.catalog, packs, limiting, failed)
+        catalog = self._client.catalog
+        async with using_segments(catalog):
+            failed, due, until_ms = await self._find(catalog, packs)
+            if due:
+                with quoted(within_quote) as limiting:
+                    paying = Recovering(self._client.network, catalog, self._client.ledger(), confirm=limiting, unpaid=until_ms)
+                    result = await paying.run(due)
+                self.spent += result.rent + result.fee + result.reserve
+                failed.update(until_ms.keys() - result.ends_ms.keys())
         return failed
 
-    async def _sponsor(
-        self, catalog: Catalog, packs: Mapping[bytes, Pack], confirm: Callable[[RenewalOffer], bool], failed: set[bytes]
-    ) -> None:
+    async def _find(
+        self, catalog: Catalog, packs: Mapping[bytes, Pack]
+    ) -> tuple[set[bytes], list[ContentNote], dict[CID, int]]:
+        """List the packs in `catalog`. Returns those that are gone, and those that need a payment, with their dates."""
         network = self._client.network
+        failed: set[bytes] = set()
         entries = {CID(content): replace(pack.entry, needs=self._needs.get(content)) for content, pack in packs.items()}
         await asyncio.to_thread(SyncState(catalog.database).adopt, entries)
         if (ledger := network.configured_ledger()) is None or not packs:
-            return
+            return failed, [], {}
         notes = await asyncio.to_thread(catalog.contents_of, entries.keys())
         found = await load_terms(network, catalog, ledger, notes, MANIFEST_WAIT_S + len(packs), wanted=entries)
         books = found.books
@@ -94,10 +86,7 @@ class Sponsoring:
                 failed.add(cid)
             elif (end := _end_to_restore(books, found.needs[cid])) is not None:
                 until_ms[cid] = paid_until_ms(books.params, end)
-        if due := [note for note in notes if note.cid in until_ms]:
-            result = await Recovering(network, catalog, ledger, confirm=confirm, unpaid=until_ms).run(due)
-            self.spent += result.rent + result.fee + result.reserve
-            failed.update(until_ms.keys() - result.ends_ms.keys())
+        return failed, [note for note in notes if note.cid in until_ms], until_ms
 
 
 def _end_to_restore(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> int | None:

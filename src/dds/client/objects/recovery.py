@@ -8,10 +8,12 @@ Source: docs/spec/ledger.md, "Recovery after a rollback" and "Reviving".
 from __future__ import annotations
 
 import asyncio
+import shutil
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
+from pathlib import Path
 from typing import Final
 
 from dds.client.discovery.network import Network
@@ -65,6 +67,8 @@ from dds.protocol.terms import (
 )
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
+from dds.storage.disk.fileops import disk_errors
+from dds.storage.disk.scratch import make_scratch
 from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment
 from dds.wire.receipts import open_receipt
 
@@ -93,9 +97,21 @@ class _Lost:
     adopted: Adopted | None  # set for another publisher's object
 
 
+@dataclass(frozen=True, slots=True)
+class RecoveryPlan:
+    """What a recovery would pay for."""
+
+    offer: RenewalOffer | None  # None: nothing needs a payment, or can get one
+    problems: Mapping[CID, DDSError]  # the objects that cannot be recovered
+    _books: LedgerSnapshot
+    _notes: Sequence[ContentNote]
+    _lost: Sequence[_Lost] = ()
+    _bodies: Mapping[SegmentID, Held] = field(default_factory=dict)
+
+
 @dataclass(slots=True)
 class Recovering:
-    """One recovery. Call `run` once."""
+    """One recovery. Call `plan` or `run`, once."""
 
     network: Network
     catalog: Catalog
@@ -118,6 +134,17 @@ class Recovering:
             InputError: the term is invalid, the account has too little, or the quote was declined.
             UnavailableError: the ledger does not allow recovery now. RemoteError: it is unreachable.
         """
+        plan = await self.plan(own, foreign)
+        if plan.offer is not None:
+            if not self.confirm(plan.offer):
+                raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
+            if foreign:
+                await note_taking_back(self.network, self.catalog, self.ledger, plan._books)
+            await self._recover(plan._books, plan._lost, plan._bodies)
+        return await self._result(plan._notes, [each for each in plan._lost if each.note.cid not in self._problems])
+
+    async def plan(self, own: Sequence[ContentNote], foreign: Sequence[CID] = ()) -> RecoveryPlan:
+        """Quote it, and send nothing to the ledger. Raises as `run`."""
         found = await load_terms(self.network, self.catalog, self.ledger, own, wanted=[note.cid for note in own])
         others = {cid: await find_foreign(self.network, self.catalog, cid) for cid in foreign}
         needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
@@ -136,13 +163,9 @@ class Recovering:
         lost = [each for each in wanted if each.missing or each.note.cid in self.unpaid]
         unread = UnavailableError("its manifest is currently unavailable", hint="try again later")
         self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
-        if lost:
-            if any(each.missing.keys() - self._ended.keys() for each in lost):
-                await self._require_open(books)
-            if others:
-                await note_taking_back(self.network, self.catalog, self.ledger, books)
-            await self._recover(books, lost)
-        return await self._result(notes, [each for each in lost if each.note.cid not in self._problems])
+        if any(each.missing.keys() - self._ended.keys() for each in lost):
+            await self._require_open(books)
+        return await self._quote(books, notes, lost) if lost else RecoveryPlan(None, self._problems, books, notes)
 
     def _lost(
         self, note: ContentNote, needs: Mapping[SegmentID, Need], books: LedgerSnapshot, adopted: Adopted | None
@@ -172,7 +195,7 @@ class Recovering:
             hint = "nodes report a restore within five minutes, so try again. Otherwise, within a week: dds recover --upload"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
-    async def _recover(self, books: LedgerSnapshot, lost: Sequence[_Lost]) -> None:
+    async def _quote(self, books: LedgerSnapshot, notes: Sequence[ContentNote], lost: Sequence[_Lost]) -> RecoveryPlan:
         named = {self._contract_id(each.contract) for each in lost}
         self._stand_ins = await stand_ins(self.ledger, self.network.key.public, books, named)
         bodies = await self._bodies(books, lost)
@@ -182,7 +205,7 @@ class Recovering:
                 self._problems[each.note.cid] = UnavailableError(message, hint=f"try again later; {INSTEAD}")
         lost = [each for each in lost if each.note.cid not in self._problems]
         if not lost:
-            return
+            return RecoveryPlan(None, self._problems, books, notes)
         books = await self._with_contracts(books, lost)
         asked = wishes(
             ({at: need.stripes for at, need in each.needs.items()}, each.end_epoch, self._contract_id(each.contract))
@@ -191,11 +214,15 @@ class Recovering:
         paid = {at: self._paying(books, bodies[at], asked[at]) for each in lost for at in each.missing}
         costs = {at: self._cost(books, body, asked[at]) for at, body in paid.items()}
         renewals = _renewal_costs(books, {at: wish for at, wish in asked.items() if at not in paid})
-        await self._agree(books, lost, [(paid[at].contract, cost) for at, cost in costs.items()], renewals)
+        offer = await self._offer(books, lost, [(paid[at].contract, cost) for at, cost in costs.items()], renewals)
+        paid = {at: each._replace(cost=costs[at].total) for at, each in paid.items()}
+        return RecoveryPlan(offer, self._problems, books, notes, lost, paid)
+
+    async def _recover(self, books: LedgerSnapshot, lost: Sequence[_Lost], bodies: Mapping[SegmentID, Held]) -> None:
         for each in lost:
             if each.adopted is not None:
                 await take_over(self.network, self.catalog, each.adopted, each.contract)
-        refusals = await self._register(books, {at: each._replace(cost=costs[at].total) for at, each in paid.items()})
+        refusals = await self._register(books, bodies)
         for each in lost:
             if refusal := next((refusals[segment] for segment in each.missing if segment in refusals), None):
                 self._problems[each.note.cid] = refusal
@@ -276,14 +303,14 @@ class Recovering:
                 )
         return bodies
 
-    async def _agree(
+    async def _offer(
         self,
         books: LedgerSnapshot,
         lost: Sequence[_Lost],
         payments: Sequence[tuple[bytes, rent.Quote]],
         renewals: Sequence[rent.Quote],
-    ) -> None:
-        """Have the quote confirmed. `payments`: each with its contract."""
+    ) -> RenewalOffer:
+        """`payments`: each with its contract."""
         self._renewal_max = sum(cost.total for cost in renewals)
         deposit = self._renewal_max + self._executor.from_account(books, [(each, cost.total) for each, cost in payments])
         costs = [*(cost for _, cost in payments), *renewals]
@@ -293,9 +320,7 @@ class Recovering:
         rent_due = sum(each.rent for each in costs)
         fee = sum(each.fee for each in costs)
         reserve = sum(each.reserve for each in costs)
-        offer = RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance, shortens_others=draining(books, deposit))
-        if not self.confirm(offer):
-            raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
+        return RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance, shortens_others=draining(books, deposit))
 
     async def _register(self, books: LedgerSnapshot, bodies: Mapping[SegmentID, Held]) -> dict[SegmentID, LedgerRefused]:
         refusals = {}
@@ -347,6 +372,18 @@ def _renewal_costs(books: LedgerSnapshot, asked: Mapping[SegmentID, Wish]) -> li
         with suppress(UnavailableError):  # the renewal reports it
             costs += [step.cost] if (step := plan_segment(books, segment, wish)) else []
     return costs
+
+
+@asynccontextmanager
+async def scratch_catalog(spool_dir: Path) -> AsyncIterator[Catalog]:
+    """For the plan of a restore. The home's daemon would keep whatever its own catalog lists, and a server release it."""
+    with disk_errors("making a scratch directory"):
+        directory = await asyncio.to_thread(make_scratch, spool_dir)
+    try:
+        with await asyncio.to_thread(Catalog, directory / "catalog.sqlite") as scratch:
+            yield scratch
+    finally:
+        await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
 
 
 def accepting_up_to(amount: int, confirm: Callable[[RenewalOffer], bool]) -> Callable[[RenewalOffer], bool]:

@@ -103,7 +103,7 @@ class RenewalResult:
 
 @dataclass(slots=True)
 class Renewal:
-    """One renewal. Call `run` once.
+    """One renewal. Call `quote` or `run`, once.
 
     `found`: the current state of the objects to renew. `contracts`: the paying contract of each adopted object, opened if
     missing. `begin`: called when the quote is accepted.
@@ -136,7 +136,12 @@ class Renewal:
         async with holding(self.catalog, is_complete=True) as hold:
             return await self._run(hold)
 
-    async def _run(self, hold: Hold) -> RenewalResult:
+    async def quote(self) -> RenewalOffer | None:
+        """Return what `run` would ask for, or None if nothing needs a payment. Changes nothing, and raises as `run`."""
+        _, _, steps, offer = await self._plan()
+        return offer if steps else None
+
+    async def _plan(self) -> tuple[LedgerSnapshot, Wanted, Sequence[Step], RenewalOffer]:
         books = self.found.books
         if books is None:
             raise InputError("storage on this network is unpaid, so content has no term")
@@ -156,11 +161,19 @@ class Renewal:
         for step in steps:
             prepaid.setdefault(step.contract, {})[step.segment_id] = goal.segments[step.segment_id].end_epoch
         offer = replace(offer, shortens_others=await asyncio.to_thread(draining, books, offer.deposit, prepaid))
+        return books, goal, steps, offer
+
+    async def _run(self, hold: Hold) -> RenewalResult:
+        books, goal, steps, offer = await self._plan()
+        executor = self._executor
+        ends = goal.ends
+        refused = goal.refused
         if steps:
             if not self.confirm(offer):
                 raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
             if self.begin is not None:
                 await self.begin()
+            epochs = parse_term(self.term or TERM, books.params.epoch_ms)
             await asyncio.to_thread(self.catalog.terms.begin, ends, epochs, self.clock_ms())
             await hold.paying({step.segment_id: () for step in steps})  # a concurrent removal must not leave them paid
             await executor.pay(books, goal.segments, steps)

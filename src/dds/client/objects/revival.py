@@ -19,6 +19,7 @@ from dds.client.objects.renewal import RenewalOffer, RenewalResult, require_bala
 from dds.client.objects.segment_lock import using_segments
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
+from dds.primitives._forwarding import or_released
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.ids import SegmentID
@@ -28,6 +29,7 @@ from dds.storage.client_state.term_records import Need
 
 Confirm = Callable[[RenewalOffer], bool]
 Renew = Callable[[Sequence[CID], Confirm], Awaitable[RenewalResult]]
+Quote = Callable[[Sequence[CID]], Awaitable[RenewalOffer | None]]  # None: they need no payment
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,8 +77,17 @@ class Reviver:
         ended = await self.ended(contents, is_unasked=True)
         return await self.pay_again(ended, term, confirm)
 
+    @or_released("functions:revive_and_renew")
     async def renew(
-        self, contents: Sequence[CID], term: str, confirm: Confirm, renew: Renew, *, anchors: Mapping[CID, CID], adopt: bool
+        self,
+        contents: Sequence[CID],
+        term: str,
+        confirm: Confirm,
+        renew: Renew,
+        quote: Quote,
+        *,
+        anchors: Mapping[CID, CID],
+        adopt: bool,
     ) -> RenewalResult:
         """Revive the objects that have ended and `renew` the others, on one quote. `anchors` maps each object in a log to the
         anchor whose term it shares. Raises as `ClientSession.renew`.
@@ -92,7 +103,8 @@ class Reviver:
         if not ended and not hidden:
             return await renew(contents, confirm)
         others = [cid for cid in contents if anchors.get(cid, cid) not in ended]
-        result = await self._revive_and_renew([*ended], hidden, others, term, confirm, renew)
+        other = await quote(others) if others else None
+        result = await self._revive_and_renew([*ended], hidden, others, other, term, confirm, renew)
         rows = {row.content: row for row in result.contents}
         for post in await asyncio.to_thread(self.catalog.posts.unpacked):
             if anchors.get(post.cid) in ended and anchors[post.cid] in rows:
@@ -101,10 +113,16 @@ class Reviver:
         return replace(result, contents=[row for cid, row in rows.items() if cid not in unlisted])
 
     async def _revive_and_renew(
-        self, ended: Sequence[CID], hidden: Sequence[CID], others: Sequence[CID], term: str, confirm: Confirm, renew: Renew
+        self,
+        ended: Sequence[CID],
+        hidden: Sequence[CID],
+        others: Sequence[CID],
+        other: RenewalOffer | None,
+        term: str,
+        confirm: Confirm,
+        renew: Renew,
     ) -> RenewalResult:
-        """`hidden`: the dependencies that have ended. They are reported only if they fail."""
-        other = await _quote(renew, others)
+        """`hidden`: the dependencies that have ended. They are reported only if they fail. `other`: the quote for `others`."""
         balance = await require_balance(self.ledger, self.network.key, 0 if other is None else other.deposit)
         agreed = 0
         with quoted(confirm) as limiting:
@@ -128,23 +146,6 @@ class Reviver:
         own, foreign = [note for note in notes.values() if note], [cid for cid, note in notes.items() if note is None]
         async with using_segments(self.catalog):
             return await Recovering(self.network, self.catalog, self.ledger, term, confirm).run(own, foreign)
-
-
-async def _quote(renew: Renew, contents: Sequence[CID]) -> RenewalOffer | None:
-    """Return the quote for renewing `contents`, or None if they need no payment."""
-    offers: list[RenewalOffer] = []
-
-    def decline(offer: RenewalOffer) -> bool:
-        offers.append(offer)
-        return False
-
-    try:
-        if contents:
-            await renew(contents, decline)
-    except InputError:
-        if not offers:
-            raise
-    return offers[0] if offers else None
 
 
 def _together(revival: RenewalOffer, other: RenewalOffer, balance: int) -> RenewalOffer:

@@ -7,7 +7,6 @@ or removed. The tombstones go last, so an interrupted restore can be repeated. S
 from __future__ import annotations
 
 import asyncio
-import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
@@ -22,7 +21,7 @@ from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects._settling import relying
 from dds.client.objects.erased_segments import find_erased
-from dds.client.objects.recovery import Recovering, RecoveryResult
+from dds.client.objects.recovery import Recovering, RecoveryResult, scratch_catalog
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment._executor import Executor
@@ -45,11 +44,9 @@ from dds.protocol.buckets.restoring import Selection
 from dds.protocol.restoring import restored_entry
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.uploads import STORE_NAME
-from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
-from dds.storage.disk.fileops import disk_errors
-from dds.storage.disk.scratch import make_scratch
 from dds.wire.catalog import Entry, Tombstone
 from dds.wire.site_history import History
 
@@ -162,25 +159,14 @@ class _Restoring:
         return self._outcome(offer.total, offer.shortens_others)
 
     async def _quote(self) -> RenewalOffer | None:
-        """Plan the payment in a scratch catalog: whatever the home's own lists, its daemon would keep."""
-        offers = list[RenewalOffer]()
-
-        def decline(offer: RenewalOffer) -> bool:
-            offers.append(offer)
-            return False
-
-        with disk_errors("making a scratch directory"):
-            directory = await asyncio.to_thread(make_scratch, self.client.home.spool_dir)
-        try:
-            with await asyncio.to_thread(Catalog, directory / "catalog.sqlite") as scratch:
-                await asyncio.to_thread(lambda: SyncState(scratch.database).relist(self._entries()))
-                await self._pay(scratch, decline)
-        except InputError:
-            if not offers:
-                raise
-        finally:
-            await asyncio.to_thread(shutil.rmtree, directory, ignore_errors=True)
-        return next(iter(offers), None)
+        client = self.client
+        async with scratch_catalog(client.home.spool_dir) as scratch:
+            await asyncio.to_thread(lambda: SyncState(scratch.database).relist(self._entries()))
+            paying = Recovering(client.network, scratch, client.ledger(), self.term, unpaid={**self._ends_ms})
+            plan = await paying.plan(*await self._own_and_foreign(scratch))
+        for content, error in plan.problems.items():
+            self._fail(content, error.message)
+        return plan.offer
 
     async def run(self, confirm: Callable[[RenewalOffer], bool]) -> Restore:
         client = self.client
@@ -254,12 +240,14 @@ class _Restoring:
         catalog.removed.note_interrupted(ends, self.client.network.now_ms())
         self._has_erased_neighbours = bool(tainted)
 
-    async def _pay(self, catalog: Catalog, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
+    async def _own_and_foreign(self, catalog: Catalog) -> tuple[list[ContentNote], list[CID]]:
         own = await asyncio.to_thread(catalog.contents_of, self._ends_ms)
-        foreign = sorted(self._ends_ms.keys() - {note.cid for note in own})
-        term = "" if catalog is self.client.catalog else self.term  # the quote has fixed the dates
-        paying = Recovering(self.client.network, catalog, self.client.ledger(), term, confirm, {**self._ends_ms})
-        result = await paying.run(own, foreign)
+        return own, sorted(self._ends_ms.keys() - {note.cid for note in own})
+
+    async def _pay(self, catalog: Catalog, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
+        """Without a term, because the quote has fixed the dates."""
+        paying = Recovering(self.client.network, catalog, self.client.ledger(), "", confirm, {**self._ends_ms})
+        result = await paying.run(*await self._own_and_foreign(catalog))
         for row in result.contents:
             if row.problem is not None:
                 self._fail(row.content, row.problem)

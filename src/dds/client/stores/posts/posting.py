@@ -297,18 +297,13 @@ class Posting:
     ) -> Explanation:
         if await asyncio.to_thread(self._make, source, options, self._network.now_ms()) is None:
             return found
-        prices, offers = await self._quoter.prices(desk), list[Offer]()
-
-        def take(offer: Offer) -> bool:
-            offers.append(offer)
-            return True
-
+        prices = await self._quoter.prices(desk)
         notes = ["it goes into the append log first; its class and its own rent apply once it is packed"]
         if not await self._term.is_paid(prices.terms.until_ms):
-            if not (may_pay and await self._is_worth_paying(prices, found.packed_bytes, take)):
+            if not may_pay or (offer := await self._quote_with_anchor(prices, found.packed_bytes)) is None:
                 return found
             with_catalog = await catalog_pricing(self._network, self._catalog, _slack_epochs(prices.terms))
-            found = replace(found, offer=with_catalog(offers[0]))
+            found = replace(found, offer=with_catalog(offer))
             notes.append(f"the cost includes {ANCHOR_NAME}, which pays for the log of all small puts; --segment avoids it")
         elif found.offer is not None and found.offer.for_catalog:  # a post does not change the catalog
             found = replace(found, offer=prices.quote(found.packed_bytes))
@@ -335,8 +330,15 @@ class Posting:
 
     async def _is_worth_paying(self, prices: Prices, size: int, confirm: Confirm) -> bool:
         """Whether to store or extend the anchor. A user who declines its price may still accept a segment's."""
+        offer = await self._quote_with_anchor(prices, size)
+        with suppress(InputError):
+            return offer is not None and confirm(offer)
+        return False
+
+    async def _quote_with_anchor(self, prices: Prices, size: int) -> Offer | None:
+        """None if the network or the account cannot have a log."""
         if not await has_log_nodes(self._network):
-            return False
+            return None
         try:
             # On a small network a post may fit class standard, where the anchor gets a geometry with more overhead.
             options = await self._storing.in_default_class(anchor_bytes(ROOM_BYTES), PutOptions())
@@ -347,9 +349,9 @@ class Posting:
             offer = prices.quote(size)
             quote = with_dependencies(terms.params, terms.epoch, terms.price, offer.quote, [anchor])
             both = replace(offer, quote=quote, deposit=max(0, quote.total - offer.escrow), with_log=True)
-            return confirm(affordable(both, "the log of small objects"))
+            return affordable(both, "the log of small objects")
         except (InputError, NotEnoughNodes, LedgerRefused):
-            return False
+            return None
 
     async def _pay(self, terms: PutTerms, notes: list[str]) -> Payment | None:
         """Pay for the anchor until the end of the put's term. Returns the payment if it had to be stored."""
