@@ -49,6 +49,8 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.client.find.patience": "dds.client.discovery.retry",
     "dds.client.find.questions": "dds.client.discovery.queries",
     "dds.client.find.saying": "dds.client.discovery.dht_publish",
+    "dds.client.keys.estate": "dds.client.maintenance.estate",
+    "dds.client.keys.rebuilding": "dds.client.maintenance.rebuilding",
     "dds.client.log.choice": "dds.client.stores.posts.choice",
     "dds.client.log.listing": "dds.client.stores.posts.listing",
     "dds.client.log.post_format": "dds.client.stores.posts.post_format",

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Collection
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
@@ -24,13 +23,11 @@ from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol._erasure import BATCH_MS, PURGE_AFTER_MS
+from dds.protocol._erasure import BATCH_MS, PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.restoring import as_erased
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import Entry
-
-REPACKS_MS_MAX: Final = 10_000  # each repack dates an object's manifest 1 ms later
 
 
 @dataclass(slots=True)

@@ -11,6 +11,7 @@ CACHE_LEASE_MS: Final = 23 * HOUR_MS  # a gateway or an edge serves its copy thi
 CACHE_IDLE_MS: Final = 30 * DAY_MS  # a home's cache deletes a block this long after its last read
 BATCH_MS: Final = DAY_MS  # a server collects erasures this long before it repacks their segments
 PURGE_AFTER_MS: Final = 7 * DAY_MS  # the same for a plain removal
+REPACKS_MS_MAX: Final = 10_000  # each repack dates an object's manifest 1 ms later
 TRASH_MS: Final = 7 * DAY_MS  # a node's default
 REWRITE_MS: Final = 14 * DAY_MS  # a node rewrites its journal, which holds the small fragments, this often
 MARGIN_MS: Final = 4 * DAY_MS  # for the repack, the end of the rent, and the nodes' scans

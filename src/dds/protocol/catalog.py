@@ -11,10 +11,9 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from dds.primitives.ids import ID_BYTES
 from dds.protocol._references import Reference, Role, decode_references, encode_references, puts, united, with_promises
 from dds.wire._pins import join_pins, split_pins
-from dds.wire.catalog import NEED, Changes, Entry, Pack, Root, decode_tombstone
+from dds.wire.catalog import Changes, Entry, Pack, Root, decode_tombstone
 
 T = TypeVar("T")
 END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one
@@ -39,29 +38,20 @@ def is_stored_again(base: Entry, entry: Entry) -> bool:
     return entry.put_ms != base.put_ms or (None not in (base.needs, entry.needs) and entry.needs != base.needs)
 
 
-def _outlasts_removal(base: Entry, entry: Entry) -> bool:
-    """Another geometry of the same segments does not: a daemon upgrades by itself, and must not undo its owner's removal."""
-    return is_stored_again(base, entry) and (entry.put_ms != base.put_ms or _segments(entry) != _segments(base))
-
-
-def _segments(entry: Entry) -> set[bytes]:
-    needs = entry.needs or b""
-    return {needs[at : at + ID_BYTES] for at in range(0, len(needs), NEED.size)}
-
-
 def promised_ms(entry: Entry) -> int:
     return max(entry.ends_ms or 0, entry.promised_ms)
 
 
 def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry | None:
-    """Merge three ways; None means absent or removed. A removal beats every change except storing the object again. Where both
-    have changed it, the later date is promised. An older release neither removes a reference nor shortens a promise.
+    """Merge three ways; None means absent or removed. A removal beats every change except a put: a daemon repacks and upgrades
+    by itself. Where both have changed it, the later date is promised. An older release neither removes a reference nor
+    shortens a promise.
     """
     if ours is None or theirs is None:
         left = ours or theirs
         if left is None or base is None:
             return left
-        return _after_removal(base, left) if _outlasts_removal(base, left) else None
+        return _after_removal(base, left) if left.put_ms != base.put_ms else None
     if base is not None and not is_changed(base, ours):
         if theirs.promises is not None:
             return theirs

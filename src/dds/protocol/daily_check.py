@@ -12,6 +12,7 @@ from typing import Final
 from dds.ledger.records import Course, SponsorEntry
 from dds.primitives.ids import SegmentID
 from dds.protocol.terms import LedgerSnapshot
+from dds.wire.manifest import Manifest
 
 SLACK_EPOCHS: Final = 3  # equal terms may end this far apart
 ALL_STRIPES: Final = -1  # as a bit mask
@@ -24,6 +25,7 @@ class Cover:
     until_ms: int  # roughly, by sponsorships of this key that are not released; 0: there is none
     released: int  # bit s: this key has released stripe s under all its contracts, and can take that back
     has_other_payer: bool
+    terms: tuple[tuple[int, int], ...] = ()  # the stripes and rough end of each such sponsorship; none once it is cancelled
 
     @property
     def is_paid(self) -> bool:
@@ -38,6 +40,7 @@ class Copy:
     is_own: bool
     dag_bytes: int = 0
     created_ms: int = 0
+    manifest: Manifest | None = None
 
 
 def released_entries(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
@@ -56,8 +59,21 @@ def cover_of(books: LedgerSnapshot, segment_id: SegmentID) -> Cover:
         released |= each.stripes
     for each in own:
         released &= ~each.stripes
-    ends_ms = (books.params.genesis_ms + (each.end_epoch + SLACK_EPOCHS) * books.params.epoch_ms for each in own)
-    return Cover(max(ends_ms, default=0), released, len(staying) > len(own))
+    ends_ms = [books.params.genesis_ms + (each.end_epoch + SLACK_EPOCHS) * books.params.epoch_ms for each in own]
+    is_cancelled = all(books.contracts[each.contract].cancelled_epoch >= 0 for each in own)
+    terms = () if is_cancelled else tuple(zip((each.stripes for each in own), ends_ms, strict=True))
+    return Cover(max(ends_ms, default=0), released, len(staying) > len(own), terms)
+
+
+def ends_early(stripes: Mapping[SegmentID, int], covers: Mapping[SegmentID, Cover], promised_ms: int) -> bool:
+    """Whether the key pays for some of these stripes for less time than was promised, and nobody else for their segment."""
+    for at, needed in stripes.items():
+        lasting = 0
+        for paid, until_ms in covers[at].terms:
+            lasting |= paid if until_ms >= promised_ms else 0
+        if needed & ~lasting and covers[at].terms and not covers[at].has_other_payer:
+            return True
+    return False
 
 
 def released_in(copy: Copy, covers: Mapping[SegmentID, Cover], *, has_other_payer: bool) -> set[SegmentID]:

@@ -30,7 +30,7 @@ SECRET, SALT = b"s" * 32, b"t" * 16
         (BASE, BASE, None, None),
         (BASE, RENEWED, None, None),
         (BASE, AGAIN, None, AGAIN),
-        (BASE, REPACKED, None, REPACKED),
+        (BASE, REPACKED, None, None),
         (NARROW, UPGRADED, None, None),
         (NARROW, replace(UPGRADED, put_ms=2000), None, replace(UPGRADED, put_ms=2000)),
         (BASE, RENAMED, RENEWED, replace(RENEWED, name="site/blog")),

@@ -16,9 +16,10 @@ from typing import Final
 
 from dds.client.buckets.packs import BucketPacks, Draft
 from dds.primitives._forwarding import forwarded
+from dds.primitives.cid import cid_of
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, MIB
-from dds.protocol.buckets.changes import Data, Transaction, cut
+from dds.protocol.buckets.changes import Data, Transaction, cut, misplaced
 from dds.protocol.buckets.errors import Damaged, NoSuchKey
 from dds.protocol.buckets.view import View
 from dds.runtime.tasks import cancel_all, gather_all
@@ -135,14 +136,17 @@ class Bodies:
     async def pack(self, pieces: AsyncIterable[tuple[bytes, bytes]], until_ms: int = 0) -> Change:
         """Store these pieces, each an id and ciphertext, as one pack that is paid at least until `until_ms`.
         Returns the change that moves them there."""
-        ids = []
+        blocks = {}
         with self._packs.draft() as draft:
             draft.add_block(os.urandom(ID_BYTES))  # so it differs from any pack that is being released
             async for piece_id, body in pieces:
-                ids.append(piece_id)
+                blocks[piece_id] = cid_of(body)
                 draft.add_block(body)
             pack = await self._packs.store(draft, until_ms, is_urgent=True)
-        return lambda change: change.move_pieces(draft.content, pack, dict(zip(ids, draft.places[1:], strict=True)))
+        places = dict(zip(blocks, draft.places[1:], strict=True))
+        if any(places[each][0] != block for each, block in blocks.items()):  # the log's copies go without a notice period
+            raise misplaced()
+        return lambda change: change.move_pieces(draft.content, pack, places)
 
     async def move(self, pieces: Sequence[tuple[bytes, Piece]], pieces_max: int, log_end_ms: int = 0) -> AsyncIterator[Change]:
         """Copy these pieces into new packs, each paid as long as its sources, and yield the change for each pack."""

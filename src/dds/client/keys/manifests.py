@@ -16,10 +16,10 @@ from dds.client.discovery.annotations import annotate, indexed_keys, own_annotat
 from dds.client.discovery.former_keys import former_keys, note_former
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
-from dds.client.keys.estate import Estate
-from dds.client.keys.rebuilding import Rebuilding
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.maintenance.compaction.usage import bodies_of
+from dds.client.maintenance.estate import Estate
+from dds.client.maintenance.rebuilding import Rebuilding
 from dds.client.objects.home_terms import need_of
 from dds.client.payment.books import read_books
 from dds.client.read.content_stat import Usage

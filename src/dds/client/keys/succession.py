@@ -16,9 +16,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.keys.encodings import restore_encodings
-from dds.client.keys.estate import Estate
 from dds.client.keys.manifests import inherit_objects
 from dds.client.keys.plan import Plan
+from dds.client.maintenance.estate import Estate
 from dds.client.objects.restore_points import Point, RestorePoints
 from dds.client.payment._executor import Executor
 from dds.client.session import ClientSession, open_client

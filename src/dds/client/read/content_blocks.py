@@ -93,7 +93,7 @@ class ContentBlocks:
         groups: dict[SegmentID, list[int]] = {}
         for at, (segment, _) in enumerate(places):
             groups.setdefault(segment.segment_id, []).append(at)
-        reads = [self._read(places[group[0]][0], [places[at][1] for at in group]) for group in groups.values()]
+        reads = [self.read(places[group[0]][0], [places[at][1] for at in group]) for group in groups.values()]
         blocks: list[bytes] = [b""] * len(refs)
         for group, got in zip(groups.values(), await gather_all(reads), strict=True):
             for at, block in zip(group, got, strict=True):
@@ -149,7 +149,7 @@ class ContentBlocks:
         """Return verified blocks in their stored form, trying another encoding record if this one fails."""
         return await self._trying_others(segment, lambda current: self._fetcher.stored(current, entries))
 
-    async def _read(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes]:
+    async def read(self, segment: Segment, entries: Sequence[IndexEntry]) -> list[bytes]:
         """Return blocks of a segment, trying another encoding record if this one fails."""
         return await self._trying_others(segment, lambda current: self._fetcher.blocks(current, entries))
 
@@ -332,7 +332,7 @@ class ContentBlocks:
             segment = await self._loaded(row)
             entry = segment.entry_of(cid)
             if entry is not None:
-                return (await self._read(segment, [entry]))[0]
+                return (await self.read(segment, [entry]))[0]
         raise NotFoundError(f"manifest section {cid_text(cid)} is in none of the segments that the root lists")
 
 

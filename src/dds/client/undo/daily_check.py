@@ -1,6 +1,6 @@
-"""The daily check: cancels the release of anything that a live manifest needs, and says what it has covered.
+"""The daily check: cancels the release of anything that a live object needs, and says what it has covered.
 
-    walk, and note what is released -> wait -> walk again -> cancel what both walks have found
+    walk, and note what is released or incomplete -> wait -> walk again -> cancel what both have found -> correct its cause
 
 A removal reaches the ledger before the catalog, and a writer may move on during a walk. So an object must be live after its
 release was seen. protocol/daily_check.py decides, and watch.py schedules. Source: docs/spec/daily-check.md.
@@ -13,16 +13,19 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from math import inf
-from typing import Final
+from typing import Final, NamedTuple
 
 from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction._other_homes import for_each
 from dds.client.objects._settling import settle_unshared
+from dds.client.objects.home_terms import load_terms
 from dds.client.payment._executor import Executor
 from dds.client.payment._holds import holding, releasing_segments
 from dds.client.payment.books import read_books
+from dds.client.read.dag_check import blocks_of
 from dds.client.session import ClientSession
+from dds.client.undo.correcting import Corrections, Rebuilt
 from dds.client.undo.intent import was_on_purpose
 from dds.client.undo.live import Live, LiveObjects
 from dds.client.undo.served import SEGMENTS_AT_ONCE, ServedCopies
@@ -31,20 +34,23 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.spending import separately
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, NotFoundError
+from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import and_more, counted
-from dds.protocol.daily_check import cover_of, is_whole, live_copy, released_entries, released_in
+from dds.protocol.daily_check import Copy, cover_of, ends_early, is_whole, live_copy, released_entries, released_in
 from dds.protocol.terms import Wish
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import catalog_mode
 
 CANCELLED: Final = "release-cancelled"  # codes of notices
 NOT_CANCELLED: Final = "release-pending"
+SHORT: Final = "term-short"
+INCOMPLETE: Final = "manifest-incomplete"
 SETTLE_S: Final = 150.0  # for another home to upload its removal
 READ_DAILY_MAX: Final = 2000  # a home with more objects reads each manifest again after 1/4 to 1/2 of the notice period
 URGENT_MS: Final = 2 * DAY_MS  # before a notice ends: the data is then kept even if another home may have removed it
 GAPS_NAMED_MAX: Final = 3
+TRY_AGAIN: Final = "try again before its notice ends: dds doctor"
 
 
 @dataclass(slots=True)
@@ -58,6 +64,9 @@ class Coverage:
     unknown: int = 0  # objects, heads and indexes that could not be checked or kept
     unregistered: int = 0  # those of them that the ledger has lost before their dates
     gaps: list[str] = field(default_factory=list)  # the first unknown ones, each with its reason
+    postponed: int = 0  # unknown ones for which there was no time
+    incomplete: int = 0  # objects whose manifest lacked blocks
+    short: int = 0  # objects that are paid for less time than was promised
 
     def miss(self, why: str) -> None:
         self.unknown += 1
@@ -74,16 +83,23 @@ class Coverage:
             parts.append(f"no longer paid for: {counted(self.ended, 'object')}")
         if self.cancelled:
             parts.append(f"cancelled the release of {counted(self.cancelled, 'segment')}")
+        if self.incomplete:
+            parts.append(f"found {counted(self.incomplete, 'incomplete manifest')}")
+        if self.short:
+            parts.append(f"paid for less time than was promised: {counted(self.short, 'object')}")
         if self.unknown:
             parts.append(f"{self.unknown:,} unknown ({'; '.join(self.gaps)})")
-        elif not self.cancelled:
+        elif not (self.cancelled or self.incomplete):
             parts.append("nothing that they need is released")
         return "; ".join(parts)
 
 
 @upkeep
-async def check_releases(client: ClientSession, *, settle_s: float = SETTLE_S, reading_s: float = inf) -> Coverage | None:
+async def check_releases(
+    client: ClientSession, *, settle_s: float = SETTLE_S, reading_s: float = inf, walk_s_max: float = inf
+) -> Coverage | None:
     """Returns None if the network has no notice periods. After `reading_s`, unread manifests are left to the next check.
+    `walk_s_max` also ends what has begun, unless there is something to rescue. Such a check rereads no recent manifest.
 
     Raises:
         RemoteError, UnavailableError: the ledger is unreachable. ConfigError: the home is read-only.
@@ -96,31 +112,49 @@ async def check_releases(client: ClientSession, *, settle_s: float = SETTLE_S, r
         return None
     client.catalog.check_writable()
     with separately():
-        return await _Check(client, books.notice_epochs * books.params.epoch_ms, reading_s).run(settle_s)
+        return await _Check(client, books.notice_epochs * books.params.epoch_ms, reading_s, walk_s_max).run(settle_s)
+
+
+class _Wrong(NamedTuple):
+    copy: Copy  # the one that must stay
+    released: set[SegmentID]
+    rebuilt: Rebuilt | None = None  # its manifest, if nodes serve an incomplete one
 
 
 class _Check:
-    def __init__(self, client: ClientSession, notice_ms: int, reading_s: float) -> None:
+    def __init__(self, client: ClientSession, notice_ms: int, reading_s: float, walk_s_max: float) -> None:
         self._client = client
         self._network = client.network
         self._records = client.catalog.checks
         self._remember_ms = notice_ms // 2
-        self._deadline_s = asyncio.get_running_loop().time() + reading_s
+        now_s = asyncio.get_running_loop().time()
+        self._deadline_s = now_s + reading_s
+        self._walk_ends_s = None if walk_s_max == inf else now_s + walk_s_max
+        self._reads_end_s = None if walk_s_max == inf else now_s + walk_s_max / 2  # the rest is for the ledger
+        self._corrections = Corrections(client)
+        self._is_corrected = False
         self._coverage = Coverage()
         self._suspects: dict[CID, set[SegmentID]] = {}  # with the released segments that each needs
+        self._short: list[Live] = []
+        self._incomplete: set[CID] = set()  # suspects whose manifest lacks blocks
         self._spare: dict[CID, set[SegmentID]] = {}  # rescued earlier, and not yet seen to be needed still
 
     async def run(self, settle_s: float) -> Coverage:
         coverage = self._coverage
         await asyncio.to_thread(self._records.forget_served, self._network.now_ms() - self._remember_ms)
-        if await asyncio.to_thread(self._records.count_served) <= READ_DAILY_MAX:
+        await asyncio.to_thread(self._records.forget_complete)
+        if self._walk_ends_s is None and await asyncio.to_thread(self._records.count_served) <= READ_DAILY_MAX:
             self._remember_ms = 0
         self._spare = await asyncio.to_thread(self._records.rescued)
-        doubts = await self._client.refresh_catalog(to_list=True)
         live = LiveObjects(self._client)
-        async with aclosing(live.pages()) as pages:
-            async for page in pages:
-                await self._examine(page)
+        try:
+            async with asyncio.timeout_at(self._walk_ends_s), aclosing(live.pages()) as pages:
+                doubts = await self._client.refresh_catalog(to_list=True)
+                async for page in pages:
+                    await self._examine(page)
+        except TimeoutError:
+            coverage.postponed += 1
+            doubts = ["there was no time left for the rest"]
         coverage.sites = live.sites
         coverage.stores = live.stores
         coverage.ended += live.ended
@@ -132,25 +166,30 @@ class _Check:
         if self._suspects:
             await asyncio.sleep(settle_s)
             await self._walk_again()
-        if has_spare:
+        if has_spare or self._is_corrected:
             await self._settle()
+        await self._tell_short()
         return coverage
 
     # -- the first walk -----------------------------------------------------------------------------------------------------
 
     async def _examine(self, page: Sequence[Live]) -> None:
         """Most objects need one manifest, or none. Only one that does not seem to be paid for has all its holders asked."""
-        served = ServedCopies(self._network, self._client.ledger())
+        served = self._served()
         remembered = await asyncio.to_thread(self._remembered, page)
         read: dict[CID, Collection[SegmentID]] = {}
         doubtful = [each for each in page if each.content in self._spare]
 
         async def read_first(live: Live) -> None:
             if asyncio.get_running_loop().time() > self._deadline_s:
-                self._coverage.miss(f"{live.name}: there was no time left")
+                self._postpone(live)
                 return
             try:
-                segments = await served.first(live)
+                async with asyncio.timeout_at(self._reads_end_s):
+                    segments = await served.first(live)
+            except TimeoutError:
+                self._postpone(live)
+                return
             except DDSError as error:
                 self._unread(live, error)
                 return
@@ -167,14 +206,29 @@ class _Check:
         )
         known = {**remembered, **read}
         await served.read_covers(at for each in known.values() for at in each)
+        recorded = await asyncio.to_thread(self._client.catalog.terms.needs, known)
         for live in (each for each in page if each.content in known):
-            if all(served.covers[at].is_paid for at in known[live.content]):
+            is_paid = all(served.covers[at].is_paid for at in known[live.content])
+            if is_paid and not _lacks_segments(recorded.get(live.content), known[live.content]):
                 self._coverage.objects += 1
                 self._coverage.remembered += live.content in remembered
+                needs = recorded.get(live.content, {})
+                stripes = {at: needs[at].stripes for at in known[live.content] if at in needs}
+                is_promised = live.put_ms and live.promised_ms > self._network.now_ms()  # a listed object's own date
+                if is_promised and ends_early(stripes, served.covers, live.promised_ms):
+                    self._short.append(live)
             else:
                 doubtful.append(live)
         await for_each(doubtful, judge)
         await asyncio.to_thread(self._records.note_served, read, self._network.now_ms())
+        await asyncio.to_thread(self._records.note_complete, served.dags.complete)
+
+    def _served(self) -> ServedCopies:
+        return ServedCopies(self._network, self._client.ledger(), self._client.catalog)
+
+    def _postpone(self, live: Live) -> None:
+        self._coverage.postponed += 1
+        self._coverage.miss(f"{live.name}: there was no time left")
 
     def _remembered(self, page: Sequence[Live]) -> dict[CID, Collection[SegmentID]]:
         now_ms = self._network.now_ms()
@@ -187,34 +241,57 @@ class _Check:
         return {each.content: found[each.content].segments for each in page if each.content in found and is_recent(each)}
 
     async def _judge(self, live: Live, served: ServedCopies) -> Collection[SegmentID]:
-        """Note what the object needs of released and of rescued segments. Returns all that it needs."""
+        """Note what the object needs of released and of rescued segments. Returns all that it needs, if that is known."""
         try:
-            needed, released = await self._needs(live, served)
+            copy, released = await self._needs(live, served)
+            if copy is not None and await self._lacks_blocks(copy, served):
+                self._incomplete.add(live.content)
+                self._suspects[live.content] = released
+                self._spare.get(live.content, set()).clear()  # they may have the missing blocks
+                return ()
+            if copy is not None and not released:
+                recorded = await asyncio.to_thread(self._client.catalog.terms.needs, [live.content])
+                if _lacks_segments(recorded.get(live.content), copy.stripes):
+                    await self._correct(live, copy)
         except DDSError as error:
             self._unread(live, error)
             return ()
         if released:
             self._suspects[live.content] = released
-        self._spare.get(live.content, set()).difference_update(needed or ())
-        if needed is not None:
+        if copy is not None:
+            self._spare.get(live.content, set()).difference_update(copy.stripes)
             self._coverage.objects += 1
         elif live.may_be_gone or 0 < live.promised_ms <= self._network.now_ms():
             self._coverage.ended += 1
         else:
             self._coverage.unregistered += 1
             self._coverage.miss(f"{live.name}: the ledger no longer has all of it")
-        return needed or ()
+        return () if copy is None else copy.stripes.keys()
 
-    async def _needs(self, live: Live, served: ServedCopies) -> tuple[Collection[SegmentID] | None, set[SegmentID]]:
-        """Return the object's segments, or None if it is past saving; and the released ones. Raises DDSError."""
+    async def _needs(self, live: Live, served: ServedCopies) -> tuple[Copy | None, set[SegmentID]]:
+        """Return the copy that must stay, or None if it is past saving; and its released segments. Raises DDSError."""
         copy = live_copy(await served.every(live), served.covers, live.promised_ms, has_other_payer=live.has_other_payer)
         released = released_in(copy, served.covers, has_other_payer=live.has_other_payer)
         is_contested = bool(released) or live.content in self._spare
         if is_contested and live.may_be_removed and await was_on_purpose(self._client, copy.stripes):
-            return (), set()
+            return Copy({}, is_own=False), set()
         if not is_whole(copy, served.covers) and (live.may_be_gone or not is_contested):
             return None, set()
-        return copy.stripes.keys(), released
+        return copy, released
+
+    async def _lacks_blocks(self, copy: Copy, served: ServedCopies) -> bool:
+        """Only this key's manifest can be corrected, and anybody can publish another that is incomplete."""
+        if copy.manifest is None or not copy.is_own or not is_whole(copy, served.covers):
+            return False
+        with blocks_of(self._network, copy.manifest) as blocks:
+            return await served.lacks_blocks(blocks)
+
+    async def _correct(self, live: Live, copy: Copy, rebuilt: Rebuilt | None = None) -> None:
+        if copy.manifest is not None and copy.is_own:
+            if rebuilt is not None:
+                await self._corrections.publish(live, rebuilt)
+            await self._corrections.record(live, copy.manifest)
+            self._is_corrected = True
 
     def _unread(self, live: Live, error: DDSError) -> None:
         if live.may_be_gone and isinstance(error, NotFoundError):
@@ -238,12 +315,13 @@ class _Check:
             pass
         is_current = not await self._client.refresh_catalog()
         live = LiveObjects(self._client)
-        wronged: dict[Live, set[SegmentID]] = {}
+        found: dict[Live, _Wrong] = {}
         async with aclosing(live.pages()) as pages:
             async for page in pages:
-                wronged |= await self._confirm([each for each in page if each.content in self._suspects])
+                found |= await self._confirm([each for each in page if each.content in self._suspects])
         for gap in live.gaps:
             self._coverage.miss(gap)
+        wronged = {live: each.released for live, each in found.items() if each.released}
         segments = sorted({at for each in wronged.values() for at in each})
         failures: dict[SegmentID, str] = {}
         for start in range(0, len(segments), SEGMENTS_AT_ONCE):
@@ -255,21 +333,62 @@ class _Check:
         self._coverage.cancelled = len(segments) - len(failures)
         await asyncio.to_thread(self._tell, wronged, failures)
 
-    async def _confirm(self, suspects: Sequence[Live]) -> dict[Live, set[SegmentID]]:
-        served = ServedCopies(self._network, self._client.ledger())
-        wronged = {}
+        async def correct(live: Live) -> None:
+            """Not with a stale catalog: a later manifest would undo another home's erasure."""
+            wrong = found[live]
+            try:
+                if wrong.released & failures.keys() or (wrong.rebuilt and not is_current):
+                    raise UnavailableError("it is not certain yet that it stays")
+                await self._correct(live, wrong.copy, wrong.rebuilt)
+            except DDSError as error:
+                if wrong.rebuilt is not None:
+                    await self._tell_incomplete(live, f"could not be replaced: {error.message}", TRY_AGAIN)
+                if not wrong.released & failures.keys():
+                    self._coverage.miss(f"{live.name} is not corrected: {error.message}")
+            else:
+                if wrong.rebuilt is not None:
+                    await self._tell_incomplete(live, "was replaced by the daily check", "nothing is lost; report this bug")
+
+        await for_each(found, correct)
+
+    async def _confirm(self, suspects: Sequence[Live]) -> dict[Live, _Wrong]:
+        served = self._served()
+        found = {}
 
         async def confirm(live: Live) -> None:
             try:
-                _, released = await self._needs(live, served)
+                copy, released = await self._needs(live, served)
+                if copy is not None and live.content in self._incomplete and await self._lacks_blocks(copy, served):
+                    found[live] = await self._complete(live, copy, served)
+                elif copy is not None and (both := released & self._suspects[live.content]):
+                    found[live] = _Wrong(copy, both)
             except DDSError as error:
                 self._unread(live, error)
-                return
-            if both := released & self._suspects[live.content]:
-                wronged[live] = both
 
         await for_each(suspects, confirm)
-        return wronged
+        return found
+
+    async def _complete(self, live: Live, copy: Copy, served: ServedCopies) -> _Wrong:
+        """Find the blocks that its manifest lacks. Without them, what is left of it is kept all the same."""
+        assert copy.manifest is not None
+        self._coverage.incomplete += 1
+        rebuilt = None
+        try:
+            rebuilt = await self._corrections.rebuild(copy.manifest)
+        except NotFoundError as error:
+            await self._tell_incomplete(live, error.message, "put it again with --dedup off, and report this bug")
+        except DDSError as error:
+            self._unread(live, error)
+            await self._tell_incomplete(live, f"could not be replaced: {error.message}", TRY_AGAIN)
+        else:
+            with blocks_of(self._network, rebuilt.manifest) as blocks:
+                copy = await served.copy(blocks)
+        return _Wrong(copy, released_in(copy, served.covers, has_other_payer=live.has_other_payer), rebuilt)
+
+    async def _tell_incomplete(self, live: Live, outcome: str, todo: str) -> None:
+        content = cid_text(live.content)
+        found = f"the manifest of {live.name} ({content}) lacked blocks, and {outcome}"
+        await asyncio.to_thread(leave_notice, self._client.home, INCOMPLETE, found, todo, self._network.now_ms(), about=content)
 
     async def _cancel(
         self, segments: Sequence[SegmentID], wronged: Mapping[Live, set[SegmentID]], *, is_current: bool
@@ -333,7 +452,26 @@ class _Check:
             self._coverage.miss(f"{live.name} stays released: {why}")
         if failed:
             found = f"{_named([*failed])} is released although it seems to be needed: {next(iter(failed.values()))}"
-            leave_notice(home, NOT_CANCELLED, found, "try again before its notice ends: dds doctor", now_ms)
+            leave_notice(home, NOT_CANCELLED, found, TRY_AGAIN, now_ms)
+
+    async def _tell_short(self) -> None:
+        """The owner decides, because extending costs money. A recorded need may be of an earlier encoding, so look again."""
+        client = self._client
+        notes = await asyncio.to_thread(client.catalog.contents_of, [each.content for each in self._short])
+        if not notes:
+            return
+        found = await load_terms(self._network, client.catalog, client.ledger(), notes)
+        promised = await asyncio.to_thread(client.catalog.keeping.promised, found.needs)
+        assert found.books is not None
+        covers = {at: cover_of(found.books, at) for at in found.books.segments}
+        stripes = {cid: {at: need.stripes for at, need in each.items()} for cid, each in found.needs.items()}
+        if short := [
+            each for each in self._short if ends_early(stripes.get(each.content, {}), covers, promised.get(each.content, 0))
+        ]:
+            self._coverage.short = len(short)
+            text = f"{_named(short)} is paid for less time than was promised"
+            todo = "to extend it, run: dds catalog check --repair"
+            await asyncio.to_thread(leave_notice, client.home, SHORT, text, todo, self._network.now_ms())
 
     async def _settle(self) -> None:
         client = self._client
@@ -341,6 +479,11 @@ class _Check:
             await client.catalog_sync.sync_unattended()
         else:
             await settle_unshared(client.network, client.catalog, client.ledger())
+
+
+def _lacks_segments(recorded: Collection[SegmentID] | None, named: Collection[SegmentID]) -> bool:
+    """Whether the home's record is of the same copy as the manifest, and omits a part of it."""
+    return recorded is not None and set(recorded) < set(named)
 
 
 def _named(objects: Sequence[Live]) -> str:

@@ -30,7 +30,7 @@ from dds.ledger.records import Course
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol._references import ADDRESS_PREFIX, Role
+from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, version_of
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.uploads import STORE_NAME
 from dds.storage.client_state.catalog import ContentNote
@@ -55,6 +55,7 @@ class Live:
     may_be_removed: bool = True  # on purpose, although something still leads to it
     may_be_gone: bool = False  # an old version, which nobody renews
     has_other_payer: bool = False  # a site's build key, or its owner
+    reference: Reference | None = None  # under which it belongs on the list
 
 
 class LiveObjects:
@@ -162,7 +163,8 @@ class LiveObjects:
         if site.head is None or site.history.is_revoked:  # a build key's home, whose owner has taken the site back
             return
         self.sites += 1
-        version = partial(Live, has_other_payer=site.head.has_build_key)
+        has_build_key = site.head.has_build_key
+        version = partial(Live, has_other_payer=has_build_key, reference=None if has_build_key else version_of(name))
         anchors = site.anchors
         yield [version(each, what, may_be_gone=each != site.live) for each, what in state.needs.items() if each not in anchors]
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
@@ -21,7 +21,9 @@ from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
 from dds.client.undo.large_removals import note_large_removals
+from dds.client.undo.schedule import DUE, INCOMPLETE_SINCE
 from dds.placement.roles import STORAGE_ROLES
+from dds.primitives.errors import DDSError
 from dds.primitives.text import and_more
 from dds.protocol._verdict import Finding
 from dds.runtime.dates import date_text
@@ -37,6 +39,7 @@ from dds.storage.homes.keyfile import load_key
 
 if TYPE_CHECKING:
     from dds.client.session import ClientSession
+    from dds.client.undo.daily_check import Coverage
 
 POLL_S: Final = 60.0  # of the wall clock; timers stop while the machine sleeps
 RETRY_MS: Final = 10 * 60_000  # after a check that failed or was interrupted
@@ -44,8 +47,9 @@ INCOMPLETE_RETRY_MS: Final = DAY_MS // 4
 INCOMPLETE_MS_MAX: Final = 3 * DAY_MS  # then the owner is told
 CONTENT_EVERY_MS: Final = 3_600_000
 AHEAD_EVERY_MS: Final = 3 * 3_600_000
-DUE: Final = "daily-check"  # names of times in the catalog
-INCOMPLETE_SINCE: Final = "daily-check-incomplete"
+COMMAND_SETTLE_S: Final = 10.0  # shorter than the daemon's, because somebody waits
+COMMAND_READING_S: Final = 3.0
+COMMAND_WALK_S_MAX: Final = 20.0  # unless it finds something to rescue
 
 _log: Final = logging.getLogger("dds.home")
 
@@ -77,32 +81,54 @@ class Watch:
             async with self._client() as client, client.catalog_sync.releasing():
                 pass  # it ends by releasing what is due
         if await asyncio.to_thread(self._is_due, catalog, now_ms):
-            with try_lock(self._home.root / "daily-check.lock", shared=False) as is_held:
-                if is_held:
-                    await self._check(catalog, now_ms)
+            await self._check(catalog, now_ms)
         await self._look_ahead(catalog, now_ms)
+
+    async def catch_up(self, catalog: Catalog, now_ms: int) -> list[Finding]:
+        """For a command: do a bounded part of a daily check that is due, and return what the owner must hear."""
+        if not await asyncio.to_thread(self._is_due, catalog, now_ms):
+            return []
+        known = await asyncio.to_thread(read_notices, self._home, now_ms)
+        with suppress(DDSError):  # it counts as incomplete
+            await self._check(catalog, now_ms, is_command=True)
+        notices = await asyncio.to_thread(read_notices, self._home, now_ms)
+        found = [Finding(each.code, each.found, each.todo) for each in notices if each not in known]
+        return found + await asyncio.to_thread(_check_findings, catalog, now_ms)
 
     def _is_due(self, catalog: Catalog, now_ms: int) -> bool:
         """A time more than a day ahead comes from a wrong clock."""
         return not now_ms < catalog.care.due_ms(DUE) <= now_ms + DAY_MS and has_content(self._home, catalog)
 
-    async def _check(self, catalog: Catalog, now_ms: int) -> None:
+    async def _check(self, catalog: Catalog, now_ms: int, *, is_command: bool = False) -> None:
+        with try_lock(self._home.root / "daily-check.lock", shared=False) as is_held:
+            if not is_held:
+                return
+            care = catalog.care
+            await asyncio.to_thread(care.set_due, DUE, now_ms + RETRY_MS)
+            await asyncio.to_thread(lambda: care.set_due(INCOMPLETE_SINCE, care.due_ms(INCOMPLETE_SINCE) or now_ms))
+            coverage = await self._cover(catalog, now_ms, is_command=is_command)
+            self._content_ms = 0
+            if coverage is not None:
+                event(_log, logging.WARNING if coverage.unknown else logging.INFO, "daily check", **asdict(coverage))
+            if coverage is None or not coverage.unknown:
+                await asyncio.to_thread(care.set_due, INCOMPLETE_SINCE, 0)
+                await asyncio.to_thread(care.set_due, DUE, now_ms + DAY_MS)
+            else:  # what a command had no time for is left to the next one, if this one got anywhere
+                goes_on = coverage.postponed and coverage.objects > coverage.remembered
+                await asyncio.to_thread(care.set_due, DUE, now_ms + (0 if goes_on else INCOMPLETE_RETRY_MS))
+
+    async def _cover(self, catalog: Catalog, now_ms: int, *, is_command: bool) -> Coverage | None:
         from dds.client.undo.daily_check import check_releases  # a daemon without content never loads the whole client
 
-        care = catalog.care
-        await asyncio.to_thread(care.set_due, DUE, now_ms + RETRY_MS)
-        await asyncio.to_thread(lambda: care.set_due(INCOMPLETE_SINCE, care.due_ms(INCOMPLETE_SINCE) or now_ms))
         async with self._client() as client:
+            if is_command:
+                return await check_releases(
+                    client, settle_s=COMMAND_SETTLE_S, reading_s=COMMAND_READING_S, walk_s_max=COMMAND_WALK_S_MAX
+                )
             coverage = await check_releases(client)
             if (ledger := client.network.configured_ledger()) is not None:  # a server has no other way to learn of an expiry
                 await look(client.network, catalog, ledger, now_ms, LIST_PATIENCE_S, health=False, summed=True)
-        self._content_ms = 0
-        is_complete = coverage is None or not coverage.unknown
-        if coverage is not None:
-            event(_log, logging.INFO if is_complete else logging.WARNING, "daily check", **asdict(coverage))
-        if is_complete:
-            await asyncio.to_thread(care.set_due, INCOMPLETE_SINCE, 0)
-        await asyncio.to_thread(care.set_due, DUE, now_ms + (DAY_MS if is_complete else INCOMPLETE_RETRY_MS))
+            return coverage
 
     async def tell(self, catalog: Catalog, now_ms: int) -> None:
         """Deliver what the owner has not been told yet."""
@@ -157,14 +183,18 @@ class Watch:
             f"{EVENTS}/{each.about}/{each.since_ms}/{each.code}": [Finding(each.code, each.found, each.todo)]
             for each in read_notices(self._home, now_ms)
         }
-        found["check"] = []
-        if 0 < (since_ms := catalog.care.due_ms(INCOMPLETE_SINCE)) < now_ms - INCOMPLETE_MS_MAX:
-            text = f"the daily check has not covered everything since {date_text(since_ms)}"
-            found["check"] = [Finding("check-incomplete", text, "run: dds doctor", is_problem=False)]
+        found["check"] = _check_findings(catalog, now_ms)
         if self._failures or abs(now_ms - self._content_ms) >= CONTENT_EVERY_MS:
             self._content_ms = now_ms
             found["content"] = _content_findings(self._home, catalog, now_ms)
         return found
+
+
+def _check_findings(catalog: Catalog, now_ms: int) -> list[Finding]:
+    if not 0 < (since_ms := catalog.care.due_ms(INCOMPLETE_SINCE)) < now_ms - INCOMPLETE_MS_MAX:
+        return []
+    text = f"the daily check has not covered everything since {date_text(since_ms)}"
+    return [Finding("check-incomplete", text, "run: dds doctor", is_problem=False)]
 
 
 def _content_findings(home: Home, catalog: Catalog, now_ms: int) -> list[Finding]:

@@ -17,6 +17,7 @@ from dds.client.discovery.segments import Segment
 from dds.client.objects._settling import relying
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
+from dds.client.read.dag_check import DagCheck, InnerBlocks
 from dds.client.results import Payment, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.transfer.manifest import are_enough, spread_manifest
 from dds.client.write.anchor_source import has_rooms
@@ -123,13 +124,17 @@ class PackPublishing:
         a repair may move the segment to nodes that do not know packs.
 
         Raises:
-            LinkDown, RemoteError, StorageError. CorruptError: a local copy is damaged.
+            LinkDown, RemoteError, StorageError. CorruptError: a local copy is damaged. As `DagCheck.require`.
         """
         published: dict[bytes, Manifest] = {}
         if not await has_rooms(self.network.configured_ledger()):
             return published
+        check = DagCheck(self.network, self.catalog)
+        inner = InnerBlocks()
         async with using_segments(self.catalog):
-            for segment, members, raw in await asyncio.to_thread(lambda: list(self._packs(objects))):
+            for segment, members, raw in await asyncio.to_thread(lambda: list(self._packs(objects, inner))):
+                for each in members:  # their copies in the log go without a notice period
+                    await check.require(each.manifest, inner.blocks)
                 keepers = await spread_manifest(self.network, raw, segment.nodes())
                 if not are_enough(keepers, segment.record.loss_tolerance):
                     continue
@@ -137,16 +142,17 @@ class PackPublishing:
                     record = partial(self._record, segment, members, keepers)
                     await asyncio.to_thread(self.catalog.database.batch, "recording a pack", record)
                     published |= {each.put.source.key: each.manifest for each in members}
+        await asyncio.to_thread(self.catalog.checks.note_complete, check.complete)
         return published
 
-    def _packs(self, objects: Sequence[PackObject]) -> Iterator[tuple[Segment, list[_Member], bytes]]:
+    def _packs(self, objects: Sequence[PackObject], inner: InnerBlocks) -> Iterator[tuple[Segment, list[_Member], bytes]]:
         key, name, now_ms = self.network.key, self.network.name, self.network.now_ms()
         for segment_id in sorted(self.packed.paid):
             if (segment := remembered_segment(self.catalog, segment_id, name)) is None:
                 continue
             row, found = SegmentRow(segment_id, tuple(segment.nodes())), dict[CID, _Member]()
             for each in objects:
-                manifest = _manifest_in(segment, row, each, PublisherID(key.public), now_ms)
+                manifest = _manifest_in(segment, row, each, PublisherID(key.public), now_ms, inner)
                 if manifest is not None and self.catalog.content(manifest.content) is None:
                     found.setdefault(manifest.content, _Member(each, manifest, manifest.sign(key, name)))
             members = list(found.values())
@@ -171,11 +177,14 @@ class PackPublishing:
             catalog.terms.note_ends({each.manifest.content: until_ms for each in members}, self.network.now_ms())
 
 
-def _manifest_in(segment: Segment, row: SegmentRow, put: PackObject, publisher: PublisherID, now_ms: int) -> Manifest | None:
+def _manifest_in(
+    segment: Segment, row: SegmentRow, put: PackObject, publisher: PublisherID, now_ms: int, inner: InnerBlocks
+) -> Manifest | None:
     """Return the object's manifest, or None if it cannot be a member of this segment's pack."""
     positions, runs = dict[CID, int](), list[Run]()
 
     def add(block: Block, position: int) -> None:
+        inner.add(block)
         positions.setdefault(block.cid, position)
 
     built = put.source.blocks.replay(add)

@@ -30,6 +30,7 @@ from dds.client.objects._settling import relying
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment._holds import holding
 from dds.client.payment.put_payment import PutPayment
+from dds.client.read.dag_check import DagCheck, InnerBlocks
 from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.anchor_source import anchor_tree
@@ -65,7 +66,7 @@ from dds.erasure.stripes import EncodedStripe
 from dds.ledger_client.outage import surviving_outages
 from dds.placement.subnet import counted_subnets
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, OverLimit, SourceChangedError, UnavailableError
+from dds.primitives.errors import DDSError, OverLimit, RemoteError, SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB, human_bytes
@@ -120,6 +121,7 @@ class Put:
     _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
     _reused: dict[SegmentID, Geometry] = field(default_factory=dict)
     _notes: list[str] = field(default_factory=list)
+    _inner: InnerBlocks = field(default_factory=InnerBlocks)
     _read_bytes: int = 0
     _built: BuiltTree | None = None
     _packer: Packer = field(init=False)
@@ -145,7 +147,7 @@ class Put:
         async with using_segments(self.catalog), relying(self.network, self.catalog, ledger) as hold:
             with surviving_outages():
                 try:
-                    manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, name))
+                    manifest = await self._store(source, total_bytes, block_bytes, partial(self._publish, source, name))
                 except EarlierCopyStays as earlier:
                     return await self._keep(earlier)
                 record = partial(self._remember, source, name, manifest)
@@ -282,7 +284,7 @@ class Put:
         connections.keep_open()
         return await asyncio.to_thread(preview_segment, source, self.options)
 
-    async def _publish(self, name: str, built: BuiltTree) -> Manifest:
+    async def _publish(self, source: Source, name: str, built: BuiltTree) -> Manifest:
         if puts(self._replacement.references):
             self._notes += await asyncio.to_thread(renaming_notes, self.catalog, built.root.cid, name)
         if self._origin is not None:
@@ -296,6 +298,8 @@ class Put:
         await asyncio.gather(*self._segments.finishing.values())
         if self._segments.short is not None:
             raise self._segments.short
+        if not (isinstance(source, KeptSource) and (source.room or source.is_partial)):
+            await self._require_complete(manifest)
         if self.desk is not None:
             sections = self._publishing.sections  # of a large manifest: stored like the content
             runs = self._packer.runs if sections is None else [*self._packer.runs, *sections.runs]
@@ -303,6 +307,16 @@ class Put:
             await pay_for_reused(self.desk, self.catalog, self.network.name, owed)
         await self._require_live()
         return manifest
+
+    async def _require_complete(self, manifest: Manifest) -> None:
+        """Call it before the object is listed: that releases an earlier copy, and tells the user that the source may go."""
+        check = DagCheck(self.network, self.catalog)
+        try:
+            await check.require(manifest, self._inner.blocks)
+        except (UnavailableError, RemoteError):  # unless a copy is at stake, the daily check does it later
+            if await asyncio.to_thread(self.catalog.content, manifest.content) is not None:
+                raise
+        await asyncio.to_thread(self.catalog.checks.note_complete, check.complete)
 
     async def _require_live(self) -> None:
         if self._term is not None:
@@ -400,6 +414,7 @@ class Put:
 
     def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
         def sink(block: Block, position: int) -> None:
+            self._inner.add(block)
             ahead.block(packer, block, position)
             self._read_bytes += block.size_bytes
             self._report("sending" if self._segments.sent_bytes else "reading", self._read_bytes, total_bytes)

@@ -17,6 +17,7 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from dds.primitives.errors import IntegrityError
 from dds.primitives.units import KIB, MIB
 from dds.protocol.buckets import errors
 from dds.protocol.buckets.history import History
@@ -234,6 +235,8 @@ class Transaction(History):
         sizes = []
         for piece_id, (block, position) in places.items():
             if (piece := self.piece(piece_id)) is not None:
+                if (piece.block and piece.block != block) or (not block and position + piece.size != pack.size):
+                    raise misplaced()
                 self._leave_pack(piece)
                 self._set(wire.PIECE + piece_id, replace(piece, pack=content, block=block, position=position))
                 sizes.append(piece.size)
@@ -326,6 +329,10 @@ class Transaction(History):
     def _set(self, key: bytes, value: S) -> S:
         self.changes[key] = wire.encode(value)
         return value
+
+
+def misplaced() -> IntegrityError:
+    return IntegrityError("a new pack has other bytes where a piece should be, so nothing was moved", hint="report this bug")
 
 
 def check_key(key: str) -> None:

@@ -1,6 +1,7 @@
-"""The daily check's own records, which no put, removal or repack writes.
+"""The records of the daily check. A put or a repack adds only to `complete`.
 
     served     per object: the segments of the manifest that the network served, and when
+    complete   per object: a digest of rows that were found to hold all its blocks
     rescued    per object and segment whose release was cancelled; this home does not release it again
 
 Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/daily-check.md.
@@ -17,6 +18,7 @@ from dds.storage.disk.database import Database
 
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS served(cid BLOB PRIMARY KEY, read_ms INT, segments BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS complete(cid BLOB PRIMARY KEY, digest BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS rescued(cid BLOB, segment BLOB, PRIMARY KEY(cid, segment)) WITHOUT ROWID",
 )
 _READING: Final = "looking up the daily check's records"
@@ -47,6 +49,16 @@ class CheckRecords:
 
     def forget_served(self, before_ms: int) -> None:
         self._write("DELETE FROM served WHERE read_ms < ?", [(before_ms,)])
+
+    def complete(self, contents: Collection[CID]) -> dict[CID, bytes]:
+        return dict(self._db.run(_READING, lambda: self._db.rows_of("SELECT * FROM complete", "cid", contents)))
+
+    def note_complete(self, digests: Mapping[CID, bytes]) -> None:
+        self._write("REPLACE INTO complete VALUES (?, ?)", list(digests.items()))
+
+    def forget_complete(self) -> None:
+        """Of the objects that are neither listed nor served."""
+        self._write("DELETE FROM complete WHERE cid NOT IN (SELECT cid FROM contents UNION ALL SELECT cid FROM served)", [()])
 
     def rescue(self, cid: CID, segments: Iterable[SegmentID]) -> None:
         self._write("REPLACE INTO rescued VALUES (?, ?)", [(cid, each) for each in segments])

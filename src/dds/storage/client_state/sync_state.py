@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
-from dds.protocol._erasure import PURGE_AFTER_MS
+from dds.protocol._erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol._references import Role
 from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, merge_tombstones, references_of
-from dds.protocol.restoring import is_outdated, lost_names
+from dds.protocol.restoring import as_erased, is_outdated, lost_names
 from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
@@ -168,7 +168,10 @@ class SyncState:
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
             pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
             pins_first.sort(key=lambda each: each[0].startswith(TOMBSTONE_KEY))  # last, so a restored object keeps its sources
-            count = sum(self._receive(key, value, released, now_ms) for key, value in pins_first)
+            overruled = dict[CID, Entry]()
+            count = sum(self._receive(key, value, released, now_ms, overruled) for key, value in pins_first)
+            for cid, entry in overruled.items():
+                self._extend_removal(cid, entry, now_ms)
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
             for key in [key for key in lost if key.startswith(TOMBSTONE_KEY)]:
@@ -337,7 +340,8 @@ class SyncState:
                 changes.update((key, b"") for _ in self._db.execute("SELECT 1 FROM guarded WHERE name = ?", (key[1:],)))
         return changes, lost
 
-    def _receive(self, key: bytes, value: bytes | None, released: set[bytes], now_ms: int) -> bool:
+    def _receive(self, key: bytes, value: bytes | None, released: set[bytes], now_ms: int, overruled: dict[CID, Entry]) -> bool:
+        """Adds to `overruled` the entry of a repack that has lost against a removal."""
         base_raw, is_removed = self._synced(key)
         if value == base_raw:
             return False
@@ -365,6 +369,8 @@ class SyncState:
         merged = merge(base, ours, theirs) if ours is not None or is_removed else theirs
         self._note(key, value, is_removed=merged is None)
         self._queue_replaced(cid, base, ours, theirs, merged)
+        if merged is None and base is not None and (left := ours or theirs) and left.needs not in (None, base.needs):
+            overruled[cid] = left
         if merged == ours:
             # The network's may have changed.
             self._keeping.set_several(cid, (ours and ours.references) or (), (ours and ours.promises) or ())
@@ -375,6 +381,19 @@ class SyncState:
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
         return True
+
+    def _extend_removal(self, cid: CID, repacked: Entry, now_ms: int) -> None:
+        """Nodes now serve the repack's manifest. So a restore needs its segments, and an erasure must cover them too."""
+        segments = unpack_needs(repacked.needs or b"")
+        tombstones = [each for each in self._tombstones.of(cid) if not is_outdated(each, repacked)]
+        is_erased = any(each.is_erased for each in tombstones)
+        for each in tombstones:
+            moved = replace(each, entry=replace(each.entry, needs=repacked.needs, holders=repacked.holders))
+            self._tombstones.add([as_erased(moved, segments) if each.is_erased else moved])
+        if tombstones:
+            self._removed.add(cid, segments, now_ms + (0 if is_erased else PURGE_AFTER_MS), is_erased=is_erased)
+        if is_erased:
+            self._removed.begin_erasure(cid, repacked.put_ms + REPACKS_MS_MAX)
 
     def _queue_replaced(
         self, cid: CID, base: Entry | None, ours: Entry | None, theirs: Entry | None, merged: Entry | None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import asdict
@@ -14,6 +15,7 @@ from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.session import open_client
 from dds.client.undo.daily_check import Coverage, check_releases
 from dds.client.undo.large_removals import note_large_removals
+from dds.client.undo.schedule import INCOMPLETE_SINCE
 from dds.client.undo.watch import has_content
 from dds.primitives.errors import DDSError
 from dds.runtime.dates import date_text
@@ -51,12 +53,15 @@ def _is_paying(home: Home) -> bool:
 
 async def _check(home: Home) -> Coverage | None:
     async with open_client(home) as client:
-        return await check_releases(client, settle_s=SETTLE_S, reading_s=READING_S)
+        coverage = await check_releases(client, settle_s=SETTLE_S, reading_s=READING_S)
+        if coverage is not None and not coverage.unknown:
+            await asyncio.to_thread(client.catalog.care.set_due, INCOMPLETE_SINCE, 0)
+        return coverage
 
 
 def _graded(coverage: Coverage | None) -> Check:
     if coverage is None:
         return Check("releases", "ok", "not checked: before ledger rules 10, a release has no notice period")
-    grade: Grade = "warn" if coverage.unknown or coverage.cancelled else "ok"
+    grade: Grade = "warn" if coverage.unknown or coverage.cancelled or coverage.incomplete or coverage.short else "ok"
     todo = UNLISTED_HINT if coverage.unregistered else AGAIN
     return Check("releases", grade, printable(coverage.text()), todo if coverage.unknown else "", asdict(coverage))

@@ -13,7 +13,7 @@ import json
 import shlex
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
@@ -26,7 +26,7 @@ from dds.apps.cli.common.missing_units import with_units
 from dds.primitives.amounts import is_decimal_size, parse_rate
 from dds.primitives.amounts import parse_size as parse_size
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import ConfigError
+from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import ID_BYTES, id_text
 from dds.primitives.text import printable as printable
 from dds.primitives.text import printable_lines
@@ -53,6 +53,7 @@ class Session:
     quiet: bool = False  # --quiet, where supported: no messages except errors
     given: frozenset[str] = frozenset()  # the command's parameters that were given explicitly
     bytes_per_s_max: int = 0  # --limit-rate; 0: none
+    overdue: list[Home] = dataclasses.field(default_factory=list, compare=False, kw_only=True)  # its daily check, if any
     is_warm: ClassVar[bool] = False  # True in the fork server (warm.py)
 
     def open_home(self, *, create: bool = False) -> Home:
@@ -154,11 +155,32 @@ class Command:
         try:
             rate = parse_rate(own.pop("limit_rate", 0))
             own = with_units(own, told.say, may_ask=not (told.json or own.get("yes")))
-            self.function(dataclasses.replace(told, given=given.intersection(own), bytes_per_s_max=rate), **own)
+            session = dataclasses.replace(told, given=given.intersection(own), bytes_per_s_max=rate)
+            with _then_catching_up(session):
+                self.function(session, **own)
         except KeyboardInterrupt:  # typer would otherwise handle both in its own way
             raise exits.Interrupted from None
         except BrokenPipeError:
             raise exits.ReaderGone from None
+
+
+@contextmanager
+def _then_catching_up(session: Session) -> Iterator[None]:
+    """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check."""
+
+    def catch_up() -> None:
+        if session.overdue:
+            from dds.apps.cli.common import overdue_check
+
+            overdue_check.catch_up(session.overdue[0], run_async, session.bytes_per_s_max)
+
+    try:
+        yield
+    except Exception as error:
+        if "typer" in sys.modules and isinstance(error, sys.modules["typer"].Exit) and error.exit_code != exits.TERMINATED:
+            catch_up()
+        raise
+    catch_up()
 
 
 def command(
@@ -271,20 +293,30 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
 
 
 def with_client(
-    session: Session, use: Callable[[ClientSession], Coroutine[Any, Any, T]], *, region: str | None = None, grant: bytes = b""
+    session: Session,
+    use: Callable[[ClientSession], Coroutine[Any, Any, T]],
+    *,
+    region: str | None = None,
+    grant: bytes = b"",
+    is_put: bool = False,
 ) -> T:
     """Open the home's client for one command. `region` overrides the configured one, and `grant` lets a sponsor pay for
-    reads.
+    reads. `is_put`: it may run every night, and so waits longer before it takes on the daily check.
     """
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
         from dds.client.session import open_client
+        from dds.client.undo.schedule import is_overdue
 
     async def work() -> T:
         async with open_client(home, region=region, grant=grant, via_daemon=Session.is_warm) as client:
             client.network.client.limit_rate(session.bytes_per_s_max)
-            return await use(client)
+            result = await use(client)
+            with suppress(DDSError):
+                if home.client_config().ledger and is_overdue(client.catalog, client.network.now_ms(), is_put=is_put):
+                    session.overdue.append(home)
+            return result
 
     result = run_async(work(), verbose=session.verbose)
     if not (session.json or session.quiet):

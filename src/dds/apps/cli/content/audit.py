@@ -51,6 +51,8 @@ def audit(
         session.result(result, lines(result))
         if result.proven < result.shares:
             session.say(f"to rebuild the lost shares, run: {command_hint('repair ' + cid_text(result.content), session)}")
+        if any(problem.found == "incomplete" for problem in result.problems):
+            session.say(f"if it is yours, look for the missing blocks at once: {command_hint('doctor', session)}")
     if found := {problem.found for result in results for problem in result.problems}:
         raise typer.Exit(exits.INTEGRITY if found & {"wrong", "misencoded"} else exits.UNAVAILABLE)
 
@@ -78,6 +80,8 @@ def lines(result: AuditResult) -> list[str]:
 
 
 def _problem(problem: Problem) -> str:
+    if problem.found == "incomplete":
+        return f"{problem.found}: {problem.why}, so the object cannot be read in full"
     share = "" if problem.index is None else f" #{problem.index}"
     node = "" if problem.node is None else f", node {id_text(problem.node)}"
     return f"{problem.found}: segment {id_text(problem.segment)}{share}{node}" + (f": {problem.why}" if problem.why else "")

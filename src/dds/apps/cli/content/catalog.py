@@ -39,6 +39,7 @@ def sync(
     account within unattended_limit in config.toml: about 41 KB, plus 200 bytes for each object. With a working key it also
     writes a restore point.
     """
+    from dds.client._erasing import withdraw_queued
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
     from dds.storage.homes.working_key import working_key_of
 
@@ -53,7 +54,10 @@ def sync(
     async def work(client: ClientSession) -> SyncResult:
         if with_point and not rebuild and client.catalog.posts.unpacked(1):
             await client.pack()
-        return await client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable, with_point=with_point)
+        result = await client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable, with_point=with_point)
+        withdrawn = await withdraw_queued(client)  # the merge may have shown that an erased object was repacked
+        result.notes.extend(f"an erasure is not finished: {each}" for each in dict.fromkeys(withdrawn.problems.values()))
+        return result
 
     result = with_client(session, work)
     session.result(fields(result), _summary(result))

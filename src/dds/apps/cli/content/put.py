@@ -237,7 +237,7 @@ def put(
         return spent
 
     with exits.resumable(STDIN not in paths and dedup != "off" and usual == "all"):
-        spent = with_client(session, work)
+        spent = with_client(session, work, is_put=True)
     if is_first:
         offer_auto_renewal(session, spent, yes=yes)
     if any(each.changed or each.vanished for each in stored):

@@ -13,17 +13,20 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.audit.segment import AuditedSegment, Found, audit_segment
+from dds.client.read.dag_check import DagCheck, blocks_of
 from dds.client.read.get import Reading
 from dds.client.read.logged import check_packed
 from dds.client.results import Progress
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.tasks import gather_all
+from dds.wire.manifest import Manifest
 
 SEGMENTS_AT_ONCE: Final = 2  # a node queues only a few possession proofs
 MISENCODED: Final = "misencoded"
+INCOMPLETE: Final = "incomplete"  # the manifest lacks a block
 UNKNOWN: Final = "unknown"
 
 
@@ -32,7 +35,7 @@ class Problem:
     """A problem with one share or with a whole segment."""
 
     segment: SegmentID
-    found: str  # a failing Found value, MISENCODED or UNKNOWN
+    found: str  # a failing Found value, MISENCODED, INCOMPLETE or UNKNOWN
     index: int | None = None
     node: NodeID | None = None
     why: str = ""
@@ -108,9 +111,24 @@ async def audit_content(
         progress(Progress("segments", result.segments, len(named)))
 
     await gather_all([one(segment_id) for segment_id in named])
+    if named and not (result.is_room or is_partial):
+        await _check_dag(network, found.manifest, rows[-1].segment_id, result)
     result.moved_bytes, result.seconds = _moved_bytes(network) - before_bytes, time.monotonic() - started_s
     result.paid = await _paid(network) - before_paid
     return result
+
+
+async def _check_dag(network: Network, manifest: Manifest, segment: SegmentID, result: AuditResult) -> None:
+    """Proofs cover only what the manifest names. `segment` stands for the object in a problem."""
+    try:
+        with blocks_of(network, manifest) as blocks:
+            block = await DagCheck(network).first_missing(blocks)
+    except DDSError as error:
+        if not result.problems:  # otherwise they explain it
+            result.problems.append(Problem(segment, UNKNOWN, why=f"its blocks cannot be listed: {error.message}"))
+        return
+    if block is not None:
+        result.problems.append(Problem(segment, INCOMPLETE, why=f"the manifest lacks block {cid_text(block)}"))
 
 
 async def _paid(network: Network) -> int:

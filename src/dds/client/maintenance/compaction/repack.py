@@ -24,6 +24,7 @@ from dds.client.objects.removal import Release
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage
+from dds.client.read.dag_check import DagCheck, blocks_of, incomplete
 from dds.client.read.fetcher import Fetcher
 from dds.client.results import Progress, PutOptions
 from dds.client.transfer.restripe import restripe
@@ -54,7 +55,17 @@ from dds.storage.client_state.term_records import Need
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.wire.annotations import Purpose, pointer_key
 from dds.wire.ledger import AllowMoves
-from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Run, Section, SegmentRow, encode_body, section_cid
+from dds.wire.manifest import (
+    INLINE_BODY_BYTES_MAX,
+    Body,
+    Manifest,
+    Run,
+    Section,
+    SegmentRow,
+    encode_body,
+    open_manifest,
+    section_cid,
+)
 from dds.wire.providers import ProviderKey
 from dds.wire.segment import INDEX_ROW_BYTES, EncodingRecord, IndexEntry
 
@@ -123,6 +134,7 @@ class Repacking:
         for manifest, old in zip(manifests, bodies, strict=True):
             body = await asyncio.to_thread(moved_body, old, moved, row)
             switches.append(await self._switch(manifest, body, needs[manifest.content]))
+        await self._require_complete(manifests, switches)
         return Repacked(row.segment_id, list(live), switches, replaced, list(self._stored))
 
     def _sources(self) -> dict[SegmentID, Segment]:
@@ -194,6 +206,23 @@ class Repacking:
             for each, bits in usage.bits.items()
         }
         return Switch(old.content, new.sign(self.network.key, self.network.name), before, after)
+
+    async def _require_complete(self, before: Sequence[Manifest], switches: Sequence[Switch]) -> None:
+        """Check the manifests as they were signed. That of a partial import may lack what it lacked before."""
+        check = DagCheck(self.network, self.catalog)
+        partials = await asyncio.to_thread(self.catalog.care.partials)
+
+        async def missing(manifest: Manifest) -> set[CID]:
+            with blocks_of(self.network, manifest) as blocks:
+                return {block async for block in check.missing(blocks)}
+
+        for old, switch in zip(before, switches, strict=True):
+            lost = await missing(open_manifest(switch.manifest, self.network.name))
+            if lost and old.content in partials:
+                lost -= await missing(old)
+            if lost:
+                raise incomplete(old.content, min(lost))
+        await asyncio.to_thread(self.catalog.checks.note_complete, check.complete)
 
     async def _in_sections(self, manifest: Manifest) -> Manifest:
         body = manifest.body

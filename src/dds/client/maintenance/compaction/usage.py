@@ -8,18 +8,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.discovery.resolver import Found, Resolver
 from dds.client.objects.home_terms import LIST_PATIENCE_S, HomeNeeds, HomeTerms, contract_of, remembered_segment
 from dds.client.objects.listing import HomeList
 from dds.client.payment.put_terms import PRICE_SLACK_PPM
-from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
-from dds.client.read.fetcher import Fetcher
+from dds.client.read.dag_check import blocks_of
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.erasure.geometry import SIZED_CLASSES, stored_bytes, stripe_shapes
 from dds.erasure.savings import rows_of
@@ -30,7 +28,7 @@ from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol._replacement import Form, form_of, needed_end, obstacle, payers_of, paying
 from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
@@ -39,7 +37,6 @@ from dds.protocol.quote import put_quote
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored
-from dds.wire.api import ContentReply
 from dds.wire.ledger import EPOCH_MAX
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, encode_body
 from dds.wire.segment import INDEX_ROW_BYTES
@@ -85,9 +82,8 @@ async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
     """Return the manifest's bodies. Raises DDSError if its sections cannot be read."""
     if not manifest.sections:
         return [manifest.body]
-    with closing(Resolver(network)) as resolver:
-        found = Found(manifest, b"", NodeID(b""), ContentReply([], [], []))
-        return [body async for body in ContentBlocks(found, resolver, Fetcher(network)).bodies()]
+    with blocks_of(network, manifest) as blocks:
+        return [body async for body in blocks.bodies()]
 
 
 async def survey(

@@ -29,7 +29,7 @@ from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.manifests import copy_manifest, names_segment, note_reencoded
 from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.objects.home_terms import contents_near, needs_of_home
-from dds.client.objects.removal import unused_rent
+from dds.client.objects.removal import Release, unused_rent
 from dds.client.payment.books import read_books
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_blocks import ContentBlocks
@@ -332,8 +332,21 @@ class Move:
         return list(keepers)
 
     async def _prepaid_until_ms(self, payment: PutPayment, parts: Sequence[_Part]) -> int:
-        """The end that the move must keep. A term that the user named may shorten only segments that no other object needs."""
-        kept = [part.paid for part in parts if not payment.term or await self._sharing(part.row.segment_id)]
+        """The end that the move must keep. A term that the user named may shorten only segments that no other object needs.
+
+        This catalog may be stale, so another home's pin counts as such an object.
+        """
+        pinned = set[SegmentID]()
+        if payment.term:
+            segments = [part.row.segment_id for part in parts]
+            books = await read_books(payment.ledger, self.network.key.public, segments, self.network.now_ms)
+            release = Release(payment.ledger, self.network.key, self.catalog, self.network)
+            pinned = await release.relied_on_elsewhere(books, segments)
+        kept = [
+            part.paid
+            for part in parts
+            if not payment.term or part.row.segment_id in pinned or await self._sharing(part.row.segment_id)
+        ]
         ends = [sponsor.end_epoch for paid in kept if paid is not None for sponsor in paid.sponsors]
         return paid_until_ms((await payment.ledger.find_many([(PARAMS, b"")]))[0], max(ends)) if ends else 0
 

@@ -18,6 +18,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.network import Network
 from dds.client.objects._settling import settle, settle_unshared
 from dds.client.objects.expiry import RECOVER
@@ -38,6 +39,7 @@ from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError, DDSError, HeadConflict, NotFoundError, OverLimit, RemoteError, UnavailableError
 from dds.primitives.money import format_tokens
+from dds.primitives.text import and_more
 from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
@@ -246,7 +248,7 @@ class CatalogSync:
         if rebuild:
             await asyncio.to_thread(self._notes.reset)
         changes, known = await self._changes(), await asyncio.to_thread(self._notes.root)
-        changes = await asyncio.to_thread(self._notes.bury_lost_names, changes, self._network.now_ms())
+        changes = await asyncio.to_thread(self._with_tombstones, changes)
         is_due = rebuild or await asyncio.to_thread(lambda: self._notes.is_unconfirmed() or bool(self._unused(known)))
         needs_point = False
         is_working = working_key_of(self._home) is not None
@@ -285,6 +287,21 @@ class CatalogSync:
                 await self.points.mark_before_release(root)
             await self._packs.release(unused)
         return sum(not key.startswith((PINS_KEY, SECRET_KEY, TOMBSTONE_KEY)) for key in changes)
+
+    def _with_tombstones(self, changes: Changes) -> Changes:
+        """A user's removal leaves its own. So an object that goes without one may be the victim of a bug, which the daily
+        check cannot see.
+        """
+        now_ms = self._network.now_ms()
+        buried = self._notes.bury_lost_names(changes, now_ms)
+        added = [decode_tombstone(raw) for key, raw in buried.items() if raw and raw != changes.get(key)]
+        if lost := [each for each in added if buried.get(CONTENT_KEY + each.content) is None]:
+            found = f"{and_more(lost[0].entry.name, len(lost))} left the list without 'dds rm'"
+            todo = f"if that was not intended, run: dds restore {cid_text(CID(lost[0].content))}"
+            todo = "'dds list --removed' shows all; " * (len(lost) > 1) + todo
+            leave_notice(self._home, "unexplained-removal", found, todo, now_ms)
+            told.warning("%s; %s", found, todo)
+        return buried
 
     async def _with_point(self, known: Root, writer: bytes, changes: Changes) -> Root:
         """Return the next root, whose packs are a restore point. It still has what these changes remove: they may be wrong.

@@ -96,6 +96,13 @@ def posts_in(key: LogKey, records: Iterable[Logged]) -> list[LoggedPost]:
     return sorted(found.values(), key=lambda each: each.position)
 
 
+def last_puts(key: LogKey, records: Collection[Logged]) -> dict[CID, tuple[int, str]]:
+    """The position and name of each post whose last record is a put. It checks `posts_in`, and so does not use it."""
+    notes = ((open_note(key.signer.seed, each.data), each.position) for each in records)
+    last = {CID(note.content): (position, note.entry) for note, position in notes}
+    return {content: (position, entry.name) for content, (position, entry) in last.items() if entry is not None}
+
+
 class PostLog:
     """The log of posts, opened on demand. Methods raise as `Logs.open` and `Log.append` do."""
 

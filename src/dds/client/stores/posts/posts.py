@@ -23,10 +23,11 @@ from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
 from dds.client.replicated.log.holders import count_denials
 from dds.client.replicated.log.logs import Logs
+from dds.client.replicated.log.replay import Logged
 from dds.client.stores.catalog.sync import CatalogSync, report
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
-from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog
+from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog, last_puts
 from dds.client.stores.posts.post_packs import PostPacks
 from dds.client.stores.posts.post_packs import TopUp as TopUp
 from dds.client.stores.posts.reading import read_posts
@@ -301,7 +302,8 @@ class Posts:
             await asyncio.to_thread(self._forget, row.cid)
         if not await asyncio.to_thread(self._catalog.posts.unpacked, 1):  # otherwise nothing would ever empty it
             with suppress(DDSError):  # they count as removed even if this fails
-                if not self.log.posts_in((found := await self.log.salvage()).records):
+                found = await self.log.salvage()
+                if not (self.log.posts_in(found.records) or last_puts(self.log.key, found.records)):
                     await self.log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
                     is_gone = True
         return is_gone
@@ -343,7 +345,8 @@ class Posts:
                 await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             spent, refused = await self._store_all(posts, begun_end, top_up)
             kept = await self._drop_denylisted(refused, must_empty=bool(without))
-            kept += await asyncio.to_thread(self._unstored, [each for each in posts if each not in refused])
+            excused = {*without, *(each.content for each in refused)}
+            kept += await asyncio.to_thread(self._unstored, records, [each for each in posts if each not in refused], excused)
             if gaps and without:
                 raise LogIncomplete(_missing(gaps, known), hint=GAP_HINT)
             if gaps:
@@ -376,13 +379,15 @@ class Posts:
             refused += (await self._packs.store(some, lambda amount, term_ms: False))[1]
         return refused
 
-    def _unstored(self, posts: Sequence[LoggedPost]) -> list[int]:
+    def _unstored(self, records: Sequence[Logged], posts: Sequence[LoggedPost], excused: Collection[CID]) -> list[int]:
         """The positions of those that packing has missed. Truncating has no notice period, so this does not trust it."""
-        stored = {note.cid for note in self._catalog.contents_of(each.content for each in posts)}
-        missed = [each for each in posts if each.content not in stored]
-        for post in missed:
-            told.warning("%s was not packed, and stays in the log", post.entry.name)
-        return [each.position for each in missed]
+        live = {cid: each for cid, each in last_puts(self.log.key, records).items() if cid not in excused}
+        live |= {each.content: (each.position, each.entry.name) for each in posts}
+        stored = {note.cid for note in self._catalog.contents_of(live)}
+        missed = [each for cid, each in live.items() if cid not in stored]
+        for _, name in missed:
+            told.warning("%s was not packed, and stays in the log", name)
+        return [position for position, _ in missed]
 
     def _without(self, posts: Sequence[LoggedPost], removed: Collection[CID]) -> list[LoggedPost]:
         """A removed post stays for the names that another home has given it meanwhile."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from itertools import takewhile
 from typing import Final
 
-from dds.client.keys.estate import Estate
+from dds.client.maintenance.estate import Estate
 from dds.client.maintenance.tiering.move import batches
 from dds.client.read.fetcher import Fetcher
 from dds.client.write.manifest_bodies import body_of

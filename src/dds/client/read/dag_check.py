@@ -1,0 +1,203 @@
+"""Checks that a manifest names every block of its object.
+
+The ContentID says which blocks there are, and a segment's ID says which of them are in its rows. The manifest only says which
+rows to count. Leaves are looked up, and not fetched. Source: docs/spec/manifest.md, "Checking a manifest".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from contextlib import aclosing, closing, contextmanager
+from typing import Final
+
+from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver
+from dds.client.read.content_blocks import ContentBlocks
+from dds.client.read.content_stat import Usage
+from dds.client.read.fetcher import Fetcher
+from dds.content.block import Block, UnreadBlock
+from dds.content.dag_links import block_links, optional_links
+from dds.content.dagpb import decode_node
+from dds.content.reader import EMPTY_BLOCK
+from dds.erasure.savings import rows_of
+from dds.primitives.cid import CID, DAG_PB, RAW, cid_text, codec_of, digest_of
+from dds.primitives.cid_set import CIDSet
+from dds.primitives.errors import IntegrityError
+from dds.primitives.foreign_cid import inline_block, kept_cid
+from dds.primitives.hashing import tagged_hash
+from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.units import MIB
+from dds.storage.client_state.catalog import Catalog
+from dds.wire.api import ContentReply
+from dds.wire.labels import CHECK_BYTES
+from dds.wire.manifest import Manifest, SegmentRow
+from dds.wire.segment import IndexEntry, decode_index, segment_id_of
+
+BATCH_BYTES: Final = 4 * MIB  # of inner blocks, fetched together
+KNOWN_BYTES_MAX: Final = 32 * MIB  # of inner blocks that a put keeps; the others are fetched
+KNOWN_ENTRY_BYTES: Final = 150  # of memory, besides the block
+
+
+class InnerBlocks:
+    """Keeps the blocks that have links while an object is read from its source, so that its check fetches nothing."""
+
+    def __init__(self) -> None:
+        self.blocks: dict[CID, bytes] = {}  # empty: it has no links
+        self._size_bytes = 0
+
+    def add(self, block: Block) -> None:
+        if codec_of(block.cid) == RAW or self._size_bytes >= KNOWN_BYTES_MAX or block.cid in self.blocks:
+            return
+        has_links = not isinstance(block, UnreadBlock) and bool(block_links(block.cid, block.data))  # only leaves go unread
+        self.blocks[block.cid] = block.data if has_links else b""
+        self._size_bytes += KNOWN_ENTRY_BYTES + len(self.blocks[block.cid])
+
+
+@contextmanager
+def blocks_of(network: Network, manifest: Manifest) -> Iterator[ContentBlocks]:
+    """For a manifest that no node has served."""
+    with closing(Resolver(network)) as resolver:
+        yield ContentBlocks(Found(manifest, b"", NodeID(b""), ContentReply([], [], [])), resolver, Fetcher(network))
+
+
+async def named_rows(blocks: ContentBlocks) -> Usage:
+    """The rows that the manifest names, including those of its sections."""
+    usage = Usage()
+    async for body in blocks.bodies():
+        usage.add(body)
+    usage.add(blocks.found.manifest.meta)
+    return usage
+
+
+def rows_digest(usage: Usage) -> bytes:
+    """Manifests of one object with the same digest are equally complete."""
+    return tagged_hash(b"dds/named-rows/v1", b"".join(b"%s%x;" % each for each in sorted(usage.bits.items())))
+
+
+class DagCheck:
+    """For one or more objects. The methods raise DDSError if an index or an inner block cannot be read."""
+
+    def __init__(self, network: Network, catalog: Catalog | None = None) -> None:
+        self._network = network
+        self._catalog = catalog  # only as a cache of indexes
+        self._last: tuple[SegmentID, Sequence[IndexEntry]] | None = None  # the objects of a pack share it
+        self.complete: dict[CID, bytes] = {}  # those that have passed, each with its `rows_digest`
+
+    async def require(self, manifest: Manifest, known: Mapping[CID, bytes] | None = None) -> None:
+        """
+        Raises:
+            IntegrityError: it lacks a block.
+        """
+        with blocks_of(self._network, manifest) as blocks:
+            if (block := await self.first_missing(blocks, known)) is not None:
+                raise incomplete(manifest.content, block)
+
+    async def first_missing(self, blocks: ContentBlocks, known: Mapping[CID, bytes] | None = None) -> CID | None:
+        async with aclosing(self.missing(blocks, known)) as missing:
+            return await anext(missing, None)
+
+    async def missing(self, blocks: ContentBlocks, known: Mapping[CID, bytes] | None = None) -> AsyncGenerator[CID, None]:
+        """Yield the blocks that the DAG links to, and the manifest lacks. `known`: as in `InnerBlocks`."""
+        usage = await named_rows(blocks)
+        walk = _Walk(known or {})
+        for at, bits in usage.bits.items():
+            await asyncio.to_thread(walk.hold, usage.rows[at], await self._index(blocks, usage.rows[at]), bits)
+        await asyncio.to_thread(walk.begin, blocks.root.cid)
+        while True:
+            while walk.missing:
+                yield walk.missing.pop()
+            if not walk.waiting:
+                break
+            row, entries = walk.next_batch()
+            await asyncio.to_thread(walk.visit, entries, await blocks.read(await blocks.segment(row), entries))
+        if walk.is_complete:
+            self.complete[blocks.root.cid] = rows_digest(usage)
+
+    async def _index(self, blocks: ContentBlocks, row: SegmentRow) -> Sequence[IndexEntry]:
+        if self._last is not None and self._last[0] == row.segment_id:
+            return self._last[1]
+        entries = await asyncio.to_thread(self._cached_index, row.segment_id) or (await blocks.load_index(row)).entries or []
+        self._last = row.segment_id, entries
+        return entries
+
+    def _cached_index(self, segment: SegmentID) -> list[IndexEntry]:
+        cached = None if self._catalog is None else self._catalog.segment(segment)
+        return decode_index(cached.index_raw) if cached and segment_id_of(cached.index_raw) == segment else []
+
+
+def incomplete(content: CID, block: CID) -> IntegrityError:
+    return IntegrityError(
+        f"the new manifest of {cid_text(content)} lacks block {cid_text(block)}, so nothing was replaced or released",
+        hint="report this bug. A put of the content with --dedup off stores a complete copy",
+    )
+
+
+class _Walk:
+    """No I/O. Call `hold` for each segment, then `begin`, and then `visit` each batch."""
+
+    def __init__(self, known: Mapping[CID, bytes]) -> None:
+        self._known = known
+        self._held = CIDSet()
+        self._seen = CIDSet()
+        self._inner: dict[CID, tuple[SegmentRow, IndexEntry]] = {}  # held, not known, and perhaps with links
+        self._only_block: CID | None = None
+        self.waiting: dict[SegmentRow, list[IndexEntry]] = {}
+        self.missing: list[CID] = []
+        self.is_complete = True
+
+    def hold(self, row: SegmentRow, entries: Sequence[IndexEntry], bits: int) -> None:
+        named = [entries[at] for at in rows_of(bits) if at < len(entries)]
+        self._only_block = named[0].cid if len(named) == 1 else None
+        for entry in named:
+            if entry.cid not in self._held:
+                self._held.add(entry.cid)
+                if entry.cid not in self._known and codec_of(entry.cid) != RAW:
+                    self._inner[entry.cid] = row, entry
+
+    def begin(self, content: CID) -> None:
+        """The ID of a labelled value has only a part of its block's hash."""
+        block = self._only_block
+        if not (block and codec_of(content) == RAW and digest_of(block)[:CHECK_BYTES] == content[-CHECK_BYTES:]):
+            self._follow([content])
+
+    def next_batch(self) -> tuple[SegmentRow, list[IndexEntry]]:
+        row, entries = next(iter(self.waiting.items()))
+        entries.sort(key=lambda each: -each.offset)
+        batch = []
+        size_bytes = 0
+        while entries and size_bytes < BATCH_BYTES:
+            batch.append(entries.pop())
+            size_bytes += batch[-1].raw_bytes
+        if not entries:
+            del self.waiting[row]
+        return row, batch
+
+    def visit(self, entries: Sequence[IndexEntry], blocks: Sequence[bytes]) -> None:
+        for entry, block in zip(entries, blocks, strict=True):
+            for link in decode_node(block).links if codec_of(entry.cid) == DAG_PB else ():
+                if link.cid in self._inner and self._inner[link.cid][1].raw_bytes == link.tsize:  # so it is a leaf
+                    del self._inner[link.cid]
+            self._follow(_needed_links(entry.cid, block))
+
+    def _follow(self, links: list[bytes]) -> None:
+        while links:
+            link = links.pop()
+            cid = kept_cid(link) or CID(link)
+            if cid in self._seen or cid == EMPTY_BLOCK:
+                continue
+            self._seen.add(cid)
+            if cid not in self._held and (block := inline_block(cid)) is not None:
+                links += _needed_links(cid, block)
+            elif cid not in self._held:
+                self.missing.append(cid)
+                self.is_complete = False
+            elif block := self._known.get(cid):
+                links += _needed_links(cid, block)
+            elif place := self._inner.pop(cid, None):
+                self.waiting.setdefault(place[0], []).append(place[1])
+
+
+def _needed_links(cid: CID, block: bytes) -> list[bytes]:
+    optional = optional_links(cid, block)
+    return [link for link in block_links(cid, block) if link not in optional]
