@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
     from dds.api.client import Client
+    from dds.api.everything import GetAllResult, get_all
     from dds.api.file import File
     from dds.api.results import (
         Audited,
@@ -66,15 +67,18 @@ __version__ = "0.3.0"
 
 __all__ = [
     "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",
-    "Entry", "Erased", "File", "FormatError", "HomeContent", "InputError", "IntegrityError", "LedgerRefused", "LimitError",
-    "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes", "NotFoundError",
-    "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote", "RemoteError", "RemovedContent",
-    "Renewed", "Repaired", "Restored", "SourceChangedError", "Sponsorship", "Stat", "StorageError", "Stored", "SyncClient",
-    "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion", "__version__",
+    "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError", "IntegrityError", "LedgerRefused",
+    "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes",
+    "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
+    "RemoteError", "RemovedContent", "Renewed", "Repaired", "Restored", "SourceChangedError", "Sponsorship", "Stat",
+    "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion",
+    "__version__", "get_all",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.
-_MODULES = ("primitives.errors", "api.results", "api.undo", "client.results", "api.file", "api.client", "api.sync")
+_MODULES = (
+    "primitives.errors", "api.results", "api.undo", "client.results", "api.file", "api.client", "api.sync", "api.everything",
+)  # fmt: skip
 
 
 def __getattr__(name: str) -> object:

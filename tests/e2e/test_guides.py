@@ -17,6 +17,7 @@ from dds.runtime.ports import free_ports
 from dds.storage.homes.home import load_node_config
 from dds.storage.node_state.head_file import HeadFile
 from tests.e2e.devnet_cli import wait_until
+from tests.e2e.test_way_out import written
 from tests.e2e.typist import Machine, Page
 from tests.support.pages import GUIDES
 
@@ -59,6 +60,7 @@ def test_every_command_of_the_guides_does_what_they_say(village: Village) -> Non
     run_a_node(village, node, laptop)
     troubleshoot(village, node, laptop)
     laptop = recover_content_and_home(village, laptop)
+    get_everything_out(village, laptop, [founder, *others])
     node = recover_the_node(village, node)
     assert "may be off until" in village.pages["run-a-node"].follow(node, "Go away for a while")
     leave(village, node)
@@ -179,6 +181,14 @@ def recover_content_and_home(village: Village, laptop: Machine) -> Machine:
     assert new.dds.json("wallet", "show")["account"] == account
     assert listed(new).keys() == before.keys() and new.words["CONTENTID"] in before
     return new
+
+
+def get_everything_out(village: Village, laptop: Machine, nodes: list[Machine]) -> None:
+    laptop.words |= {f"NODE{number}": str(each.dds.home / "node") for number, each in enumerate(nodes, 1)}
+    village.pages["recover"].follow(laptop, "Get everything out")
+    everything = written(laptop.directory / "everything")
+    assert everything == written(laptop.directory / "rescued")
+    assert {path.partition("/")[0] for path in everything} >= {"objects", "sites"}
 
 
 def lose_the_laptop(village: Village, laptop: Machine) -> None:

@@ -129,6 +129,10 @@ class ReadQuoter:
             raise self._declined(quote)
         await self._purse.require_funds(max(1, quote.least))
 
+    def expect_many(self, size_bytes: int) -> None:
+        """Announce a read of this size from any number of objects. It is quoted when a node demands payment."""
+        self._size_bytes = size_bytes
+
     # -- deciding ---------------------------------------------------------------------------------------------------------
 
     async def _approve(self, node: NodeID) -> None:

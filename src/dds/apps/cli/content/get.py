@@ -43,7 +43,9 @@ def get(
     content: Annotated[
         str,
         typer.Argument(
-            metavar="CONTENTID[/PATH]", help="The content to download, or a path inside it. A name from 'dds list' works too."
+            metavar="CONTENTID[/PATH]",
+            help="The content to download, or a path inside it. A name from 'dds list' works too. "
+            "With --all: the directory to fill.",
         ),
     ],
     out: Annotated[
@@ -92,13 +94,57 @@ def get(
         bool,
         typer.Option("--keep-going", help="If some files are unavailable, get all others, list those, and exit with status 4."),
     ] = False,
+    everything: Annotated[
+        bool,
+        typer.Option(
+            "--all", help="Write everything that this identity has as plain files: objects, sites, buckets and uploads."
+        ),
+    ] = False,
+    backup: Annotated[
+        Path | None,
+        typer.Option("--backup", metavar="FILE", help="With --all: use this key backup, and every key of its root."),
+    ] = None,
+    passphrase_file: Annotated[
+        Path | None,
+        typer.Option(
+            "--passphrase-file",
+            metavar="FILE",
+            help="Read the passphrase from the first line of FILE. [default: prompt for it]",
+        ),
+    ] = None,
+    store: Annotated[
+        list[Path] | None,
+        typer.Option(
+            "--store",
+            metavar="DIR",
+            help="With --all: read this node's directory or disk instead of the network, without changing it. Repeatable.",
+        ),
+    ] = None,
+    key: Annotated[
+        list[str] | None,
+        typer.Option("--key", metavar="NAME", help="With --all: also look for the working key of this name. Repeatable."),
+    ] = None,
 ) -> None:
     """Download content and verify every byte.
 
     If OUT is a directory, the content is written into it, and files that it already has are not fetched. A download that fails
     leaves the output unchanged; run it again to resume. A download beyond the free allowance shows its price first, and asks.
+
+    'dds get --all DIR' also writes DIR/index.json, with names, dates, links and owners. If something is missing, it writes the
+    rest and exits with status 4.
     """
     session = replace(session, quiet=quiet)
+    if everything:
+        if any((out, byte_range, path, force, max_size, region, grant, no_quote)):
+            raise InputError("--all takes a directory, and none of the options for one object", hint="dds get --all DIR")
+        if passphrase_file is not None and backup is None:
+            raise InputError("--passphrase-file needs --backup")
+        from dds.apps.cli.content.get_all import get_everything
+
+        get_everything(session, Path(content), backup, passphrase_file, store or (), key or (), yes=yes)
+        return
+    if backup or passphrase_file or store or key:
+        raise InputError("--backup, --passphrase-file, --store and --key need --all", hint="dds get --all DIR")
     link = find_link(session, content, path)
     root, inner = link.cid, link.path
     window = parse_range(byte_range) if byte_range is not None else None

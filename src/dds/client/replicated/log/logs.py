@@ -94,7 +94,7 @@ class Logs:
             (await self._anchors.claimed(anchor, like)).certain()
             return
         is_held = await self.has_lapsed(key) and await expired_presence(self._network, anchor) is Presence.PRESENT
-        if is_held and await self._glimpse_claimed(key) and not await self.was_removed(key):
+        if is_held and await self.glimpse_claimed(key) and not await self.was_removed(key):
             raise UnavailableError(f"the log {key.label} has expired, and cannot be revived yet", hint="try again later")
 
     async def revive(self, key: LogKey, term: str, until_ms: int | None = None) -> bool:
@@ -111,9 +111,9 @@ class Logs:
 
     async def glimpse_lapsed(self, key: LogKey) -> list[Logged]:
         """As `glimpse`, for a log that has no anchor. Asks the nodes that claim to still hold it."""
-        return await self._glimpse_claimed(key) if await self.has_lapsed(key) else []
+        return await self.glimpse_claimed(key) if await self.has_lapsed(key) else []
 
-    async def _glimpse_claimed(self, key: LogKey) -> list[Logged]:
+    async def glimpse_claimed(self, key: LogKey) -> list[Logged]:
         holders = Holders(self._network, None, key.anchor.segment, key.signer.public, key.room_bytes)
         return await read_unconfirmed(holders) if await holders.find() else []
 
@@ -165,7 +165,7 @@ class Logs:
         try:
             holders = await self._find(key)
         except RemoteError:
-            return await self._glimpse_claimed(key)
+            return await self.glimpse_claimed(key)
         return [] if holders is None else await read_unconfirmed(holders)
 
     async def extent(self, key: LogKey) -> tuple[int, int] | None:

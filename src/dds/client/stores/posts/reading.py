@@ -38,9 +38,9 @@ class LoggedPosts:
     confirmed: Salvage | None = None  # None: no quorum has shown the log, so a missing post proves nothing
 
 
-async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True) -> State[LoggedPosts]:
+async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True, or_claimed: bool = False) -> State[LoggedPosts]:
     """`logs` may be those of another identity. `with_unconfirmed`: if the log has expired, or if the ledger or too many
-    holders do not answer, take what any holder shows.
+    holders do not answer, take what any holder shows. `or_claimed`: also if the ledger has forgotten the log.
     """
     gaps = list[Gap]()
     doubts = list[Gap]()
@@ -52,7 +52,7 @@ async def read_posts(logs: Logs, key: LogKey, *, with_unconfirmed: bool = True) 
             records = found.records
             gaps += _missing(found)
         elif with_unconfirmed:
-            records = await logs.glimpse_lapsed(key)
+            records = await (logs.glimpse_claimed if or_claimed else logs.glimpse_lapsed)(key)
     except DDSError as error:
         if with_unconfirmed and isinstance(error, NotEnoughNodes | RemoteError):
             with suppress(DDSError):

@@ -1,0 +1,66 @@
+"""`dds.get_all`: the way out, for programs. It is no method of a client, because it needs neither a home nor a network."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from os import PathLike
+from pathlib import Path
+from unicodedata import normalize
+
+from dds.api.costs import read_consent
+from dds.api.sync import LoopThread
+from dds.client.get_all import run
+from dds.client.get_all.run import GetAllResult as GetAllResult
+from dds.client.reader import silent
+from dds.client.results import Progress
+from dds.primitives.errors import InputError
+from dds.storage.homes.home import Home, home_path
+from dds.storage.homes.key_backup import open_backup
+
+
+def get_all(
+    out: str | PathLike[str],
+    *,
+    home: str | PathLike[str] | None = None,
+    backup: str | PathLike[str] | None = None,
+    passphrase: str = "",
+    stores: Sequence[str | PathLike[str]] = (),
+    keys: Sequence[str] = (),
+    max_cost: str | int | None = None,
+    progress: Callable[[Progress], None] = silent,
+) -> GetAllResult:
+    """Write everything that an identity has to the directory `out`, as `dds get --all` does. It blocks until that is done.
+
+    What cannot be read is listed in the result's `missing`, and raises nothing.
+
+    Args:
+        home: defaults to $DDS_HOME, then ~/.dds. With a backup it need not exist.
+        backup: a key backup, which `passphrase` opens.
+        stores: directories of nodes to read instead of the network.
+        keys: names of working keys that are not found without the ledger.
+        max_cost: tokens that each key may pay for reads beyond the free allowance.
+        progress: called from another thread.
+
+    Raises:
+        InputError, ConfigError, UnavailableError, StorageError
+    """
+    if isinstance(stores, str | PathLike) or isinstance(keys, str):
+        raise InputError("stores and keys must be lists", hint='for example: stores=["/mnt/a", "/mnt/b"]')
+    root = home_path(None if home is None else Path(home))
+    opened = (
+        None if backup is None else open_backup(Path(backup), list(dict.fromkeys([normalize("NFC", passphrase), passphrase])))
+    )
+    work = run.get_all(
+        Path(out),
+        Home.open(root) if root.exists() else None,
+        opened,
+        [*map(Path, stores)],
+        key_names=keys,
+        consent=read_consent(max_cost),
+        progress=progress,
+    )
+    thread = LoopThread()
+    try:
+        return thread.run(work)
+    finally:
+        thread.close()

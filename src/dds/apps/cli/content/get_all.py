@@ -1,0 +1,73 @@
+"""`dds get --all`: write everything that an identity has as plain files."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from typer import Exit
+
+from dds.apps.cli.common import exits
+from dds.apps.cli.common._read_prompt import read_prompt
+from dds.apps.cli.common.root_key import read_backup
+from dds.apps.cli.common.session import Session, fields, progress_on, run_async
+from dds.client.get_all.run import GetAllResult, Problem, get_all
+from dds.primitives.text import counted
+from dds.primitives.units import human_bytes
+from dds.storage.homes.home import home_path
+
+PROBLEMS_SHOWN_MAX: Final = 20  # of each kind; the index has all
+
+
+def get_everything(
+    session: Session,
+    out: Path,
+    backup_file: Path | None,
+    passphrase_file: Path | None,
+    stores: Sequence[Path],
+    key_names: Sequence[str],
+    *,
+    yes: bool,
+) -> None:
+    home = session.open_home() if home_path(session.home).exists() else None
+    backup = None if backup_file is None else read_backup(session, backup_file, passphrase_file)
+
+    async def work() -> GetAllResult:
+        with progress_on(session) as report:
+            return await get_all(
+                out,
+                home,
+                backup,
+                stores,
+                key_names=key_names,
+                consent=read_prompt(session, yes=yes),
+                progress=report,
+                bytes_per_s_max=session.bytes_per_s_max,
+            )
+
+    with exits.resumable(can_resume=True):
+        result = run_async(work(), verbose=session.verbose)
+    session.result({**fields(result), "complete": not result.missing}, result.out, exact=result.out)
+    present = f"; {result.present} had been written before" if result.present else ""
+    session.say(f"{counted(result.items, 'item')}, {human_bytes(result.size_bytes)}, every byte verified{present}")
+    session.say(f"names, dates, links and owners are in {result.index}, which has the keys of private objects")
+    lines = [f"warning: {each}" for each in result.warnings]
+    if result.superseded:
+        lines.append(
+            f"warning: {counted(result.superseded, 'item')} of a replaced key, in superseded/, may be outdated or removed"
+        )
+    lines += _lines("may have a newer state:", result.uncertain) + _lines("missing:", result.missing)
+    if result.missing:
+        more = "add the directories of more nodes with --store" if stores else "wait until more nodes are online"
+        lines.append(f"hint: {more}, and run this again; it keeps what it has written")
+    for line in lines:
+        replace(session, quiet=False).say(line)
+    if result.missing:
+        raise Exit(exits.UNAVAILABLE)
+
+
+def _lines(lead: str, problems: Sequence[Problem]) -> list[str]:
+    lines = [f"{lead} {each}" + (f" (key {each.key})" if each.key else "") for each in problems[:PROBLEMS_SHOWN_MAX]]
+    return lines + ([f"and {len(problems) - len(lines)} more, which the index lists"] if len(problems) > len(lines) else [])

@@ -1,0 +1,1 @@
+"""Writes everything that an identity has as plain files, from the network or from the directories of stopped nodes."""

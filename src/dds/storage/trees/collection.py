@@ -1,0 +1,284 @@
+"""The directory that `dds get --all` fills: gives each item a path of its own, and records what is there.
+
+    index.json       the list of all items, mode 0600
+    .dds-get-all/    the record of what was written, and unfinished downloads
+    earlier/N/       what run N found in its way, or found to be no longer current
+
+An item appears under its path by one rename. Nothing is ever deleted or overwritten: it may be the last copy.
+Source: docs/spec/reading.md, "Getting everything".
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import stat
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from dds import platforms
+from dds.primitives.errors import InputError
+from dds.primitives.hashing import sha256
+from dds.storage.disk.database import Database, Layout
+from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, disk_errors
+from dds.storage.disk.removal import remove
+from dds.storage.disk.sqlite_file import Durability
+from dds.storage.trees.portable_names import folded, safe_name
+
+INDEX_FILE: Final = "index.json"
+WORK: Final = ".dds-get-all"
+EARLIER: Final = "earlier"
+ROWS_AT_ONCE: Final = 1000
+_LAYOUT: Final = Layout(
+    "the record of written files",
+    "Files that it no longer lists are fetched again",
+    Durability.LOSABLE,
+    1,
+    """
+CREATE TABLE items(path TEXT PRIMARY KEY, identity TEXT, signature BLOB, is_whole INT, run INT, record TEXT);
+CREATE TABLE names(parent TEXT, folded TEXT, name TEXT, folder BLOB, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
+CREATE INDEX names_folder ON names(parent, folder);
+CREATE TABLE numbers(parent TEXT, folded TEXT, next INT, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
+CREATE TABLE runs(number INTEGER PRIMARY KEY)
+""",
+)
+
+Record = Mapping[str, object]
+
+
+class Collection:
+    """One run. Its methods block, raise StorageError or DiskFullError, and must not be called concurrently.
+
+    Raises:
+        InputError: the directory has other files, or another run is using it.
+    """
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+        self.scratch = root / WORK / "scratch"  # emptied before and after each run
+        self._parts = root / WORK / "parts"
+        with disk_errors(f"preparing {root}"), ExitStack() as stack:
+            _prepare(root)
+            lock = platforms.open(root / WORK / "lock", os.O_RDWR | os.O_CREAT, FILE_MODE)
+            stack.callback(os.close, lock)
+            try:
+                platforms.lock(lock)
+            except BlockingIOError:
+                raise InputError(f"another dds get --all is writing to {root}", hint="wait for it to end") from None
+            remove(self.scratch)
+            self.scratch.mkdir(DIRECTORY_MODE)
+            stack.callback(remove, self.scratch)
+            self._ignores_case = os.path.exists(root / WORK / "LOCK")
+            self._db = Database(root / WORK / "items.sqlite", _LAYOUT)
+            stack.callback(self._db.close)
+            with self._db.transaction("starting a run"):
+                self._db.execute("DELETE FROM names")
+                self._db.execute("DELETE FROM numbers")
+                self._run = self._db.execute("INSERT INTO runs VALUES (NULL)").lastrowid
+            self.close = stack.pop_all().close
+
+    def place(self, names: Sequence[str], *, is_folder: bool = False) -> str:
+        """Choose a path that nothing else in this run has. Equal names of folders lead to the same folder."""
+        path = ""
+        with self._db.transaction("choosing a name"):
+            for depth, text in enumerate(names, 1):
+                name = self._name_in(path, text, is_folder=is_folder or depth < len(names))
+                path = f"{path}/{name}" if path else name
+        return path
+
+    def _name_in(self, parent: str, text: str, *, is_folder: bool) -> str:
+        def spelled(number: int) -> tuple[str, str]:
+            name = safe_name(text, number, for_windows=platforms.IS_WINDOWS)
+            return folded(name) if self._ignores_case else name, name
+
+        db = self._db
+        folder = text.encode(errors="surrogatepass") if is_folder else None
+        if row := db.execute("SELECT name FROM names WHERE parent = ? AND folder = ?", (parent, folder)).fetchone():
+            return str(row[0])
+        first = parent, spelled(1)[0]
+        (number,) = db.execute("SELECT next FROM numbers WHERE parent = ? AND folded = ?", first).fetchone() or (1,)
+        while not db.execute("INSERT OR IGNORE INTO names VALUES (?, ?, ?, ?)", (parent, *spelled(number), folder)).rowcount:
+            number += 1
+        if number > 1:
+            db.execute("REPLACE INTO numbers VALUES (?, ?, ?)", (*first, number + 1))
+        return spelled(number)[1]
+
+    def begin(self, path: str, identity: str, record: Record) -> Path | None:
+        """Return where to write an item, or None if an earlier run has written all of it, and nobody has changed it.
+        `identity` stands for its bytes. What an earlier run has written of it is there already.
+        """
+        part = self._parts / sha256(f"{identity} {path}".encode())[:16].hex() / "data"
+        with disk_errors(f"writing {self.root / path}"):
+            with self._db.using("looking up a file"):
+                query = "SELECT signature, is_whole FROM items WHERE path = ? AND identity = ?"
+                signature, is_whole = self._db.execute(query, (path, identity)).fetchone() or (b"", False)
+            is_there = signature == signature_of(self.root / path)
+            if is_there and is_whole:
+                self._note(path, identity, signature, record, is_whole=True)
+                return None
+            part.parent.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
+            if is_there and not os.path.lexists(part):
+                _move(self.root / path, part)
+            elif part.is_symlink():  # a get would follow it
+                part.unlink()
+        return part
+
+    def end(self, path: str, identity: str, record: Record, part: Path, signature: bytes | None, *, is_whole: bool) -> None:
+        """Move what was written into place. `signature`: from `signature_of`; None if nothing was."""
+        with disk_errors(f"writing {self.root / path}"):
+            if signature is not None:
+                self.make_folder(path.rpartition("/")[0])
+                self._set_aside(path)
+                # First, so that after a kill no file is in place without its record. A record without its file is ignored.
+                self._note(path, identity, signature, record, is_whole=is_whole)
+                _move(part, self.root / path)
+            with suppress(OSError):  # it has an unfinished download
+                part.parent.rmdir()
+
+    def make_folder(self, path: str) -> None:
+        """No link is followed, and no item of an earlier run gets further files."""
+        names = path.split("/")
+        with disk_errors(f"creating {self.root / path}"):
+            for each in ("/".join(names[:depth]) for depth in range(1, len(names) + 1)):
+                with self._db.using("looking up a file"):
+                    is_item = self._db.execute("SELECT 1 FROM items WHERE path = ?", (each,)).fetchone() is not None
+                if is_item or not stat.S_ISDIR(_mode(self.root / each)):
+                    self._set_aside(each)
+                    (self.root / each).mkdir()
+
+    def _note(self, path: str, identity: str, signature: bytes, record: Record, *, is_whole: bool) -> None:
+        row = path, identity, signature, is_whole, self._run, json.dumps(record)
+        with self._db.transaction("recording a file"):
+            self._db.execute("REPLACE INTO items VALUES (?, ?, ?, ?, ?, ?)", row)
+
+    def _set_aside(self, path: str) -> None:
+        """Move whatever is at a path to EARLIER, with the records of all that is below it."""
+        below = "(path = ?1 OR path BETWEEN ?1 || '/' AND ?1 || '/' || char(1114111))"
+        if not os.path.lexists(self.root / path):
+            with self._db.transaction("forgetting a file"):
+                self._db.execute(f"DELETE FROM items WHERE {below}", (path,))  # noqa: S608 - a fixed text
+            return
+        folders = (f"{EARLIER}/{self._run}{f'~{number}' if number > 1 else ''}/" for number in count(1))
+        folder = next(each for each in folders if _is_free(self.root, each + path))
+        (self.root / folder / path).parent.mkdir(parents=True, exist_ok=True)
+        _move(self.root / path, self.root / folder / path)
+        with self._db.transaction("recording a file"):
+            statement = f"UPDATE OR REPLACE items SET path = ?2 || path, run = 0 WHERE {below}"  # noqa: S608
+            self._db.execute(statement, (path, folder))
+
+    def set_aside_the_rest(self) -> None:
+        """Call only if this run has seen every item: the others were removed or replaced."""
+        with disk_errors(f"moving files to {self.root / EARLIER}"):
+            for path, run, signature, _, _ in self._rows():
+                if run not in (0, self._run) and signature == signature_of(self.root / path):
+                    self._set_aside(path)
+                    with suppress(OSError):
+                        for folder in Path(path).parents[:-1]:
+                            if self._is_placed(folder):
+                                break
+                            (self.root / folder).rmdir()
+
+    def _is_placed(self, folder: Path) -> bool:
+        values = folder.parent.as_posix() if folder.parent.name else "", folder.name
+        with self._db.using("looking up a folder"):
+            return self._db.execute("SELECT 1 FROM names WHERE parent = ? AND name = ?", values).fetchone() is not None
+
+    def write_index(self, summary: Record) -> None:
+        """`files` follows the summary. An item that only an earlier run has seen has the state `earlier`."""
+        ops = FileOps()
+        new = self.scratch / INDEX_FILE
+        with disk_errors(f"writing {self.root / INDEX_FILE}"):
+            with os.fdopen(ops.create(new), "w", encoding="ascii") as file:
+                platforms.make_private(new)
+                file.write(json.dumps(summary, indent=1).removesuffix("\n}") + ',\n "files": [')
+                separator = "\n  "
+                for path, run, _, is_whole, record in self._rows():
+                    if os.path.lexists(self.root / path):
+                        state = {} if run == self._run else {"state": EARLIER}
+                        file.write(
+                            separator + json.dumps({"path": path, **json.loads(record), **state, "complete": bool(is_whole)})
+                        )
+                        separator = ",\n  "
+                file.write("\n ]\n}\n")
+                file.flush()
+                ops.sync(file.fileno())
+            ops.rename(new, self.root / INDEX_FILE)
+            ops.sync_directory(self.root)
+
+    def _rows(self) -> Iterator[tuple[str, int, bytes, int, str]]:
+        query = "SELECT path, run, signature, is_whole, record FROM items WHERE path > ? ORDER BY path LIMIT ?"
+        after = ""
+        while True:
+            with self._db.using("listing the files"):
+                rows = self._db.execute(query, (after, ROWS_AT_ONCE)).fetchall()
+            if not rows:
+                return
+            yield from rows
+            after = rows[-1][0]
+
+
+def signature_of(path: Path, *, sync: bool = False) -> bytes | None:
+    """Changes with any name, size or date of a file in a tree. None if there is nothing. Raises OSError only with `sync`."""
+    if not os.path.lexists(path):
+        return None
+    digest = hashlib.sha256()
+    waiting = [path]
+    while waiting:
+        each = waiting.pop()
+        digest.update(os.fsencode(each.relative_to(path)) + b"\0")
+        with suppress(PermissionError if sync else OSError):  # it has the mode with which it was stored
+            found = platforms.lstat(each)
+            if stat.S_ISDIR(found.st_mode):
+                waiting += sorted(each.iterdir())
+            elif stat.S_ISREG(found.st_mode):
+                digest.update(b"%d %d\0" % (found.st_size, found.st_mtime_ns))
+                if sync:
+                    _sync(each)
+    return digest.digest()
+
+
+def _sync(file: Path) -> None:
+    ops = FileOps()
+    descriptor = ops.open(file, write=platforms.IS_WINDOWS)
+    try:
+        ops.sync(descriptor)
+    finally:
+        ops.close(descriptor)
+
+
+def _prepare(root: Path) -> None:
+    if os.path.lexists(root) and not root.is_dir():
+        raise InputError(f"{root} is not a directory", hint="name a new or empty directory")
+    if not root.exists():
+        root.mkdir(DIRECTORY_MODE, parents=True)  # private content arrives decrypted
+        platforms.make_private(root)
+    if not (root / WORK).is_dir() and any(name != "lost+found" for name in os.listdir(root)):
+        raise InputError(f"{root} has other files", hint="name a new or empty directory, or one that this command has written")
+    (root / WORK).mkdir(DIRECTORY_MODE, exist_ok=True)
+
+
+def _mode(path: Path) -> int:
+    with suppress(FileNotFoundError, NotADirectoryError):
+        return platforms.lstat(path).st_mode
+    return 0
+
+
+def _is_free(root: Path, path: str) -> bool:
+    """Whether nothing is there, and no file or link is on the way."""
+    modes = (_mode(root / each) for each in reversed(Path(path).parents[:-1]))
+    return all(not mode or stat.S_ISDIR(mode) for mode in modes) and not _mode(root / path)
+
+
+def _move(source: Path, target: Path) -> None:
+    """A directory can change its parent only while it is writable."""
+    mode = _mode(source)
+    is_locked = stat.S_ISDIR(mode) and not mode & stat.S_IWUSR
+    if is_locked:
+        source.chmod(stat.S_IMODE(mode) | stat.S_IWUSR)
+    platforms.replace(source, target)
+    if is_locked:
+        target.chmod(stat.S_IMODE(mode))
