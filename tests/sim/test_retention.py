@@ -3,7 +3,9 @@
 import asyncio
 from random import Random
 
+from dds.client.session import open_client
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
+from dds.primitives.cid import parse_cid
 from dds.protocol import _verdict
 from dds.storage.fragments.fragment_store import FragmentStore
 from tests.sim.test_erasure import is_readable, put
@@ -49,6 +51,28 @@ async def sixty_days(world):
     await pass_days(world, 2.5, 7.1, 7.1, 7.1, 1)
     assert await is_readable(world, it, wanted) and await is_readable(world, it, site["address"])
     assert not disks_with(world, 2)
+
+
+async def one_has_ended(world):
+    it = await village(world, 3, with_content=False)
+    ended = await put(it, 1, *COPIES, "--term", "1d")
+    running = await put(it, 2, *COPIES, "--term", "30d")
+    await stop_paying(it)
+    await pass_days(world, 1.2, 0.8)
+    quotes = []
+
+    async def renew():
+        async with open_client(it.home.home) as client:
+            return await client.renew([*map(parse_cid, (ended, running))], "1y", confirm=lambda offer: not quotes.append(offer))
+
+    paid = await world.embed(it.home, "renewal").call(renew())
+    (quote,) = quotes
+    assert len(quote.contents) == 2 and all(each.after_ms > world.now_ms() + 364_000 * DAY_S for each in paid.contents)
+    assert 0 < paid.rent + paid.fee + paid.reserve <= quote.total
+
+
+def test_a_revival_and_a_renewal_have_one_quote(tmp_path):
+    play(one_has_ended, tmp_path)
 
 
 def test_expired_content_can_be_revived_on_day_59_unless_it_was_erased(tmp_path):

@@ -4,8 +4,10 @@ import asyncio
 
 import pytest
 
-from dds.client.keys import stores
+from dds.client.buckets.reader import read_store, whole
+from dds.client.buckets.store import open_store
 from dds.client.keys.store_index import UNVERIFIED_MARK
+from dds.client.session import open_client
 from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
@@ -25,28 +27,15 @@ KEPT, DELETED, TAKEN_DOWN, NEW, NEW_POST = (noise(name, size) for name, size in 
 
 
 async def revoke(it, since, backup, *, with_erased=True):
-    """Returns the plan's texts by name, and what it calls erased."""
-    plans = []
-    plan_stores = stores.plan_stores
-
-    async def planning(succession, *args, **kwargs):
-        plans.append(succession.plan)
-        return await plan_stores(succession, *args, **kwargs)
-
-    async def run(planned):
-        for each in planned.stores:
-            each._succession.with_erased = with_erased
-        await run_stores(planned)
-
-    run_stores = stores.PlannedStores.run
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(stores, "plan_stores", planning)
-        patch.setattr(stores.PlannedStores, "run", run)
-        await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    """Returns the plan's texts by name, and the whole result."""
+    done = await it.dds(
+        it.home, "key revoke laptop --since", since, *backup, "--erased" if with_erased else "--no-erased", "--yes"
+    )
+    assert done["cost"] <= done["quote"]
     texts = {}
-    for each in plans[0].differences:
-        texts[each.name] = texts.get(each.name, "") + f"{each.aspect}: {each.text}\n"
-    return texts, plans[0].erased
+    for each in done["differences"]:
+        texts[each["name"]] = texts.get(each["name"], "") + f"{each['aspect']}: {each['text']}\n"
+    return texts, done
 
 
 async def put(store, bucket, key, data, meta=None):
@@ -141,19 +130,16 @@ async def time_is_far_too_early(world, has_store):
     await call(store.maintain())  # compacts, and replaces the layer of the point
     await call(write(store, {"packed/4": b"edited"}))
     await call(store.maintain())
-    await it.buckets.stop()
-    await wait_days(world, 25)
-    store, call = await start(it)
-    await call(store.maintain())
     await call(write(store, LATE))
     before = await call(contents(store))
-    await revoke(it, since, backup)
     await it.buckets.stop()
+    await wait_days(world, 25)  # without a new point, so the ledger keeps those whose layers are gone
+    _, done = await revoke(it, since, backup)
+    assert "the buckets: no restore point that still exists is old enough to be trusted" in done["notes"], done
     await wait_days(world, 16)
     store, call = await start(it)
     after = await call(contents(store))
-    assert set(before.values()) <= set(after.values())
-    assert all(after[name] == data for name, data in before.items() if name != "media/packed/4")
+    assert {name: data for name, data in after.items() if name.startswith("media/")} == before
     await call(store.maintain())
     assert not store.status().warnings
 
@@ -161,6 +147,39 @@ async def time_is_far_too_early(world, has_store):
 @pytest.mark.parametrize("has_store", [True, pytest.param(False, marks=pytest.mark.full)])
 def test_a_time_before_the_oldest_readable_point_loses_no_object(tmp_path, has_store):
     play(time_is_far_too_early, tmp_path, has_store)
+
+
+async def nodes_are_offline(world):
+    async def create():
+        async with open_client(it.home.home) as client, open_store(client, "other") as store:
+            await store.create_bucket("media")
+            await write(store, LATE)
+
+    async def read():
+        async with open_client(it.home.home) as client, read_store(client, "other") as state:
+            index = whole(state)
+            return {key: b"".join([chunk async for chunk in index.read(found)]) for _, key, found in index.objects()}
+
+    it, _ = await begin(world)
+    backup = await protect(it)
+    since = await moment(world)
+    await world.embed(it.home, "writer").call(create())
+    await it.dds(it.home, "catalog sync")
+    offline = world.nodes[1:]
+    for node in offline:
+        world.power_off(node)
+    failed = await world.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    assert not failed.ok and "too few" in failed.error, failed
+    for node in offline:
+        world.start(node)
+    await world.all_started()
+    await revoke(it, since, backup)
+    await wait_days(world, 16)
+    assert await world.embed(it.home, "reader").call(read()) == LATE
+
+
+def test_a_named_store_without_a_restore_point_outlasts_an_outage_during_the_revocation(tmp_path):
+    play(nodes_are_offline, tmp_path)
 
 
 async def users_go_on(world, with_erased):
@@ -182,9 +201,9 @@ async def users_go_on(world, with_erased):
     await gateway.sweep()
     await asyncio.sleep(2)
     it.home = me.home = world.new_host("new-server")
-    plan, erased = await revoke(it, since, backup, with_erased=with_erased)
+    plan, done = await revoke(it, since, backup, with_erased=with_erased)
     await gateway.stop()
-    assert all(any(sha256(data).hex() in each for each in erased) for data in (DELETED, TAKEN_DOWN))
+    assert all(any(sha256(data).hex() in each for each in done["erased"]) for data in (DELETED, TAKEN_DOWN))
     assert f"the upload {sha256(NEW).hex()} of {KEYS[1]}" in plan and f"the gateway's user {'c' * 64}" in plan
 
     started = await gateway._start(it.home)
