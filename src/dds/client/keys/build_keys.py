@@ -9,14 +9,17 @@ import asyncio
 import secrets
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from msgspec import structs
 
 from dds.client.keys.addresses import anchor_options, builder_of, delegate, inherit_versions, last_trusted, repoint
+from dds.client.keys.plan import Difference, Plan
 from dds.client.keys.ring import as_root, balance_of, read_ring
+from dds.client.keys.site_versions import history_after_theft
 from dds.client.keys.succession import Succession, scratch_client
 from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
@@ -71,6 +74,7 @@ class BuildKey:
 class Revocation:
     site: Site
     returned: int  # base units of the budget
+    differences: list[Difference] = field(default_factory=list)
 
 
 async def create_build_key(
@@ -153,6 +157,7 @@ async def revoke_build_key(
     is_frozen = ledger is not None and await freeze(client, root, name, salt)
     await client.refresh_catalog()
     history = address.history
+    plan = Plan()
     if not discard:
         try:
             if since_ms is None:
@@ -160,10 +165,18 @@ async def revoke_build_key(
                 if built.address != address.key.name or not built.history.versions:
                     raise NotFoundError(f"the build key of {name} has no valid head")
                 history = built.history
-            elif point := (await last_trusted(client, address, key, [identity, client.network.key], since_ms))[0]:
-                history = point.history
             if is_frozen:
-                await retire(Succession(root, client, client, since_ms), name, identity, history)
+                owners = Succession(root, client, client, since_ms, plan=plan)
+                inherit = partial(retire, owners, name, identity)
+                if since_ms is None:
+                    await inherit(history)
+                else:
+                    history, _ = await history_after_theft(owners, name, address, key, [identity, client.network.key], inherit)
+                    if owners.problems:  # an outage must not pass for a deleted version
+                        raise UnavailableError(owners.problems[0])
+            elif since_ms is not None:
+                point, _ = await last_trusted(client, address, key, [identity, client.network.key], since_ms)
+                history = history if point is None else point.history
             if ledger is not None:
                 until_ms = await promised_until(client, built if since_ms is None else address)
                 await pay_for(client, name, CID(history.versions[0].content), until_ms, confirm, [address.key.anchor.content])
@@ -186,7 +199,7 @@ async def revoke_build_key(
     if discard or since_ms is not None:
         with suppress(DDSError):  # this only informs the build server
             await _seal(client, await read_head(client, key), salt)
-    return Revocation(site_of(name, replace(after, delegation=delegation)), returned)
+    return Revocation(site_of(name, replace(after, delegation=delegation)), returned, plan.differences)
 
 
 async def _address(client: ClientSession, name: str, root: SigningKey | None) -> tuple[SigningKey, SiteHead, Delegation | None]:
@@ -263,7 +276,8 @@ async def retire(owners: Succession, name: str, key: SigningKey, history: Histor
     heir = owners.new
     secret = BuildSecret(name, key.seed, heir.home.client_config())
     async with scratch_client(heir.home, key.public.hex()[:16], secret) as old:
-        await inherit_versions(Succession(owners.root, old, heir, owners.since_ms, problems=owners.problems), name, history)
+        builders = Succession(owners.root, old, heir, owners.since_ms, unverified=owners.unverified, problems=owners.problems)
+        await inherit_versions(builders, name, history)
     heir.batching.changed()
     await heir.dates([CID(each.content) for each in history.versions])
 

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from itertools import pairwise
 from typing import Final
 
 from dds.client.keys.succession import Succession
-from dds.client.objects.restore_points import Point, undo_period
+from dds.client.objects.restore_points import Point, RestorePoints, undo_period
 from dds.client.stores.catalog.points import SCOPE
 from dds.client.stores.catalog.reading import LABEL, CatalogReader
 from dds.client.stores.packs import InternalPacks
@@ -29,6 +30,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.units import MIB
 from dds.protocol.inheriting import with_unsent
+from dds.protocol.terms import DAY_MS
 from dds.runtime.dates import date_text
 from dds.wire import catalog as wire
 from dds.wire.catalog import Changes, Entry, Tombstone
@@ -71,6 +73,7 @@ async def _read_trusted(succession: Succession, reading: _Reading) -> tuple[int,
     Nodes delete a point's packs one notice period after the next point. That one is then too old to be a thief's.
     """
     point, later = await succession.points(SCOPE)
+    await _note_replaced(succession)
     oldest_ms = (await undo_period(succession.new.network)).start_ms(succession.new.network.now_ms())
     while point is not None:
         try:
@@ -84,6 +87,15 @@ async def _read_trusted(succession: Succession, reading: _Reading) -> tuple[int,
             succession.notes.append(f"differences are from the objects as at the restore point of {date_text(point.time_ms)}")
             return point.time_ms, later
     return 0, later
+
+
+async def _note_replaced(succession: Succession) -> None:
+    """The ledger dates a release only by its epoch. So the packs that the owner has replaced just before are taken back too."""
+    since_ms = succession.since_ms or 0
+    for point, following in pairwise(await RestorePoints(succession.old.network, SCOPE).read()):
+        if since_ms - DAY_MS < following.latest_ms <= since_ms:
+            with suppress(FormatError):
+                succession.obsolete.update(CID(pack) for pack, _ in wire.decode_pointers(point.note))
 
 
 async def _read_later(succession: Succession, reading: _Reading, points: list[Point]) -> None:

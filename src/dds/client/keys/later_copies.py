@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
+from dds.ledger.params import Params
 from dds.ledger.records import PARAMS
 from dds.ledger.rent import sponsored_bytes, stripe_count
 from dds.primitives.cid import CID, cid_text
@@ -35,7 +36,7 @@ class LaterCopies:
     _ends_ms: dict[CID, int] = field(default_factory=dict)  # to promise
 
     async def plan(self, kept: Mapping[CID, Entry]) -> None:
-        """`kept`: the inherited objects, with their segments."""
+        """`kept`: the inherited objects, with their segments. Also quotes the repack of those that hold erased data."""
         succession = self.succession
         estate = succession.estate
         said = {cid: unpack_needs(succession.later.entries[cid].needs or b"") for cid in kept.keys() & succession.later.entries}
@@ -58,10 +59,16 @@ class LaterCopies:
         refund = sum(self._bytes(at) * (self._end(at) - epoch) for at in set[SegmentID]().union(*self._segments.values()))
         if cost > REFUND_FACTOR * refund:
             self._leave(kept)
-            return
+            wanted.clear()
+        needed = {at for each in kept.values() for at in unpack_needs(each.needs or b"")}
+        repacked = needed & set[SegmentID]().union(*succession.left_erased.values(), *succession.deleted_uploads.values())
+        await self._quote(params, [*wanted.items(), *((at, wanted.get(at) or self._end(at)) for at in repacked)])
+
+    async def _quote(self, params: Params, ends: Iterable[tuple[SegmentID, int]]) -> None:
+        succession = self.succession
         sizes = Counter[int]()
-        for at, end in wanted.items():
-            shape = estate.entries[at].stripes[0]
+        for at, end in ends:
+            shape = succession.estate.entries[at].stripes[0]
             sizes[end] += self._bytes(at) * shape.k // (shape.k + shape.m)
         for end, size_bytes in sizes.items():
             await succession.plan.add_cost(succession.new, size_bytes, paid_until_ms(params, end))

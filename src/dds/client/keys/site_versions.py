@@ -43,7 +43,8 @@ async def history_after_theft(
     with suppress(DDSError):  # a point has only the newest versions
         histories.append((await read_head(new, head)).history)
     versions = {each.content: each for history in histories for each in history.versions if _may_be_version(succession, each)}
-    for content in (each.anchor.content for each in (address.key, head)):
+    notes = await asyncio.to_thread(new.catalog.contents_of, map(CID, versions))
+    for content in (address.key.anchor.content, head.anchor.content, *(each.cid for each in notes if each.role.is_exclusive)):
         versions.pop(content, None)
     trusted = {each.content: each for each in then.history.versions}
     succession.unverified |= {CID(each) for each in versions.keys() - trusted.keys() - succession.entries.keys()}

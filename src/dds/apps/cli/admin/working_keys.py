@@ -84,17 +84,17 @@ def revoke(
     unused: Annotated[
         bool, typer.Option("--unused", help="Nobody else has used the key: keep everything as it is now.")
     ] = False,
+    backup: BackupOption = None,
+    budget: KeptOption = None,
+    give_up_unreachable: GiveUpOption = False,
+    passphrase_file: PassphraseOption = None,
+    yes: YesOption = False,
     erased: Annotated[
         bool | None,
         typer.Option(
             "--erased/--no-erased", help="Whether what was erased since then comes back. [default: ask; with --yes, it does]"
         ),
     ] = None,
-    backup: BackupOption = None,
-    budget: KeptOption = None,
-    give_up_unreachable: GiveUpOption = False,
-    passphrase_file: PassphraseOption = None,
-    yes: YesOption = False,
 ) -> None:
     """Revoke a working key, and restore all that it had under a new one.
 

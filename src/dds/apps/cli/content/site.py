@@ -192,4 +192,6 @@ def take_back(session: Session, name: str, root: SigningKey | None, since_ms: in
     )
     returned = f"; {format_tokens(done.returned)} came back" if done.returned else ""
     text = f"revoked the build key of {name}, which is at version {done.site.versions[0].number}{returned}"
-    session.result({**site_fields(done.site), "returned": done.returned}, text)
+    session.result({**site_fields(done.site), "returned": done.returned, "differences": done.differences}, text)
+    for each in done.differences:
+        session.say(f"{each.aspect}: {each.name} {each.text}")
