@@ -172,11 +172,11 @@ async def a_nightly_put_cancels_a_wrong_release_and_corrects_its_record(world):
     with buggy_record():
         content = await it.add(b=400_000)
     await it.dds("rm", older, "--yes")
-    for _ in range(3):
+    for _ in range(7):
         await world.leap(DAY_S)
         done = await it.typed("put", it.source / "b", "--yes")
         assert done.ok and len(done.results) == 1
-    assert ["warning: data of" in each for each in it.told] == [False, False, True]
+    assert ["warning: data of" in each for each in it.told] == [False] * 6 + [True]
     assert len(segments := await it.segments(content)) == 2
     await it.dds("renew", content, "--term", "5y", "--yes")
     assert len({each.end_epoch for each in await it.sponsors(segments)}) == 1

@@ -106,6 +106,11 @@ def is_only_data(block: bytes) -> bool:
 def link_hashes(block: bytes) -> list[bytes]:
     """A node's linked CIDs in their original form; a PBLink converts version 0 to 1. Raises as `decode_node`."""
     decode_node(block)
+    return valid_link_hashes(block)
+
+
+def valid_link_hashes(block: bytes) -> list[bytes]:
+    """As `link_hashes`, and several times as fast, for a block that is known to be valid."""
     hashes, at = [], 0
     while at < len(block):
         start, stop = _field(block, at, len(block))

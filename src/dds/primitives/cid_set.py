@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
 from dds.primitives.cid import CID
@@ -27,6 +28,19 @@ class CIDSet:
         while at > 0 and at % CID_BYTES:
             at = bucket.find(cid, at + 1)
         return at >= 0
+
+    def lacking(self, cids: Iterable[CID]) -> set[CID]:
+        """Return those that are not in the set."""
+        rest = set(cids) - self._plain
+        return {cid for cid in rest if cid not in self} if self._buckets else rest
+
+    def update(self, cids: Iterable[CID]) -> None:
+        new = self.lacking(cids)
+        if len(self._plain) + len(new) <= PLAIN_MAX:
+            self._plain |= new
+        else:
+            for cid in new:
+                self.add(cid)
 
     def add(self, cid: CID) -> None:
         """Add one that is not in the set."""

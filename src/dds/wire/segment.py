@@ -65,6 +65,11 @@ def encode_index(entries: list[IndexEntry]) -> bytes:
     return _INDEX_HEAD.pack(_INDEX_MAGIC, len(entries)) + b"".join(_ROW.pack(*entry) for entry in entries)
 
 
+def index_cids(raw: bytes) -> list[CID]:
+    """Only the CIDs of an index that is known to be valid."""
+    return [row[0] for row in _ROW.iter_unpack(raw[INDEX_HEAD_BYTES:])]
+
+
 def decode_index(raw: bytes) -> list[IndexEntry]:
     """Parse and check a segment index, whose rows must be contiguous from offset 0.
 

@@ -26,13 +26,14 @@ from dds.client.session import ClientSession
 from dds.client.stores.state import Gap, State
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, LogIncomplete, NotEnoughNodes, NotFoundError, RemoteError, UnavailableError
-from dds.primitives.units import MIB
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import KeyRange, under
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.listing import rows_under
 from dds.protocol.buckets.salvage import lost_buckets
 from dds.protocol.buckets.short_commits import expand
+from dds.protocol.store_logs import DEFAULT_STORE as DEFAULT_STORE
+from dds.protocol.store_logs import ROOM_BYTES as ROOM_BYTES
 from dds.runtime.dates import date_text
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory
@@ -40,8 +41,6 @@ from dds.wire.buckets import FORMER, LABEL_ENDING, OBJECT, PIECE, Commit, Object
 from dds.wire.catalog import Changes
 
 T = TypeVar("T")
-DEFAULT_STORE: Final = "default"
-ROOM_BYTES: Final = 8 * MIB  # the log's capacity, and part of its identity: with another value, no store is found
 SCAN_ROWS_MAX: Final = 500  # between yields to the event loop
 LOG: Final = "the log"
 

@@ -7,9 +7,9 @@ rows to count. Leaves are looked up, and not fetched. Source: docs/spec/manifest
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, closing, contextmanager
-from typing import Final
+from typing import Final, cast
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
@@ -18,9 +18,8 @@ from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Block, UnreadBlock
 from dds.content.dag_links import block_links, optional_links
-from dds.content.dagpb import decode_node
+from dds.content.dagpb import decode_node, valid_link_hashes
 from dds.content.reader import EMPTY_BLOCK
-from dds.erasure.savings import rows_of
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_text, codec_of, digest_of
 from dds.primitives.cid_set import CIDSet
 from dds.primitives.errors import IntegrityError
@@ -32,26 +31,30 @@ from dds.storage.client_state.catalog import Catalog
 from dds.wire.api import ContentReply
 from dds.wire.labels import CHECK_BYTES
 from dds.wire.manifest import Manifest, SegmentRow
-from dds.wire.segment import IndexEntry, decode_index, segment_id_of
+from dds.wire.segment import IndexEntry, decode_index, index_cids, segment_id_of
 
 BATCH_BYTES: Final = 4 * MIB  # of inner blocks, fetched together
-KNOWN_BYTES_MAX: Final = 32 * MIB  # of inner blocks that a put keeps; the others are fetched
-KNOWN_ENTRY_BYTES: Final = 150  # of memory, besides the block
+KNOWN_LINKS_MAX: Final = 400_000  # that a put keeps, in about 32 MiB; further inner blocks are fetched
+
+Links = Mapping[CID, Sequence[bytes]]  # of inner blocks
 
 
 class InnerBlocks:
-    """Keeps the blocks that have links while an object is read from its source, so that its check fetches nothing."""
+    """Notes the links of an object's blocks while it is read from its source, so that its check fetches nothing."""
 
     def __init__(self) -> None:
-        self.blocks: dict[CID, bytes] = {}  # empty: it has no links
-        self._size_bytes = 0
+        self.links: dict[CID, Sequence[bytes]] = {}
+        self._count = 0
 
     def add(self, block: Block) -> None:
-        if codec_of(block.cid) == RAW or self._size_bytes >= KNOWN_BYTES_MAX or block.cid in self.blocks:
+        cid = block.cid
+        if codec_of(cid) == RAW or self._count >= KNOWN_LINKS_MAX or cid in self.links:
             return
-        has_links = not isinstance(block, UnreadBlock) and bool(block_links(block.cid, block.data))  # only leaves go unread
-        self.blocks[block.cid] = block.data if has_links else b""
-        self._size_bytes += KNOWN_ENTRY_BYTES + len(self.blocks[block.cid])
+        if isinstance(block, UnreadBlock):  # only leaves go unread
+            self.links[cid] = ()
+        else:
+            self.links[cid] = valid_link_hashes(block.data) if codec_of(cid) == DAG_PB else _needed_links(cid, block.data)
+        self._count += 1 + len(self.links[cid])
 
 
 @contextmanager
@@ -81,10 +84,10 @@ class DagCheck:
     def __init__(self, network: Network, catalog: Catalog | None = None) -> None:
         self._network = network
         self._catalog = catalog  # only as a cache of indexes
-        self._last: tuple[SegmentID, Sequence[IndexEntry]] | None = None  # the objects of a pack share it
+        self._last: tuple[SegmentID, Sequence[CID]] | None = None  # the objects of a pack share it
         self.complete: dict[CID, bytes] = {}  # those that have passed, each with its `rows_digest`
 
-    async def require(self, manifest: Manifest, known: Mapping[CID, bytes] | None = None) -> None:
+    async def require(self, manifest: Manifest, known: Links | None = None) -> None:
         """
         Raises:
             IntegrityError: it lacks a block.
@@ -93,16 +96,18 @@ class DagCheck:
             if (block := await self.first_missing(blocks, known)) is not None:
                 raise incomplete(manifest.content, block)
 
-    async def first_missing(self, blocks: ContentBlocks, known: Mapping[CID, bytes] | None = None) -> CID | None:
+    async def first_missing(self, blocks: ContentBlocks, known: Links | None = None) -> CID | None:
         async with aclosing(self.missing(blocks, known)) as missing:
             return await anext(missing, None)
 
-    async def missing(self, blocks: ContentBlocks, known: Mapping[CID, bytes] | None = None) -> AsyncGenerator[CID, None]:
-        """Yield the blocks that the DAG links to, and the manifest lacks. `known`: as in `InnerBlocks`."""
+    async def missing(self, blocks: ContentBlocks, known: Links | None = None) -> AsyncGenerator[CID, None]:
+        """Yield the blocks that the DAG links to, and the manifest lacks; some repeatedly. `known`: as in `InnerBlocks`."""
         usage = await named_rows(blocks)
         walk = _Walk(known or {})
         for at, bits in usage.bits.items():
-            await asyncio.to_thread(walk.hold, usage.rows[at], await self._index(blocks, usage.rows[at]), bits)
+            row = usage.rows[at]
+            if inner := walk.hold(await self._cids(blocks, row), bits):
+                walk.locate(row, (each for each in await self._entries(blocks, row) if each.cid in inner))
         await asyncio.to_thread(walk.begin, blocks.root.cid)
         while True:
             while walk.missing:
@@ -114,16 +119,19 @@ class DagCheck:
         if walk.is_complete:
             self.complete[blocks.root.cid] = rows_digest(usage)
 
-    async def _index(self, blocks: ContentBlocks, row: SegmentRow) -> Sequence[IndexEntry]:
-        if self._last is not None and self._last[0] == row.segment_id:
-            return self._last[1]
-        entries = await asyncio.to_thread(self._cached_index, row.segment_id) or (await blocks.load_index(row)).entries or []
-        self._last = row.segment_id, entries
-        return entries
+    async def _cids(self, blocks: ContentBlocks, row: SegmentRow) -> Sequence[CID]:
+        if self._last is None or self._last[0] != row.segment_id:
+            raw = await asyncio.to_thread(self._cached_index, row.segment_id)
+            self._last = row.segment_id, index_cids(raw) if raw else [each.cid for each in await self._entries(blocks, row)]
+        return self._last[1]
 
-    def _cached_index(self, segment: SegmentID) -> list[IndexEntry]:
+    async def _entries(self, blocks: ContentBlocks, row: SegmentRow) -> Sequence[IndexEntry]:
+        raw = await asyncio.to_thread(self._cached_index, row.segment_id)
+        return decode_index(raw) if raw else (await blocks.load_index(row)).entries or ()
+
+    def _cached_index(self, segment: SegmentID) -> bytes:
         cached = None if self._catalog is None else self._catalog.segment(segment)
-        return decode_index(cached.index_raw) if cached and segment_id_of(cached.index_raw) == segment else []
+        return cached.index_raw if cached and segment_id_of(cached.index_raw) == segment else b""
 
 
 def incomplete(content: CID, block: CID) -> IntegrityError:
@@ -136,24 +144,25 @@ def incomplete(content: CID, block: CID) -> IntegrityError:
 class _Walk:
     """No I/O. Call `hold` for each segment, then `begin`, and then `visit` each batch."""
 
-    def __init__(self, known: Mapping[CID, bytes]) -> None:
+    def __init__(self, known: Links) -> None:
         self._known = known
         self._held = CIDSet()
-        self._seen = CIDSet()
+        self._followed: set[CID] = set()  # of the known ones
         self._inner: dict[CID, tuple[SegmentRow, IndexEntry]] = {}  # held, not known, and perhaps with links
         self._only_block: CID | None = None
         self.waiting: dict[SegmentRow, list[IndexEntry]] = {}
         self.missing: list[CID] = []
         self.is_complete = True
 
-    def hold(self, row: SegmentRow, entries: Sequence[IndexEntry], bits: int) -> None:
-        named = [entries[at] for at in rows_of(bits) if at < len(entries)]
-        self._only_block = named[0].cid if len(named) == 1 else None
-        for entry in named:
-            if entry.cid not in self._held:
-                self._held.add(entry.cid)
-                if entry.cid not in self._known and codec_of(entry.cid) != RAW:
-                    self._inner[entry.cid] = row, entry
+    def hold(self, cids: Sequence[CID], bits: int) -> set[CID]:
+        """Returns the blocks that must be fetched if the DAG leads to them; pass their entries to `locate`."""
+        named = [cid for cid, bit in zip(cids, reversed(f"{bits:b}"), strict=False) if bit == "1"]
+        self._only_block = named[0] if len(named) == 1 else None
+        self._held.update(named)
+        return {cid for cid in named if cid[1] != RAW and cid not in self._known}
+
+    def locate(self, row: SegmentRow, entries: Iterable[IndexEntry]) -> None:
+        self._inner |= {each.cid: (row, each) for each in entries}
 
     def begin(self, content: CID) -> None:
         """The ID of a labelled value has only a part of its block's hash."""
@@ -180,22 +189,24 @@ class _Walk:
                     del self._inner[link.cid]
             self._follow(_needed_links(entry.cid, block))
 
-    def _follow(self, links: list[bytes]) -> None:
-        while links:
-            link = links.pop()
-            cid = kept_cid(link) or CID(link)
-            if cid in self._seen or cid == EMPTY_BLOCK:
-                continue
-            self._seen.add(cid)
-            if cid not in self._held and (block := inline_block(cid)) is not None:
-                links += _needed_links(cid, block)
-            elif cid not in self._held:
-                self.missing.append(cid)
-                self.is_complete = False
-            elif block := self._known.get(cid):
-                links += _needed_links(cid, block)
-            elif place := self._inner.pop(cid, None):
-                self.waiting.setdefault(place[0], []).append(place[1])
+    def _follow(self, links: Sequence[bytes]) -> None:
+        parents = [links]
+        while parents:
+            cids = cast(Sequence[CID], parents.pop())
+            if foreign := self._held.lacking(cids):  # most links are spelled as their blocks are stored
+                cids = [(kept_cid(cid) or cid) if cid in foreign else cid for cid in cids]
+                for cid in sorted(self._held.lacking(cids) - {EMPTY_BLOCK}):
+                    if (block := inline_block(cid)) is not None:
+                        parents.append(_needed_links(cid, block))
+                    else:
+                        self.missing.append(cid)
+                        self.is_complete = False
+            for cid in [cid for cid in cids if cid[1] != RAW]:
+                if cid in self._known and cid not in self._followed:
+                    self._followed.add(cid)
+                    parents.append(self._known[cid])
+                elif place := self._inner.pop(cid, None):
+                    self.waiting.setdefault(place[0], []).append(place[1])
 
 
 def _needed_links(cid: CID, block: bytes) -> list[bytes]:

@@ -14,7 +14,6 @@ from functools import partial
 from itertools import islice
 from typing import Any, Final
 
-from dds.client.buckets.reader import DEFAULT_STORE, ROOM_BYTES, read_store
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.reading import site_named
@@ -23,8 +22,6 @@ from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.posts import choice as posts
 from dds.client.stores.posts.reading import read_posts
 from dds.client.stores.state import State
-from dds.client.uploads import store as uploads
-from dds.client.uploads.reader import read_uploads
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES
 from dds.ledger.records import Course
 from dds.primitives.cid import CID
@@ -32,6 +29,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, version_of
 from dds.protocol.log_anchor import is_anchor_size
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES, UPLOADS_ROOM_BYTES
 from dds.protocol.uploads import STORE_NAME
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
@@ -93,7 +91,7 @@ class LiveObjects:
         for name in sorted(self._site_names):
             yield f"the site {name}", self._of_site(name)
         for name, rooms in sorted(self._rooms.items()):
-            for room_bytes in sorted(rooms) or [uploads.ROOM_BYTES if name == STORE_NAME else ROOM_BYTES]:
+            for room_bytes in sorted(rooms) or [UPLOADS_ROOM_BYTES if name == STORE_NAME else ROOM_BYTES]:
                 yield f"the store {name}", self._of_store(name, room_bytes)
 
     def _listed(self, notes: Sequence[ContentNote]) -> list[Live]:
@@ -172,8 +170,11 @@ class LiveObjects:
         key = self._client.logs.key(name + LABEL_ENDING, room_bytes)
         if not await self._is_kept(await asyncio.to_thread(lambda: key.anchor)):
             return
+        from dds.client.buckets.reader import read_store  # half of a check's time in a home without stores
+        from dds.client.uploads.reader import read_uploads
+
         reading: AbstractAsyncContextManager[State[Any]]
-        if (name, room_bytes) == (STORE_NAME, uploads.ROOM_BYTES):
+        if (name, room_bytes) == (STORE_NAME, UPLOADS_ROOM_BYTES):
             reading = read_uploads(self._client, salvage=True, preload=[])
         else:
             reading = read_store(self._client, name, room_bytes, salvage=True, preload=[])

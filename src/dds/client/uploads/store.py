@@ -50,6 +50,7 @@ from dds.protocol._references import Role, stated
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import KeyRange
+from dds.protocol.store_logs import UPLOADS_ROOM_BYTES
 from dds.protocol.terms import MONTH_MS
 from dds.protocol.upload_reservations import Reservation, Reservations
 from dds.protocol.uploads import (
@@ -84,7 +85,7 @@ from dds.wire.ipns import Record
 from dds.wire.labels import blob_label, labelled_id, record_id
 
 T = TypeVar("T")
-ROOM_BYTES: Final = 2 * MIB  # of the store's log, and part of its identity
+ROOM_BYTES: Final = UPLOADS_ROOM_BYTES
 OPTIONS: Final = PutOptions(log=True, dedup="home", private=False, role=Role.UPLOAD)
 PHOTO_PUTS_MAX: Final = 32  # at once, which bounds memory; they share packs
 LARGE_PUTS_MAX: Final = 2

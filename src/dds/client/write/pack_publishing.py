@@ -134,7 +134,7 @@ class PackPublishing:
         async with using_segments(self.catalog):
             for segment, members, raw in await asyncio.to_thread(lambda: list(self._packs(objects, inner))):
                 for each in members:  # their copies in the log go without a notice period
-                    await check.require(each.manifest, inner.blocks)
+                    await check.require(each.manifest, inner.links)
                 keepers = await spread_manifest(self.network, raw, segment.nodes())
                 if not are_enough(keepers, segment.record.loss_tolerance):
                     continue

@@ -312,7 +312,7 @@ class Put:
         """Call it before the object is listed: that releases an earlier copy, and tells the user that the source may go."""
         check = DagCheck(self.network, self.catalog)
         try:
-            await check.require(manifest, self._inner.blocks)
+            await check.require(manifest, self._inner.links)
         except (UnavailableError, RemoteError):  # unless a copy is at stake, the daily check does it later
             if await asyncio.to_thread(self.catalog.content, manifest.content) is not None:
                 raise

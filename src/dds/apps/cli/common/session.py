@@ -170,7 +170,9 @@ def _then_catching_up(session: Session) -> Iterator[None]:
 
     def catch_up() -> None:
         if session.overdue:
-            from dds.apps.cli.common import overdue_check
+            with nullcontext() if "dds.client.undo.daily_check" in sys.modules else loading_modules():
+                import dds.client.undo.daily_check  # noqa: F401 - it is loaded faster here than where it is used
+                from dds.apps.cli.common import overdue_check
 
             overdue_check.catch_up(session.overdue[0], run_async, session.bytes_per_s_max)
 
