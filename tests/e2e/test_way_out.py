@@ -15,9 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from dds.client.replicated.heads.keys import derive_key
 from dds.devnet.guard import guard
 from dds.harness.soak.s3_client import served
+from dds.primitives.cid import cid_text
 from dds.runtime import processes
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program
 from tests.e2e.test_stored_homes import files_of
 from tests.homes.make import write
@@ -29,7 +32,7 @@ from tests.support.patience import HANG_S
 pytestmark = pytest.mark.e2e
 
 NODES = 7
-IN_CI = [(0, 1, 2), (0, 3, 6), (4, 5, 6)]
+IN_CI = [(0, 1, 2), (0, 3, 6), (4, 5, 6)]  # every node is in one
 TRIPLES = [
     pytest.param(each, id="".join(map(str, each)), marks=() if each in IN_CI else pytest.mark.full)
     for each in combinations(range(NODES), 3)
@@ -53,6 +56,7 @@ class Ruins:
     files: dict[str, bytes] = field(default_factory=dict)  # all that the identity has, by its path in the output
     links: dict[str, str] = field(default_factory=dict)
     address: str = ""
+    without_catalog: str = ""  # the one node that is no holder of the newest catalog's head
     stores: list[Path] = field(default_factory=list)
 
     @property
@@ -83,11 +87,11 @@ class Ruins:
                 (await session.put("/upload", data=data, headers=headers)).release()
                 self.files[f"uploads/{digest}.png"] = data
 
-    def get_all(self, out: Path, stores: list[Path], status: int | None) -> dict:
+    def get_all(self, out: Path, stores: list[Path], status: int) -> dict:
         words = [*self.backup, "--home", out.with_name("no-home"), *(word for each in stores for word in ("--store", each))]
         command = [sys.executable, "-c", WITHOUT_SOCKETS, "get", "--all", str(out), "--json", *map(str, words)]
         done = subprocess.run(command, capture_output=True, timeout=HANG_S, check=False)
-        assert done.returncode in ((0, 4) if status is None else (status,)), (done.stdout, done.stderr)
+        assert done.returncode == status, (done.stdout, done.stderr)
         assert not out.with_name("no-home").exists()
         return json.loads(done.stdout)
 
@@ -115,6 +119,11 @@ def ruins(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ruins]:
         asyncio.run(it.serve(dds, "new"))
         for name in "packed", "note":  # a working key packs its log once a day
             it.put(dds, name, {"": name.encode()}, "--append-log", "--private")
+        home = Home(dds.home)
+        anchor = derive_key(home.identity(), home.client_config().network, "catalog").anchor.content
+        (segment,) = dds.json_when(lambda told: told["segments"][0]["live"] == 6, "stat", cid_text(anchor))["segments"]
+        holders = {each["node"] for each in segment["holders"]}
+        (it.without_catalog,) = (each["name"] for each in dds.nodes() if each["id"] not in holders)
         nodes = sorted((dds.home / "devnet" / "nodes").iterdir())
         running = processes.find([*nodes, dds.home / "devnet" / "ledger" / "host-0"])
         assert len(running) == NODES + 1
@@ -149,6 +158,8 @@ def test_any_three_stores_give_back_every_byte(ruins: Ruins, tmp_path: Path, tri
     assert written(out) == ruins.files
     assert checksums(stores) == before
     assert not (result["missing"] or result["warnings"] or result["superseded"])
+    if ruins.without_catalog in (each.name for each in stores):  # two of its six holders are no quorum
+        assert ("laptop-2", "the catalog") in [(each["key"], each["what"]) for each in result["uncertain"]]
 
     index = json.loads((out / "index.json").read_text())
     assert stat.S_IMODE((out / "index.json").stat().st_mode) == 0o600 and index["uncertain"] == result["uncertain"]
@@ -168,13 +179,8 @@ def test_any_three_stores_give_back_every_byte(ruins: Ruins, tmp_path: Path, tri
 
 
 def test_too_few_stores_are_told_and_more_complete_the_output(ruins: Ruins, tmp_path: Path) -> None:
-    """A head has six holders, and a quorum is three. So a pair of stores is never sure of one, and all seven always are."""
-    out = tmp_path / "out"
-    alone = ruins.get_all(out, ruins.stores[:1], 4)
-    assert alone["missing"] and not alone["complete"]
-    assert all(ruins.files[path] == data for path, data in written(out).items() if not path.startswith("superseded/"))
-
-    pair = ruins.get_all(out := tmp_path / "second", ruins.stores[:2], None)
-    assert {"the catalog", "the site blog"} <= {each["what"] for each in pair["uncertain"] if each["key"] == "laptop-2"}
+    alone = ruins.get_all(out := tmp_path / "out", ruins.stores[:1], 4)
+    assert alone["missing"] and not alone["complete"] and "objects/film" not in written(out)
     whole = ruins.get_all(out, ruins.stores, 0)
-    assert not whole["uncertain"] and whole["present"] == pair["items"] and written(out) == ruins.files
+    assert not whole["uncertain"]
+    assert {path: data for path, data in written(out).items() if not path.startswith("earlier/")} == ruins.files

@@ -119,7 +119,7 @@ def test_a_repetition_resumes_and_deletes_nothing(tmp_path):
 
 async def what_is_lost_is_named_and_the_rest_is_written(world):
     it, me = await begin(world)
-    await me.put("safe", data(1))
+    await me.put("safe", data(1), "--private")
     await me.put("fragile", data(2), "--class", "custom", "-k", "3", "-m", "1")
     backup = await back_up(it)
     for host in world.nodes[2:]:
@@ -130,6 +130,15 @@ async def what_is_lost_is_named_and_the_rest_is_written(world):
     assert not [*new.home.root.glob("*.key")]
     result, _, files = await get_all(it, *backup, *stores_of(world, world.nodes), home=new)
     assert files == {"objects/safe": data(1), "objects/fragile": data(2)} and result["present"] == 1
+
+    for host in world.nodes:  # bare stores have no names
+        world.power_off(host)
+        host.home.node.store_dir.rename(world.root / f"{host.name}-store")
+    bare = [word for each in world.root.glob("*-store") for word in ("--store", each)]
+    result, rows, files = await get_all(it, *backup, *bare, home=new, out="bare", status=4)
+    assert {data(1), data(2)} <= {*files.values()} and {each["state"] for each in rows.values()} == {"unlisted"}
+    assert [each["what"] for each in result["missing"]] == ["the catalog"]
+    assert "no heads or logs" in result["warnings"][0]
 
 
 def test_what_is_lost_is_named_and_the_rest_is_written(tmp_path):

@@ -8,6 +8,7 @@ import pytest
 
 from dds.primitives.errors import InputError
 from dds.storage.fragments.image import build_image
+from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.stopped_node import StoppedNode, find_nodes
 from tests.e2e.test_way_out import checksums
 from tests.integration.storage.test_store_disks import LATER, ON_FIRST, ON_SECOND, PACKED, keep, move, two_disks
@@ -65,6 +66,16 @@ def test_the_journal_decides_whatever_the_index_is(tmp_path, read, index):
         raw = (early / "index.db").read_bytes()
         file.write_bytes(raw if index == "behind" else raw[:4096] + b"\xff" * (len(raw) - 4096))
     assert read(files.root, wanted=[*ALL, LATER[:500]]) == (ALL + [LATER[:500]] * (index != "ahead"), "")
+
+
+def test_a_damaged_file_of_heads_hides_no_fragment(tmp_path, read):
+    files = two_disks(tmp_path)
+    with closing(HeadStore(files.root)) as heads:
+        heads.schedule(bytes(32), 0)
+    file = files.root / "heads.sqlite"
+    file.write_bytes(file.read_bytes().replace(b"CREATE TABLE heads", b"CREATE \xb3ABLE heads"))
+    found, warnings = read(files.root)
+    assert found == ALL and "heads.sqlite is left out" in warnings
 
 
 def test_a_share_in_the_trash_is_served_while_the_node_has_the_lock(tmp_path):

@@ -21,12 +21,15 @@ from dds.client.keys.registration import ROOT_HEIR
 from dds.client.keys.ring import generation_of, read_ring, salt_of
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.stores.state import Gap
+from dds.content.private import Keys
 from dds.ledger.records import KEY_RINGS, WORKING_KEYS
 from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
 from dds.primitives.keys import SigningKey
+from dds.runtime.tasks import finished
 from dds.storage.homes.working_key import derive_working_key
 
 ROOT: Final = "root"
+UNLISTED: Final = "unlisted"
 
 Read = Callable[[SigningKey, Sequence[SigningKey]], Awaitable[Holdings]]  # a key, and the others that it may have succeeded
 
@@ -44,6 +47,10 @@ class Generation:
     @property
     def label(self) -> str:
         return self.name if self.number is None else f"{self.name}-{self.number}"
+
+    @property
+    def state(self) -> str:
+        return "current" if self.is_current else UNLISTED if self.folder == (UNLISTED,) else "superseded"
 
     def items(self) -> Iterator[Item]:
         for item in () if self.holdings is None else self.holdings.items():
@@ -92,6 +99,23 @@ class Generations:
         line = [Generation(key, name, generation_of(salt), holdings=await read(key, []))]
         await self._add(sessions, line, [], read, is_finished=True)
 
+    async def unlisted(self, sessions: Sessions) -> list[Generation]:
+        """If stopped nodes have no catalog, their manifests still tell which objects the keys have published."""
+        stores = sessions.stores
+        read = [each for each in self.all if each.holdings is not None]
+        if stores is None or any(each.holdings and each.holdings.has_catalog for each in read):
+            return []
+        holdings = Holdings(await sessions.of(read[0].key), [Keys(each.key.seed) for each in self.all])
+
+        def take() -> None:
+            accounts = {each.key.public for each in self.all}
+            for account in accounts.union(*map(stores.heirs_of, accounts)):
+                holdings.take_manifests(stores.published_by(account))
+
+        await finished(asyncio.to_thread(take))
+        later = [each.holdings for each in read if each.holdings is not None]
+        return [Generation(read[0].key, UNLISTED, folder=(UNLISTED,), holdings=holdings, later=later)]
+
     async def _add(
         self, sessions: Sessions, line: Sequence[Generation], formers: Sequence[SigningKey], read: Read, *, is_finished: bool
     ) -> None:
@@ -102,7 +126,11 @@ class Generations:
         newest.is_current = not await _has_heir(sessions, newest.key)
         if not newest.is_current:
             newest.folder = "superseded", newest.label
-            why = "pass its name with --key" if newest.number is None or formers else "pass --backup FILE, which derives it"
+            why = (
+                "read more nodes, or pass its name with --key"
+                if newest.number is None or formers
+                else "pass --backup FILE, which derives it"
+            )
             self.gaps.append(Gap(f"the key that has replaced {newest.label}", NotFoundError(f"it is unknown; {why}")))
         if len(line) > 1 and not (newest.holdings.has_catalog or newest.holdings.gaps):
             self.gaps.append(Gap(f"the catalog of the key {newest.label}", NotFoundError("no holder of it was found")))

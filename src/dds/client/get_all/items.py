@@ -9,7 +9,7 @@ import asyncio
 import mimetypes
 import os
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -35,7 +35,7 @@ from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.units import CID_BYTES
-from dds.protocol._references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, united
+from dds.protocol._references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, stated, united
 from dds.protocol.catalog import merge, promised_ms, references_of
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.uploads import STORE_NAME, Owners, subject_of
@@ -44,7 +44,9 @@ from dds.runtime.tasks import finished
 from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.disk.fileops import disk_errors
 from dds.wire.catalog import CONTENT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry, decode_entry
+from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.labels import blob_label, id_range
+from dds.wire.manifest import Manifest
 
 T = TypeVar("T")
 TREE_KINDS: Final = ("file", "directory", "symlink")  # any other imported DAG is written as a CAR file
@@ -123,6 +125,13 @@ class Holdings:
         self.uploads = self._noting(uploads, "the uploads")
         self.has_uploads = bool(uploads.needs or uploads.gaps or next(self.uploads.users(), None))
         self._expect_logs(has_posts_log=has_posts_log)
+
+    def take_manifests(self, manifests: Iterable[Manifest]) -> None:
+        """Instead of `read`, where no catalog names the objects. Anchors hold no data."""
+        for each in manifests:
+            if each.kind in TREE_KINDS and each.content_bytes != ANCHOR_BYTES and not is_anchor_size(each.content_bytes):
+                references = (stated(Role.PUT, cid_text(each.content)),)
+                self.objects[each.content] = _Stored(references, each.kind, each.content_bytes, each.created_ms, 0, None)
 
     async def _is_removed(self, log: LogKey) -> bool:
         """Its holders keep a removed log for weeks."""
@@ -257,7 +266,8 @@ class Holdings:
 
         written = set[tuple[str, bytes]]()
         for name, site in self.sites.items():
-            common = {"kind": "site", "name": name, "address": site.history.parent or next(iter(site.names), None)}
+            address = site.history.parent or next(iter(site.names), None)
+            common = {"kind": "site", "name": name, "address": address and ADDRESS_PREFIX + address}
             for each in site.history.versions:
                 is_live = each is site.history.versions[0]
                 record = common | {"version": each.number, "live": is_live, "date": iso_text(each.published_ms)}

@@ -9,22 +9,23 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, asynccontextmanager, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeVar
 
+from dds.client.discovery.connections import Connections
 from dds.client.discovery.network import ContentProviders, Network
 from dds.client.discovery.segments import open_segment
 from dds.primitives.cid import CID, parse_cid
-from dds.primitives.errors import DDSError, FormatError, NotFoundError, PeerRefused, PeerUnreachable
+from dds.primitives.errors import CorruptError, DDSError, FormatError, NotFoundError, PeerRefused, PeerUnreachable
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, parse_id
 from dds.primitives.keys import SigningKey
 from dds.runtime.tasks import finished
 from dds.storage.fragments.heirs import heirs_of
-from dds.storage.fragments.read_only_store import ReadOnlyStore
+from dds.storage.fragments.read_only_store import DAMAGE, ReadOnlyStore
 from dds.storage.fragments.served_manifests import served_manifests
 from dds.storage.homes.home import ClientConfig
 from dds.storage.node_state.stopped_node import NodeFiles, StoppedNode
@@ -48,8 +49,12 @@ from dds.wire.log import (
     unpack_ids,
     verify_batch,
 )
+from dds.wire.manifest import Manifest
 from dds.wire.standing import Standing
 
+S = TypeVar("S")
+T = TypeVar("T")
+DISK_WAIT_S: Final = 120.0  # for the other stores, once enough have answered
 ANCHORS_SAMPLED: Final = 32  # of each node, for the least width of a head
 _ROUTE: Final = re.compile(r"(/v1/\w+)/?([^?]*)")
 
@@ -103,11 +108,12 @@ class _Responder:
         raise NotFoundError("this store does not have it")
 
     def indices(self, segment: SegmentID) -> list[int]:
-        held = [] if self.node.store is None else self.node.store.encodings(segment)
-        return sorted({index for _, indices in held for index in indices})
+        with suppress(*DAMAGE):
+            return sorted({index for _, indices in self._store.encodings(segment) for index in indices})
+        return []
 
     def _content(self, content: CID) -> api.ContentReply:
-        posts = [post for _, post in self.node.logs.posts(content, 1)]
+        posts = _from_each([self.node.logs], lambda logs: (post for _, post in logs.posts(content, 1)))
         manifests = [] if self.node.store is None else served_manifests(self.node.store, content, b"")
         if not (manifests or posts):
             raise NotFoundError("this store has no manifest of it")
@@ -121,7 +127,7 @@ class _Responder:
         return self._store.read_chosen(root, lambda size: (span := requested_span(headers, size)) and span[:2])[1]
 
     def _item(self, item: api.ReadItem) -> bytes | None:
-        with suppress(DDSError):
+        with suppress(*DAMAGE):
             return self._store.read(FragmentRoot(item.root), item.offset, item.length)
         return None
 
@@ -132,6 +138,10 @@ class _Responder:
                 return _Share(segment.record.width, bytes(indices), segment.record.stripes[0].m + 1)
         seat = self._standing(anchor).seat
         return _Share(seat.width, bytes([seat.share]), seat.width - seat.quorum + 1) if seat and seat.width else None
+
+    def head_widths(self) -> list[int]:
+        shares = (self.share_of(each.anchor) for each in self.node.heads.first_due(ANCHORS_SAMPLED))
+        return [each.width for each in shares if each]
 
     def _head(self, anchor: SegmentID) -> FullHeadReply:
         """A former holder shows its record, but claims the anchor only if nobody else does, as after its term."""
@@ -177,7 +187,18 @@ class _Responder:
 
 
 def _holds(node: StoppedNode, anchor: SegmentID) -> bool:
-    return node.store is not None and bool(node.store.holds([anchor]))
+    with suppress(*DAMAGE):
+        return node.store is not None and bool(node.store.holds([anchor]))
+    return False
+
+
+def _from_each(sources: Iterable[S], read: Callable[[S], Iterable[T]]) -> list[T]:
+    """One damaged node must not hide what the others have."""
+    found = list[T]()
+    for each in sources:
+        with suppress(*DAMAGE):
+            found += read(each)
+    return found
 
 
 class _StoreClient(PeerClient):
@@ -211,10 +232,10 @@ class _StoreClient(PeerClient):
             raise PeerUnreachable("it is not among the given stores", peer=peer.text)
         try:
             reply = await finished(asyncio.to_thread(responder.answer, path, headers or {}, bytes(body or b"")))
-        except DDSError as error:
-            raise PeerRefused(
-                error.message, peer=peer.text, status=error_response(error).status, remote_code=error.code
-            ) from None
+        except DAMAGE as error:
+            known = error if isinstance(error, DDSError) else CorruptError(f"its files are damaged: {error}")
+            status = error_response(known).status
+            raise PeerRefused(known.message, peer=peer.text, status=status, remote_code=known.code) from None
         self._presence.heard(peer.node_id)
         peer.traffic.received_bytes += len(reply)
         if flow is not None:
@@ -222,11 +243,18 @@ class _StoreClient(PeerClient):
         return Received(206 if headers else 200, [reply[a:b] for a, b in pairwise([0, *cuts, len(reply)]) if a < len(reply)])
 
 
+class _PatientConnections(Connections):
+    def wait_s(self, local_s: float) -> float:
+        """Every store answers in the end, and a slow one may be the only holder."""
+        return local_s + DISK_WAIT_S
+
+
 class StoreNetwork(Network):
     """It has no ledger. Every store is asked for everything, so it needs no provider index either."""
 
     def __init__(self, key: SigningKey, stores: Stores) -> None:
         super().__init__(key, ClientConfig(stores.network), stores.client)
+        self.connections = _PatientConnections(stores.client, dict)
         self._responders = stores.responders
 
     async def refresh(self) -> None:
@@ -272,16 +300,17 @@ class Stores:
 
     def heirs_of(self, account: bytes) -> set[bytes]:
         """The keys that have succeeded an account, as far as these nodes had learned it from the ledger. Blocks."""
-        return {heir for store in self._stores for heir in heirs_of(store, account)}
+        return {*_from_each(self._stores, lambda store: heirs_of(store, account))}
+
+    def published_by(self, account: bytes) -> list[Manifest]:
+        """Blocks."""
+        return _from_each(self._stores, lambda store: store.published_by(account))
 
     def blind_spot(self) -> str:
         """Says why a head or log may exist although no store has it; empty if the absent nodes are too few for one. Blocks."""
         given = len({store.log.salt for store in self._stores})
-        named = {node for store in self._stores for node in store.named_holders()}
-        anchors = (
-            (each, due.anchor) for each in self.responders.values() for due in each.node.heads.first_due(ANCHORS_SAMPLED)
-        )
-        widths = [share.width for each, anchor in anchors if (share := each.share_of(anchor))]
+        named = {*_from_each(self._stores, ReadOnlyStore.named_holders)}
+        widths = _from_each(self.responders.values(), _Responder.head_widths)
         if len(named) - given < min(widths, default=1):
             return ""
         return f"these are {given} of at least {len(named)} nodes, so a key, a site or a log may exist that none of them holds"

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 
 from dds import platforms
-from dds.client.get_all.generations import Generation, Generations
+from dds.client.get_all.generations import UNLISTED, Generation, Generations
 from dds.client.get_all.items import Holdings, Item
 from dds.client.get_all.sessions import Sessions
 from dds.client.keys.ring import key_name
@@ -70,6 +70,7 @@ class GetAllResult:
     size_bytes: int = 0
     present: int = 0  # written by an earlier run
     superseded: int = 0  # of a key that another has replaced
+    unlisted: int = 0  # found by their manifests, because no catalog was
     missing: list[Problem] = field(default_factory=list)
     uncertain: list[Problem] = field(default_factory=list)  # where a newer state may exist
     warnings: list[str] = field(default_factory=list)
@@ -134,10 +135,11 @@ async def get_all(
             await found.read_root(sessions, key, names, read)
         progress(Progress("waiting", 0))
         writer = _Writer(collection, result, progress)
-        await writer.write(found.all, consent)
-        if backup is not None and not any(each.holdings and each.holdings.has_catalog for each in found.all):
+        await writer.write([*found.all, *await found.unlisted(sessions)], consent)
+        is_explained = any(each.holdings and (each.holdings.has_catalog or each.holdings.gaps) for each in found.all)
+        if not (is_explained or found.gaps) and (backup is not None or result.unlisted):
             why = "none was found. If the home had a working key, pass its name with --key"
-            found.gaps += [] if found.gaps else [Gap("the catalog", NotFoundError(why))]
+            found.gaps.append(Gap("the catalog", NotFoundError(why)))
         _add_problems(result, found)
         result.warnings += sessions.warnings
         if not (result.missing or result.uncertain):
@@ -203,7 +205,8 @@ class _Writer:
             elif await self._fetch(owner, item, path, show):
                 self._result.items += 1
                 self._result.size_bytes += item.size_bytes
-                self._result.superseded += not owner.is_current
+                self._result.superseded += owner.state == "superseded"
+                self._result.unlisted += owner.state == UNLISTED
         except LinkDown:
             raise
         except DDSError as error:
@@ -214,7 +217,7 @@ class _Writer:
         """Returns whether all of it is in place."""
         assert item.write is not None
         collection = self._collection
-        record = {**item.record, "key": owner.label, "state": "current" if owner.is_current else "superseded"}
+        record = {**item.record, "key": owner.label, "state": owner.state}
         if (part := await self.on_disk(collection.begin, path, item.identity, record)) is None:
             self._result.present += 1
             return True
@@ -287,10 +290,7 @@ def _add_problems(result: GetAllResult, found: Generations) -> None:
 
 
 def _summary(network: str, found: Generations, result: GetAllResult) -> dict[str, object]:
-    keys = [
-        {"key": each.label, "account": account_text(each.key.public), "state": "current" if each.is_current else "superseded"}
-        for each in found.all
-    ]
+    keys = [{"key": each.label, "account": account_text(each.key.public), "state": each.state} for each in found.all]
     return {
         "version": INDEX_VERSION,
         "date": iso_text(wall_clock_ms()),

@@ -9,8 +9,10 @@ from __future__ import annotations
 import os
 import shutil
 import sqlite3
-from collections.abc import Sequence
+import struct
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -25,9 +27,13 @@ from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.fragments.packs import PackLog
 from dds.storage.fragments.reader import FragmentReader
 from dds.storage.fragments.recovery import Recovery, replay
+from dds.storage.fragments.served_manifests import own_manifest, served_manifests
 from dds.storage.fragments.store_home import INDEX_FILES, read_salt
+from dds.wire.manifest import Manifest
 
 MANIFESTS_SAMPLED_MAX: Final = 512
+# SQLite has no checksums, so a damaged file may also give text that is none, or a value of another type.
+DAMAGE: Final = (DDSError, OSError, sqlite3.Error, ValueError, TypeError, OverflowError, struct.error)
 
 
 class ReadOnlyStore(FragmentReader):
@@ -72,6 +78,17 @@ class ReadOnlyStore(FragmentReader):
         manifests = filter(None, (parse_stored(self.read_back(Blob(*row))) for row in rows))
         return {node for each in manifests for row in (*each.body.segments, *each.meta.segments) for node in row.holders}
 
+    def published_by(self, publisher: bytes) -> Iterator[Manifest]:
+        """The manifests of a key's objects that readers would get, also those in packs."""
+        query = (
+            "SELECT cid FROM manifests WHERE publisher = ?1 "
+            "UNION SELECT content FROM pack_members JOIN pack_manifests ON id = manifest WHERE publisher = ?1"
+        )
+        for (content,) in self.query(query, (publisher,)):
+            with suppress(*DAMAGE):
+                found = map(own_manifest, served_manifests(self, content, b""))
+                yield from islice((each for each in found if (each.content, each.publisher) == (content, publisher)), 1)
+
 
 class _FilesOnAnyDisk(FragmentFiles):
     """The links in a copied store lead to where its disks were, so `others` are searched first."""
@@ -94,7 +111,7 @@ def copy_database(file: Path, scratch: Path) -> None:
 
 def _copied_index(store: Path, scratch: Path, log: PackLog) -> Index | None:
     """None if it is unreadable, or does not match the journal: that may have been copied at another time."""
-    with suppress(OSError, sqlite3.DatabaseError, DDSError), ExitStack() as stack:
+    with suppress(*DAMAGE), ExitStack() as stack:
         copy_database(store / INDEX_FILES[0], scratch)
         index = Index(scratch / INDEX_FILES[0])
         stack.callback(index.close)

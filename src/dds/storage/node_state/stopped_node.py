@@ -18,12 +18,13 @@ from typing import Final
 from dds.primitives.errors import DDSError, InputError
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments._disks import COPY, MARKER, added_disks, formers, is_mounted
-from dds.storage.fragments.read_only_store import ReadOnlyStore, copy_database
+from dds.storage.fragments.read_only_store import DAMAGE, ReadOnlyStore, copy_database
 from dds.storage.fragments.store_home import read_salt
 from dds.storage.fragments.store_identity import FILE_NAME as STORE_ID
 from dds.storage.fragments.store_identity import journal_copies, own_salt
 from dds.storage.homes.home import NodeHome
 from dds.storage.node_state import head_store, log_store
+from dds.storage.node_state.anchored_store import AnchoredStore
 
 _OF_A_NODE: Final = ("node.toml", STORE_ID, head_store.FILE_NAME, log_store.FILE_NAME, "store/FORMAT")
 _DISK_NAME: Final = re.compile(rb"dds-store-([0-9a-f]{16})-disk-\d+")
@@ -62,12 +63,9 @@ class StoppedNode:
             scratch.mkdir()
         self.heads = head_store.HeadStore(scratch)
         self.logs = log_store.LogStore(scratch)
-        for name in (head_store.FILE_NAME, log_store.FILE_NAME) if files.directory else ():
-            assert files.directory is not None
-            try:
-                copy_database(files.directory / name, scratch)
-            except OSError as error:
-                self.warnings.append(f"cannot copy {files.directory / name}: {error.strerror}")
+        if files.directory is not None:
+            self._copy(files.directory / head_store.FILE_NAME, self.heads, scratch)
+            self._copy(files.directory / log_store.FILE_NAME, self.logs, scratch)
         if files.directory is None and not files.is_former:
             self.warnings.append(f"{files.store} has no heads or logs: they are in the node's own directory, so name that too")
         if files.store is None:
@@ -75,11 +73,22 @@ class StoppedNode:
         else:
             self._open_store(files.store, files.disks, scratch)
 
+    def _copy(self, file: Path, replicas: AnchoredStore, scratch: Path) -> None:
+        try:
+            copy_database(file, scratch)
+            replicas.seated()
+        except DAMAGE as error:
+            self.warnings.append(f"{file} is left out: {error}")
+            replicas.close()
+            with disk_errors(f"writing to {scratch}"):
+                for copy in scratch.glob(f"{file.name}*"):
+                    copy.unlink()
+
     def _open_store(self, path: Path, disks: Sequence[Path], scratch: Path) -> None:
         try:
             self.store = ReadOnlyStore(path, disks, scratch)
-        except DDSError as error:
-            self.warnings.append(f"{path} is left out: {error.message}")
+        except DAMAGE as error:
+            self.warnings.append(f"{path} is left out: {error}")
             return
         if not self.store.recovery.is_sound:
             self.warnings.append(f"the journal in {path} is damaged, so this store may lack some data")

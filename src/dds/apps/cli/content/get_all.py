@@ -58,6 +58,8 @@ def get_everything(
         lines.append(
             f"warning: {counted(result.superseded, 'item')} of a replaced key, in superseded/, may be outdated or removed"
         )
+    if result.unlisted:
+        lines.append(f"warning: {counted(result.unlisted, 'object')} in unlisted/ had no catalog, and may have been removed")
     lines += _lines("may have a newer state:", result.uncertain) + _lines("missing:", result.missing)
     if result.missing:
         more = "add the directories of more nodes with --store" if stores else "wait until more nodes are online"
