@@ -3,9 +3,14 @@
 import asyncio
 from unittest.mock import patch
 
+import pytest
+
+from dds.api.client import Client
 from dds.client.keys import objects
+from dds.harness.sim.tester.faults import ROLLBACK_NOTICED_S
 from dds.harness.sim.tester.uploads import KEYS
-from dds.primitives.errors import UnavailableError
+from dds.harness.sim.tester.world import HOUR_S
+from dds.primitives.errors import InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import id_text
 from tests.sim.test_bucket_undo import FILES, served, write
 from tests.sim.test_carrying_over import begin, say
@@ -17,6 +22,16 @@ from tests.support.virtual_time import play
 
 def has_remedy(text):
     return all(each in text for each in ("laptop is revoked", "dds key add laptop", "dds key use"))
+
+
+async def hint_in_python(host):
+    async with Client(host.home.root) as client:
+        with pytest.raises(InsufficientBalance) as caught:
+            await client.put(data(3), max_cost="1")
+        with pytest.raises(InputError) as quoted:
+            await client.quote(data(3))
+        assert quoted.value.hint == caught.value.hint
+        return caught.value.hint
 
 
 async def a_key_is_revoked_elsewhere(world):
@@ -36,6 +51,9 @@ async def a_key_is_revoked_elsewhere(world):
             assert has_remedy(text := await say(it, command)), text
         for words in ["s3 run"], ["put", it.users.write({"new": data(2)}, "new"), "--yes"]:
             assert has_remedy(str(answer := await world.dds(it.home, *words))), answer
+    script = world.embed(it.home, "script")
+    assert has_remedy(await script.call(hint_in_python(it.home)))
+    script.process.end()
     told = await say(it, "key restore", *backup[1:])
     assert "replaced" in told and "was revoked" in told
     assert " revoked" not in await say(it, "key restore", *backup[1:]) + await say(it, "list")
@@ -43,6 +61,42 @@ async def a_key_is_revoked_elsewhere(world):
 
 def test_a_revoked_home_says_how_to_get_the_new_key(tmp_path):
     play(a_key_is_revoked_elsewhere, tmp_path)
+
+
+async def the_ledger_forgets_a_key(world):
+    it, me = await begin(world)
+    snapshot = world.snapshot(world.ledger)
+    await protect(it)
+    await me.put("photo", data(1), "--term", "1y")
+    world.restore_ledger(world.ledger, snapshot)
+    await world.leap(HOUR_S)
+    await world.start(world.ledger).started()
+    await world.leap(ROLLBACK_NOTICED_S)
+    answer = await world.dds(it.home, "recover", "--yes")
+    assert not answer.ok and "dds key protect --backup FILE" in answer.stderr, answer
+
+
+def test_a_key_that_the_ledger_has_forgotten_is_not_sent_for_tokens(tmp_path):
+    play(the_ledger_forgets_a_key, tmp_path)
+
+
+async def a_home_with_a_former_key_erases(world):
+    it, me = await begin(world)
+    await me.put("photo", data(1), "--term", "1y")
+    former = it.home
+    it.home = await it.users.restore(it.users.all[0])
+    backup = await protect(it)
+    for remedy in "dds key protect", "dds key use":
+        for words in [], ["--erase"]:
+            answer = await world.dds(former, "rm", "photo", *words, "--yes")
+            assert answer.error == "nothing was removed" and remedy in answer.stderr, answer
+        former = it.home
+        it.home = world.new_host(f"laptop-{len(world.network.machines)}")
+        await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+
+
+def test_a_home_with_a_former_key_does_not_claim_a_removal(tmp_path):
+    play(a_home_with_a_former_key_erases, tmp_path)
 
 
 async def a_new_home_was_used_before_the_revocation(world):

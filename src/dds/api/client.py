@@ -14,8 +14,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import AsyncGenerator, Callable, Generator, Sequence
-from contextlib import AsyncExitStack, aclosing, suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from datetime import datetime
 from os import PathLike
 from pathlib import Path
@@ -62,9 +62,10 @@ from dds.client.named_links import find_name
 from dds.client.read.opened import OpenedContent
 from dds.client.results import Progress, UnfinishedPut
 from dds.content.names import default_name
+from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
-from dds.primitives.errors import ConfigError, InputError, PrivateError, UnavailableError
+from dds.primitives.errors import ConfigError, InputError, InsufficientBalance, PrivateError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
 from dds.runtime.logs import TOLD
@@ -164,7 +165,7 @@ class Client:
             if not name:  # unnamed data cannot be a new version of private content
                 options.setdefault("private", False)
         chosen = put_options(options)
-        with accepting(home, max_cost, "storing") as confirm:
+        async with self._paying(max_cost, "storing") as confirm:
             if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
                 return stored_of(posted)
             async with as_path(source, home.spool_dir, name) as path:
@@ -198,9 +199,9 @@ class Client:
         """
         from dds.client.sites.sites import publish
 
-        client, home = self._opened()
+        client, _ = self._opened()
         chosen, path = put_options({**options, "segment": True}), local_path(source)
-        with accepting(home, max_cost, "publishing") as confirm:
+        async with self._paying(max_cost, "publishing") as confirm:
             done = await publish(
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
             )
@@ -218,7 +219,9 @@ class Client:
         async with as_path(source, home.spool_dir, name, consume=False) as path:
             found = await client.explain(path, put_options(options))
         if found.no_offer:
-            raise InputError(found.no_offer)
+            error = InputError(found.no_offer)
+            await self._opened()[0].explain_empty_account(error)
+            raise error
         return quote_of(found)
 
     async def jobs(self) -> list[UnfinishedPut]:
@@ -238,8 +241,8 @@ class Client:
         Raises:
             InputError: the network is unpaid, or the price is not accepted.
         """
-        client, home = self._opened()
-        with accepting(home, max_cost, "renewing") as confirm:
+        client, _ = self._opened()
+        async with self._paying(max_cost, "renewing") as confirm:
             result = await patrons.renew(client, [*map(site_or_content, contents)], checked_term(term), confirm)
         if result.shortens_others:
             logging.getLogger(TOLD).warning("%s", result.shortens_others)
@@ -268,9 +271,9 @@ class Client:
         from dds.client.takedowns import Erasable, Targets
         from dds.protocol._references import Role
 
-        client, home = self._opened()
+        client, _ = self._opened()
         found = await Targets(client).to_erase(contents) if erase else Erasable([content_id(text) for text in contents])
-        with accepting(home, AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
+        async with self._paying(AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
             plan = await remove(
                 client,
                 found.contents,
@@ -318,9 +321,9 @@ class Client:
         """
         from dds.client.undo.restoring import restore
 
-        client, home = self._opened()
+        client, _ = self._opened()
         at_ms = time_ms_of(at, client.network.now_ms())
-        with accepting(home, max_cost, "restoring") as confirm:
+        async with self._paying(max_cost, "restoring") as confirm:
             done = await restore(
                 client,
                 names,
@@ -349,10 +352,10 @@ class Client:
         """
         from dds.client.buckets.restoring import planning, select
 
-        client, home = self._opened()
+        client, _ = self._opened()
         async with planning(client, select(path, time_ms_of(at, client.network.now_ms()), public=public)) as restore:
             done = restore.planned
-            with accepting(home, max_cost, "restoring") as confirm:
+            async with self._paying(max_cost, "restoring") as confirm:
                 if not dry_run and (not done.cost or confirm(done)):
                     done = await restore.run()
         return Restored([], {}, done.cost, done.notes, done.problems, done.buckets)
@@ -367,8 +370,8 @@ class Client:
             InputError: the network is unpaid, or the price is not accepted.
             UnavailableError: the home is busy, or another home may rely on its segments. Repeating the call is safe.
         """
-        client, home = self._opened()
-        with accepting(home, max_cost, "compacting") as confirm:
+        client, _ = self._opened()
+        async with self._paying(max_cost, "compacting") as confirm:
             done = await client.compact(purge=purge, confirm=confirm, progress=progress)
         return Compacted(
             done.segments_before,
@@ -470,10 +473,10 @@ class Client:
             InputError: this home did not store it, others also pay for it, or the price is not accepted.
             UnavailableError: nodes or the ledger failed. The content is intact; repeat the move to resume it.
         """
-        (client, home), cid, term = self._opened(), content_id(content), checked_term(term)
-        with accepting(home, max_cost, "moving") as confirm:
-            async with client.read_quoter([cid], read_consent(max_cost, is_open_ended=True), all_shares=True).paying():
-                return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
+        (client, _), cid, term = self._opened(), content_id(content), checked_term(term)
+        reading = client.read_quoter([cid], read_consent(max_cost, is_open_ended=True), all_shares=True)
+        async with self._paying(max_cost, "moving") as confirm, reading.paying():
+            return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 
@@ -614,6 +617,17 @@ class Client:
         if self._core is None or self._home is None:
             raise InputError("this client is not open in this process", hint="async with Client() as client: ...")
         return self._core, self._home
+
+    @asynccontextmanager
+    async def _paying(self, max_cost: str | int | None, what: str) -> AsyncIterator[Callable[[Priced], bool]]:
+        """As `accepting`. The caller gets an error before the session ends, which would correct its hint."""
+        client, home = self._opened()
+        try:
+            with accepting(home, max_cost, what) as confirm:
+                yield confirm
+        except InsufficientBalance as error:
+            await client.explain_empty_account(error)
+            raise
 
     async def _open(self, content: str, *, follow_symlinks: bool) -> OpenedContent:
         client, _ = self._opened()

@@ -16,6 +16,7 @@ from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.removal import Erasure, RemovalPlan
 from dds.client.reader import silent
 from dds.client.results import Progress
+from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
 from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
 from dds.client.takedowns import Earlier
@@ -60,8 +61,11 @@ async def remove(
     objects keep their other names. `earlier`: erased with them, unless something refers to them.
 
     Raises:
-        InputError: an object has no reference that may be removed. As `ClientSession.remove`.
+        InputError: an object has no reference that may be removed, or the key has an heir. As `ClientSession.remove`.
     """
+    # A key with an heir has nothing left to release, so no transaction would fail, and the heir would keep the object.
+    if note := await revocation_note(client.home, client.network.configured_ledger(), has_failed=True):
+        raise InputError("nothing was removed", hint=note)
     if erase or names:  # an object that only another home lists must not count as removed
         await client.refresh_catalog(to_list=True)
     catalog, parts = client.catalog, [each for each in await site_parts(client) if each.content in contents]

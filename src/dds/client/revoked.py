@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import Home
 
 LEDGER_TIMEOUT_S: Final = 5.0
+FORGOTTEN: Final = "the ledger has forgotten this key; run 'dds key protect --backup FILE', and then 'dds recover'"
 
 
 async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError | None:
@@ -47,3 +48,15 @@ async def revocation_note(home: Home, ledger: LedgerClient | None, *, has_failed
             if error is not None:
                 return f"{error.message}; {error.hint}"
     return ""
+
+
+async def explain_empty_account(home: Home, ledger: LedgerClient | None, error: DDSError) -> None:
+    """A key with an heir has no money, nor has one that a restored ledger has forgotten. Sending it tokens would not help."""
+    if note := await revocation_note(home, ledger, has_failed=True):
+        error.hint = note
+        return
+    with suppress(DDSError, TimeoutError):
+        if ledger is not None and working_key_of(home) is not None:
+            async with asyncio.timeout(LEDGER_TIMEOUT_S):
+                if await ledger.find(WORKING_KEYS, home.identity().public) is None:
+                    error.hint = FORGOTTEN

@@ -406,13 +406,11 @@ class ClientSession(ContentWriter):
             raise InputError("this network has no ledger: content has no term to renew")
         return await fund_renewals(ledger, self.network.key, self._catalog, limit, self.network.now_ms())
 
+    async def explain_empty_account(self, error: DDSError) -> None:
+        """Correct the error's hint if this home's key no longer works."""
+        from dds.client.revoked import explain_empty_account
 
-async def _explain_revocation(client: ClientSession, error: DDSError) -> None:
-    """A key with an heir has no money, so it fails before the ledger can say why."""
-    from dds.client.revoked import revocation_note
-
-    if note := await revocation_note(client.home, client.network.configured_ledger(), has_failed=True):
-        error.hint = note
+        await explain_empty_account(self._home, self.network.configured_ledger(), error)
 
 
 @asynccontextmanager
@@ -435,7 +433,7 @@ async def open_client(
             yield client
         except DDSError as error:  # what it has stored before must still reach the other homes, as when a gateway is replaced
             if isinstance(error, InsufficientBalance):
-                await _explain_revocation(client, error)
+                await client.explain_empty_account(error)
             with suppress(TimeoutError):
                 await within(client.batching.finish(), BATCH_S)
             raise

@@ -16,6 +16,7 @@ from dds.client.keys.registration import ROOT_HEIR, unfinished
 from dds.client.keys.ring import Ring, generation_of, open_as_root, read_ring, salt_of
 from dds.client.keys.site_labels import recover_addresses
 from dds.client.replicated.heads.keys import derive_key
+from dds.client.revoked import FORGOTTEN
 from dds.client.session import open_client
 from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.ledger.key_records import WorkingKey
@@ -75,7 +76,7 @@ async def _choose(network: Network, name: str) -> WorkingKey | None:
     account = ring.require_live(name)
     if account not in registered.keys:
         if on_ledger is not None:
-            told.warning("the ledger has forgotten this key; run 'dds key protect --backup FILE', and then 'dds recover'")
+            told.warning(FORGOTTEN)
         elif found.doubt:
             told.warning("the key %s may have a successor, because too few nodes answer; repeat this command later", name)
     elif await is_unfinished(network, registered, account):
