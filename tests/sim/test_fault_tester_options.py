@@ -60,7 +60,7 @@ LEFT_OUT = {
     },
     "it chooses a key or its money; test_working_keys.py runs it": {
         "key protect": "--budget",
-        "key revoke": "--budget --unused",
+        "key revoke": "--budget",
         "key add": "--out",
         "key restore": "--name --root",
     },

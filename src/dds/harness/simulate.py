@@ -73,6 +73,7 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
         words += {None: [], True: ["--backup"], False: ["--no-backup"]}[options.is_backed_up]
         words += ["--no-python"] * (not options.uses_python) + ["--earlier-rules"] * options.has_earlier_rules
         words += ["--dates"] * options.watches_dates
+        words += {None: [], True: ["--protect"], False: ["--no-protect"]}[options.protects]
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
     return not (failed or rare)
 
@@ -110,6 +111,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         help="use only this step, and only the faults that are named",
     )
     parser.add_argument("--backup", action=argparse.BooleanOptionalAction, help="whether users back up keys and share catalogs")
+    parser.add_argument("--protect", action=argparse.BooleanOptionalAction, help="whether the owner gets a working key early")
     parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")
     parser.add_argument("--earlier-rules", action="store_true", help="begin every run under the previous ledger rules")
     parser.add_argument("--dates", action="store_true", help="begin every run with a round in which all dates are watched")
@@ -135,6 +137,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         not arguments.no_python,
         arguments.earlier_rules,
         arguments.dates,
+        arguments.protect,
     )
     end_like_ctrl_c()
     try:

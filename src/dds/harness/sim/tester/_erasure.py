@@ -20,7 +20,7 @@ from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.uploads import KEYS, Uploads, _Gateway
-from dds.harness.sim.tester.users import LARGE_BYTES, User, Users
+from dds.harness.sim.tester.users import LARGE_BYTES, UNSYNCHRONIZED, User, Users
 from dds.harness.sim.tester.world import DAY_S, HOUR_S, NETWORK, PORT, Host
 from dds.ledger.params import Params
 from dds.primitives.cid import CID, cid_of, cid_text, parse_cid
@@ -113,7 +113,7 @@ class Erasures(Objects):
         )
         del promised.blobs[digest], promised.owners[KEYS[0], digest]
         if is_deleted and await uploads.sweep_fully():
-            self._erased.append(_Erased(user, cid_of(data), data, gone_by_ms(self._world.now_ms(), Params().grace_ms)))
+            self._note(_Erased(user, cid_of(data), data, gone_by_ms(self._world.now_ms(), Params().grace_ms)))
 
     async def _erase(self, user: User, home: Host, content: CID, data: bytes) -> None:
         await self._cache(content)
@@ -123,7 +123,13 @@ class Erasures(Objects):
             await self._users.dds(home, "rm", cid_text(content), "--yes")
         answer = await self._users.dds(home, "rm", cid_text(content), "--erase", "--yes")
         if answer.ok and (date_ms := answer.results[0]["gone_by_ms"]):
-            self._erased.append(_Erased(user, content, data, date_ms))
+            self._note(_Erased(user, content, data, date_ms))
+            if UNSYNCHRONIZED in answer.stderr:
+                del user.promises.erasures[cid_text(content)]
+
+    def _note(self, erased: _Erased) -> None:
+        self._erased.append(erased)
+        erased.user.promises.erasures[cid_text(erased.content)] = self._world.now_ms()
 
     # -- readers ------------------------------------------------------------------------------------------------------------
 
@@ -175,6 +181,9 @@ class Erasures(Objects):
     async def check(self) -> None:
         """A restored disk or ledger brings back what it had, and after an interruption a segment may stay paid for."""
         world, erased = self._world, [each for each in self._erased if not each.user.has_lost_records]
+        erased = [
+            each for each in erased if cid_text(each.content) in each.user.promises.erasures or not each.user.root_options
+        ]
         if not erased or self._faults.damaged or self._faults.rollbacks:
             return
         world.history.note("a day passes after the erasures")

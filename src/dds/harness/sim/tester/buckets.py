@@ -224,7 +224,42 @@ class Buckets:
             if found not in register.allowed(began):
                 what = "is missing" if found is None else f"has {len(found)} bytes that were replaced, deleted or never written"
                 raise Violation(f"the bucket's {key} {what}")
+        for (bucket, key), body in self._bucket.set_aside.items() if self._bucket.is_promised(self._world.now_ms()) else ():
+            try:
+                if await server.program.call(_read(server.hosted.store, key, bucket)) != body:
+                    raise Violation(f"{key}, which a revocation has put into {bucket}, is missing or has changed")
+            except DDSError as error:
+                problem = problem or f"{key} in {bucket} cannot be read: {error.message}"
         return problem
+
+    async def follow_revocation(self, home: Host, told: str) -> str:
+        """A key may have an earlier body again, if the latest is in a bucket that `told` names. Returns as `check`."""
+        if not (self._bucket.keys and self._bucket.is_promised(self._world.now_ms())):
+            return ""
+        if (server := await self.start(home)) is None:
+            return "the S3 server does not start after a revocation"
+        try:
+            for key in self._bucket.keys:
+                await server.program.call(self._follow_key(server.hosted.store, key, told))
+        except DDSError as error:
+            return f"the bucket cannot be read after a revocation: {error.message}"
+        return ""
+
+    async def _follow_key(self, store: Store, key: str, told: str) -> None:
+        register = self._bucket.key(key)
+        found = await _read(store, key)
+        if found in (allowed := register.allowed()):
+            return
+        if found not in register.ever():
+            raise Violation(f"after a revocation, the bucket's {key} has bytes that were never written")
+        named = [each for each in store.buckets() if each != BUCKET and each in told]
+        aside = {(each, key): body for each in named if (body := await _read(store, key, each)) is not None}
+        aside = {place: body for place, body in aside.items() if body in allowed}
+        if not aside and None not in allowed:
+            raise Violation(f"a revocation has dropped the latest body of the bucket's {key}")
+        self._bucket.set_aside |= aside
+        self._world.history.counts["keys of a bucket that a revocation has set back"] += 1
+        register.begin(found).acknowledge()
 
     # -- a virtual machine restored from a memory snapshot ----------------------------------------------------------------
 
@@ -269,14 +304,14 @@ async def _chunks(data: bytes) -> AsyncIterator[bytes]:
     yield data
 
 
-async def _read(store: Store, key: str) -> bytes | None:
-    return await store.loader.repeat(lambda: _read_loaded(store, key))
+async def _read(store: Store, key: str, bucket: str = BUCKET) -> bytes | None:
+    return await store.loader.repeat(lambda: _read_loaded(store, key, bucket))
 
 
-async def _read_loaded(store: Store, key: str) -> bytes | None:
+async def _read_loaded(store: Store, key: str, bucket: str) -> bytes | None:
     with suppress(NoSuchBucket, NoSuchKey):
-        found = store.head(BUCKET, key)
-        if key not in dict(store.list(BUCKET).items):
+        found = store.head(bucket, key)
+        if key not in dict(store.list(bucket).items):
             raise Violation(f"the bucket's {key} is not listed")
         return b"".join([chunk async for chunk in store.read(found)])
     return None

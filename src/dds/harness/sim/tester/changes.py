@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Final
 
 from dds.harness.sim.tester.faults import Faults
 from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.users import Users, require
+from dds.harness.sim.tester.users import User, Users, account_of, require
 from dds.harness.sim.tester.world import DAY_S, HOUR_S, Host
 from dds.ledger.params import Params
 from dds.primitives.ids import id_text
@@ -97,7 +98,13 @@ class Changes:
         if (shown := await world.dds(home, "wallet show")).ok and (balance := shown.results[0]["balance"]):
             amount = f"{balance // 10**12}.{balance % 10**12:012}"
             await world.dds(home, "wallet send", id_text(self._world.founder.home.identity().public), amount, "--yes")
-            self._faults.later(lambda: world.pay(user.account))
+            self._faults.later(partial(self._refill, user, account_of(home)))
+
+    async def _refill(self, user: User, emptied: str) -> None:
+        """A protected root needs money for a revocation."""
+        await self._world.pay(user.account)
+        if emptied == user.root_account != user.account:
+            await self._world.pay(emptied)
 
     async def manage_money(self) -> None:
         users, (_, home), choice = self._users, self._users.pick(), self._random.randrange(4)

@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from dds.harness.sim.tester.buckets import Buckets
-from dds.harness.sim.tester.users import Users
+from dds.harness.sim.tester.users import KEY_NAME, Users
 from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, REGIONS, Host
 from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
@@ -44,6 +44,7 @@ class Faults:
         self.ever_struck: dict[Host, float] = {}  # since when
         self.rollbacks = 0  # restores of the ledger, and appointments of a host
         self.disturbances = 0  # faults that affect more than a few nodes
+        self.on_end: list[Callable[[], Awaitable[None]]] = []
 
     @property
     def is_survivable(self) -> bool:
@@ -52,14 +53,28 @@ class Faults:
 
     @property
     def is_over(self) -> bool:
-        """Whether every temporary fault has ended."""
-        return not self._pending and all(each.is_connected for each in self._world.network.machines.values())
+        """Whether every temporary fault has ended. A home with a former key counts as one."""
+        return not self._pending and self._are_all_connected and not any(user.outdated_homes() for user in self._users.all)
+
+    @property
+    def _are_all_connected(self) -> bool:
+        return all(each.is_connected for each in self._world.network.machines.values())
+
+    @property
+    def are_all_online(self) -> bool:
+        """Whether a user has no node to wait for."""
+        is_quiet = not (self.out or self.disturbances) and self._world.scheduler.now_s > self._settled_s
+        return is_quiet and self._are_all_connected and all(each.is_up for each in self._world.nodes)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no operation in a home with the current key has an excuse to fail."""
+        return not (self._pending or self.damaged or self.rollbacks or self.has_changed) and self.are_all_online
 
     @property
     def is_healthy(self) -> bool:
         """Whether no operation has an excuse to fail."""
-        is_whole = not (self.damaged or self.rollbacks or self.has_changed) and all(each.is_up for each in self._world.nodes)
-        return self.is_over and is_whole and not self.out and self._world.scheduler.now_s > self._settled_s
+        return self.is_quiet and self.is_over
 
     def later(self, undo: Undo) -> None:
         self._pending.append((self._step + self._random.randint(1, STEPS_MAX), undo))
@@ -77,6 +92,8 @@ class Faults:
         while self._pending:
             await self.step()
         await self._world.all_started()
+        for listener in self.on_end:
+            await listener()
 
     def strike(self, hosts: list[Host], undo: Callable[[Host], object]) -> None:
         async def back() -> None:
@@ -182,9 +199,12 @@ class Faults:
             await world.dds(host, "node join", "--yes")
         for user in self._users.all:
             user.promises.forget_dates(world.now_ms())
+            user.promises.allow_erased_since(0)
             user.lose_records()
             user.give_up_unlisted()
             for home in user.homes:
+                if user.root_options and self._random.random() < 1 / 2:  # otherwise only a hint reminds the user
+                    await world.dds(home, "key protect", *user.root_options, "--name", KEY_NAME, "--yes")
                 answer = await world.dds(home, "recover", *self._users.options("recover"), "--yes")
                 if "insufficient balance" in answer.stderr:
                     await world.pay(user.account)  # the ledger has lost the transfer that refilled an empty account

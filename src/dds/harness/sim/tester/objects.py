@@ -207,6 +207,7 @@ class Objects:
         rows = {row["content"]: row for each in answer.results for row in each["contents"] if not row["problem"]}
         if chosen is not None and what in rows:
             adopted.content, adopted.link, adopted.only_listed_in = what, chosen.link, home.disk
+            adopted.is_adopted = True
             own.append(adopted)
             write.acknowledge()
             if not rows[what].get("adopted"):  # it keeps the roles that it had
@@ -317,6 +318,9 @@ class Objects:
                 write.withdraw()
             elif answer.ok and UNSYNCHRONIZED not in answer.stderr:
                 write.acknowledge()
+                promises.erasures.pop(each.content, None)
+                if erases and not (by_name or is_unseen or unknown) and each.content:
+                    promises.erasures[each.content] = self._world.now_ms()
                 # Nodes may still have a log that the ledger has forgotten, and a new anchor then finds its posts.
                 if each in unknown or (is_unseen and each.may_be_in_log and not each.is_promised(self._world.now_ms())):
                     each.is_stored.doubt(True)

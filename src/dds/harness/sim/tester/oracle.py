@@ -6,8 +6,8 @@ has a body. A write that was not acknowledged may take effect at any time, or ne
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
 from itertools import count
 from math import inf
 from typing import Any, Final, Generic, TypeVar
@@ -60,6 +60,9 @@ class Register(Generic[V]):
         """Unacknowledged writes of this value to `other` reach this one too."""
         self._writes += [each for each in other._writes if each.ended == inf and each.value == value]
 
+    def ever(self) -> list[V]:
+        return [each.value for each in self._writes]
+
     def allowed(self, read_began: float = inf) -> list[V]:
         """Return every value except those that an acknowledged write had replaced when the read began."""
         replaced_before = max(each.began for each in self._writes if each.ended < read_began)
@@ -88,10 +91,15 @@ class Object(Dated):
     only_listed_in: object = None  # the disk of a home that has yet to synchronize its catalog
     put_ms: int = 0  # when it was acknowledged
     may_be_in_log: bool = False
+    is_adopted: bool = False  # perhaps from another user, who has its key
 
     @property
     def is_certain(self) -> bool:
         return all(self.is_stored.allowed())
+
+    @property
+    def was_removed(self) -> bool:
+        return bool(self.content) and not any(self.is_stored.allowed())
 
     @property
     def listed_name(self) -> str:
@@ -115,6 +123,7 @@ class Site(Dated):
 @dataclass(eq=False)
 class Bucket(Dated):
     keys: dict[str, Register[bytes | None]] = field(default_factory=dict)
+    set_aside: dict[tuple[str, str], bytes] = field(default_factory=dict)  # by a revocation; by bucket and key
 
     def key(self, name: str) -> Register[bytes | None]:
         return self.keys.setdefault(name, Register(None))
@@ -134,6 +143,7 @@ class Promises:
         self.objects: dict[str, Object] = {}  # by name
         self.sites: dict[str, Site] = {}
         self.bucket, self.uploads = Bucket(), Uploaded()
+        self.erasures: dict[str, int] = {}  # when each was acknowledged, by ContentID, until its bytes are stored again
         self.is_funded = False  # nothing in this run takes money away, so a date that relies on renewals is a promise too
         self.clock_error_ms = 0  # the most that a home's clock was off, and with it the dates that it showed
 
@@ -147,6 +157,29 @@ class Promises:
         kept += [files for site in self.sites.values() for files in site.tried]
         kept += [{"": blob} for blob in self.uploads.blobs.values()]
         return [each.content for each in self.objects.values() if each.files not in kept]
+
+    def erased(self) -> list[str]:
+        """Return what no home may list, unless its owner has chosen that."""
+        doubtful = {each.content for each in self.objects.values()}.difference(self.removed())
+        return [each for each in self.erasures if each not in doubtful]
+
+    def allow_erased_since(self, since_ms: int) -> None:
+        self.erasures = {content: at_ms for content, at_ms in self.erasures.items() if at_ms + self.clock_error_ms < since_ms}
+
+    def returned(self, rows: Sequence[Mapping[str, Any]]) -> None:
+        """The rows of `dds list` after a revocation. What is back is promised again, unless it was to stay erased."""
+        erased = self.erased()
+        gone = self.removed()
+        for each in [*self.objects.values()]:
+            row = row_of(rows, each.content, each.listed_name)
+            if row is None or not each.was_removed or each.content in erased:
+                continue
+            if each.content not in gone or row["term"] != "paid" or row["in_grace"]:
+                each.is_stored.doubt(True)
+                continue
+            name = f"returned-{len(self.objects)}"
+            until_ms = min(row["paid_until_ms"], row["stored_until_ms"])
+            self.objects[name] = replace(each, name=name, until_ms=until_ms, renewed_ms=0, is_stored=Register(True))
 
     def listed(self, rows: Iterable[Mapping[str, Any]], *, with_renewals: bool = False) -> None:
         """The rows of `dds list`."""

@@ -63,7 +63,19 @@ class Reading:
             return f"nothing of {user.name} can be read: {error.message}"
         finally:
             reader.process.end()
-        return problem or await self._listed(home, [each for each in objects if each.only_listed_in is None])
+        listed = [each for each in objects if each.only_listed_in is None]
+        problem = problem or await self._listed(user, home, listed)
+        return problem or (await self._private_keys(home, listed) if user.root_options else "")
+
+    async def _private_keys(self, home: Host, due: Sequence[Object]) -> str:
+        """The tester has kept the links, but their owner may have only the backup."""
+        for each in due:
+            if each.link != each.content and not each.is_adopted:
+                answer = await self._world.dds(home, "key link", each.content)
+                if not answer.ok or answer.results[0]["link"] != each.link:
+                    return f"{each.name} ({each.content}) has lost its key: {answer.error}"
+                self._world.history.counts["private keys read back"] += 1
+        return ""
 
     async def _read(self, home: Host, objects: Sequence[Object], sites: Sequence[Site], began: float) -> str:
         async with Client(home.home.root) as client:
@@ -86,12 +98,16 @@ class Reading:
                 self._world.history.counts["sites read back"] += 1
         return ""
 
-    async def _listed(self, home: Host, due: Sequence[Object]) -> str:
+    async def _listed(self, user: User, home: Host, due: Sequence[Object]) -> str:
         if not due:
             return ""
         if not (answer := await self._world.dds(home, "list")).ok:
             return f"nothing can be listed: {answer.error}"
         listed = {row["content"]: row for row in answer.results[0]["contents"]}
+        for content in user.promises.erased() if user.root_options else ():
+            if content in listed:
+                raise Violation(f"{content} was erased, and is listed again against its owner's choice")
+            self._world.history.counts["erasures that have lasted"] += 1
         for each in due:
             if (row := listed.get(each.content)) is None:
                 return f"{each.name} ({each.content}) is not listed"

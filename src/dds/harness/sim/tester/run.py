@@ -41,6 +41,7 @@ from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.paid_reads import PAID_READ, paid_read
 from dds.harness.sim.tester.preludes.stage import Stage
 from dds.harness.sim.tester.preludes.table import Prelude
+from dds.harness.sim.tester.protected.story import Protection
 from dds.harness.sim.tester.quotes import Quotes
 from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.repertoire import OVERLAP_S_MAX, STEPS, Repertoire, Step
@@ -55,6 +56,7 @@ from dds.harness.sim.tester.seeds import (
     THEME_NODES_MAX,
     Options,
     Report,
+    is_protected,
     plan_of,
     prelude_of,
 )
@@ -150,6 +152,8 @@ class Run:
         self._world, self._random, self._options = world, world.random, options
         self._users = Users(world)
         self._plan = plan_of(seed, options)
+        self._is_protected = is_protected(seed, options)
+        self._protection: Protection | None = None  # during the random steps
 
     async def play(self) -> None:
         world, random, users = self._world, self._random, self._users
@@ -180,6 +184,9 @@ class Run:
             users, self._faults, self._changes, self._erasures, self._mishaps, self._reading, buckets, uploads
         )
         operations, events = self._repertoire.choose(self._features, self._kinds, self._options, self._plan.theme, self._rules)
+        protection = Protection(users, self._faults, buckets) if self._is_protected else None
+        if protection and self._rules >= Rules.V10 and self._plan.prelude is None and "expiry" not in self._kinds:
+            await protection.begin()
         if "expiry" in self._kinds and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
             if "uploads" in self._features:  # a gateway takes none while the budget is off
@@ -216,12 +223,16 @@ class Run:
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
             await self._repertoire.forgotten_growth()
+        if protection and self._rules >= Rules.V10:
+            self._protection = protection
+            protection.plan(steps, events)
         for done in range(0, steps, ROUND_STEPS):
             if done:
                 _, cpu_s = signal.getitimer(signal.ITIMER_PROF)  # the pool's limit starts over
                 signal.setitimer(signal.ITIMER_PROF, cpu_s, cpu_s)
                 await self._changes.absence()
             await self._round(min(ROUND_STEPS, steps - done), operations, [] if done and random.random() < 1 / 2 else events)
+        self._protection = None
         if self._erasures.has_run and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             for user in users.all:  # the neighbours, before their terms end
                 await self._reading.check(user, must_succeed=True)
@@ -338,6 +349,8 @@ class Run:
                 await self._quiet_point()
                 if random.random() < PAUSE_CHANCE:
                     await world.leap(random.uniform(*PAUSE_S))
+            if self._protection is not None:
+                await self._protection.step()
             if self._repertoire.traffic is not None:  # a server has clients all the time
                 await self._begin(self._repertoire.traffic)
             step = random.choice(events if number and events and random.random() < FAULT_CHANCE else operations)
@@ -347,6 +360,8 @@ class Run:
                 events[:] = [each for each in events if each != step]
             await self._begin(step)
         await world.drain()
+        if self._protection is not None:
+            await self._protection.step()
         await self._faults.end()
         world.history.note("the steps are over" if self._faults.out else "all faults are over")
         await self._quiet_point(with_audit=True)
@@ -415,6 +430,7 @@ class Run:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
                 is_backed_up = random.random() >= NO_BACKUP_CHANCE
+            is_backed_up |= self._is_protected and name == "owner"
             user = await users.add(name, home, is_backed_up=is_backed_up or "expiry" in self._kinds or is_theft)
             user.promises.is_funded = "money" not in self._kinds
 

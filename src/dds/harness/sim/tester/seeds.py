@@ -44,6 +44,7 @@ class Options:
     uses_python: bool = True
     has_earlier_rules: bool = False  # in every run
     watches_dates: bool = False  # in every run that has the newest rules
+    protects: bool | None = None  # whether the owner gets a working key; by default in half of the unguided runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +79,13 @@ def plan_of(seed: int, options: Options) -> Plan:
     lines = drawn_lines(seed, is_theme=not (theme or prelude))
     errand = None if lines.is_certain else dict(enumerate(ERRANDS)).get(seed % ERRAND_SEEDS)
     return Plan(True, theme, errand, prelude, lines)
+
+
+def is_protected(seed: int, options: Options) -> bool:
+    """Any 16 consecutive unguided seeds have each theme once with a working key, and once without."""
+    if options.protects is not None:
+        return options.protects
+    return plan_of(seed, options).is_unguided and options.is_backed_up is not False and sum(divmod(seed, len(THEMES))) % 2 == 1
 
 
 def prelude_of(seed: int) -> Prelude | None:

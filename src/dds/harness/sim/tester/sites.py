@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from dds.apps.cli.common import exits
+from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.oracle import Files, Site, instant
 from dds.harness.sim.tester.users import Users
 from dds.harness.sim.tester.world import Host
@@ -43,7 +44,9 @@ class Sites:
         if answer.ok:
             result = answer.results[0]
             site.versions[result["content"]] = files
-            site.address = site.address or result["address"]
+            if site.address not in ("", result["address"]):
+                raise Violation(f"the site {site.name} has lost its address {site.address}, and now has {result['address']}")
+            site.address = result["address"]
             write.acknowledge()
             if site.shows.allowed() == [files]:
                 site.extend(result["stored"]["payment"]["until_ms"])

@@ -32,6 +32,7 @@ from dds.wire.log import POST_BYTES_MAX
 KEYS: Final = ("a" * 64, "b" * 64)
 SIGNERS: Final = (SigningKey(b"a" * 32), SigningKey(b"b" * 32))
 FOREVER_MS: Final = 1200 * MONTH_MS
+NO_RECORDS: Final = "cannot reach its records"
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +115,8 @@ class Uploads:
             await gateway.program.call(handle(gateway.hosted))
         except DDSError as error:
             self._world.history.note(f"  gateway: {what} fails: {error.message}")
-            self._users.request_failed(self._user, operation, error.message, calm)
+            has_expired = NO_RECORDS in error.message and not self._promised.is_promised(self._world.now_ms())
+            self._users.request_failed(self._user, operation, error.message, None if has_expired else calm)
             return False
         self._world.history.note(f"  gateway: {what} ok")
         self._world.history.counts["acknowledged gateway requests"] += 1

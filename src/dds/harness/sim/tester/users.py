@@ -7,7 +7,7 @@ import shutil
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -30,6 +30,7 @@ TERMS: Final[tuple[str, ...]] = ("10d", "45d", "1y", "2y")
 NAMES: Final = ("photo", "export", "blog")  # of files; the last is also a site's
 POOL: Final = 3  # contents of each range of sizes that come up again and again, in every role and for every user
 KILL_S_MAX: Final = 1.5  # most commands are over by then
+KEY_NAME: Final = "laptop"  # of a protected user's working key
 UNKNOWN_SEGMENTS: Final = "that this home does not know"
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
 UNFINISHED: Final = (UNSYNCHRONIZED, "the catalog may expire", "the ledger may not match")  # each says what to run
@@ -47,6 +48,14 @@ class User:
     is_tidy: bool = True  # nothing of it was interrupted, so nothing may be left paid for
     has_lost_records: bool = False  # a home or the ledger was lost or restored
     root_options: tuple[object, ...] = ()  # once its homes have a working key: those that open the backup
+    root_account: str = ""
+    is_changing_key: bool = False  # `account` may have an heir already
+    new_homes: list[Host] = field(default_factory=list)  # that are getting a key
+
+    def outdated_homes(self) -> list[Host]:
+        """Those that still have the root, or a revoked key."""
+        is_settled = self.root_options and not self.is_changing_key
+        return [each for each in self.homes if is_settled and account_of(each) != self.account]
 
     def lose_records(self) -> None:
         self.is_tidy, self.has_lost_records = False, True
@@ -71,6 +80,7 @@ class Users:
         self.python_chance = self.pool_chance = 0.0
         self.variety: Random | None = None  # draws further options, and removals by name
         self.watch: Watch | None = None  # runs each modifying command
+        self.focus: tuple[User, Host] | None = None  # who does the next operations, and where
         self.library = Library(world)
         self.calm: Callable[[], object] = lambda: None  # the same true value for as long as nothing is broken or overlaps
         self.lacks_space: Callable[[str, Sequence[object], str], bool] = lambda operation, words, why: False  # an excuse
@@ -86,7 +96,7 @@ class Users:
     async def add(self, name: str, home: Host, *, is_backed_up: bool = True) -> User:
         """Add a user whose key is in that home, or is created there."""
         user = User(name, [home], Promises(), self.world.root / f"{name}.backup", is_backed_up=is_backed_up)
-        user.account = id_text(home.home.identity().public)
+        user.account = user.root_account = account_of(home)
         self.all.append(user)
         if is_backed_up:
             require(await self.world.dds(home, "key backup", user.backup, "--passphrase-file", self._passphrase))
@@ -102,12 +112,22 @@ class Users:
         """Restore a user on a new machine that has only the key."""
         home = self.world.new_host(f"{user.name}-{next(self._numbers)}", self.random.choice((0, 0, 1)))
         if user.is_backed_up:
-            require(await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase))
+            await self._restore_key(user, home)
         else:
             self.world.connect(home)
             shutil.copy(user.backup, home.home.identity_file)
             user.is_split = True
         return home
+
+    async def _restore_key(self, user: User, home: Host) -> None:
+        """During an outage it may ask which key is meant. A user who cannot wait takes the root in the end."""
+        calm = self.calm()
+        named = [("--name", KEY_NAME)] if user.root_options else []
+        for words in ((), *named, ("--root",)):
+            answer = await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase, *words)
+            if answer.status != exits.UNAVAILABLE or self.stayed(calm):
+                break
+        require(answer)
 
     async def synchronize(self, user: User, home: Host) -> bool:
         pending = [each for each in user.promises.objects.values() if each.only_listed_in is home.disk]
@@ -133,6 +153,8 @@ class Users:
         return Random(f"{purpose} {copy(self.random).getrandbits(64)}")  # noqa: S311 - seeded
 
     def pick(self) -> tuple[User, Host]:
+        if self.focus is not None:
+            return self.focus
         user = self.random.choice(self.all[:1] * 2 + self.all)
         return user, self.random.choice(user.homes)
 
@@ -150,6 +172,9 @@ class Users:
         kill_after_s = random.uniform(0, KILL_S_MAX) if random.random() < self.kill_chance else None
         program = self.library.start(home, command, words) if random.random() < self.python_chance else None
         answer = await self.world.finish(program or self.world.launch(home, command, *words), kill_after_s)
+        if not answer.ok and any(home in user.outdated_homes() for user in self.all):
+            self.interrupted(home)
+        answer = await self.world.heed(home, command, words, answer)
         if (
             answer.status not in (exits.OK, exits.BAD_INPUT)
             or any(each in answer.stderr + str(answer.results) for each in UNFINISHED)
@@ -245,6 +270,10 @@ class Users:
                 os.utime(path, (0, 0))
         yield root
         self._builds += [root] if root.is_dir() else []
+
+
+def account_of(home: Host) -> str:
+    return id_text(home.home.identity().public)
 
 
 def require(answer: Answer) -> Answer:

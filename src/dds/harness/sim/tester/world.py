@@ -9,7 +9,7 @@ import asyncio
 import json
 import shutil
 import signal
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
@@ -168,6 +168,7 @@ class World:
         self.on_kill: list[Callable[[Host], None]] = []  # called when a command or a daemon is killed
         self.words: dict[Process, set[str]] = {}  # the arguments of each command
         self.on_answer: list[Callable[[str, Program, Answer], None]] = []  # called when a command has ended
+        self.follow_hint: Callable[[Host, str, Answer], Awaitable[tuple[str, ...]]] | None = None  # see `heed`
         self._settings = ClientConfig(NETWORK)
 
     def now_ms(self) -> int:
@@ -317,7 +318,14 @@ class World:
 
     async def dds(self, host: Host, command: str, *words: object, kill_after_s: float | None = None) -> Answer:
         """Run a command to its end."""
-        return await self.finish(self.launch(host, command, *words), kill_after_s)
+        return await self.heed(host, command, words, await self.finish(self.launch(host, command, *words), kill_after_s))
+
+    async def heed(self, host: Host, command: str, words: Sequence[object], answer: Answer) -> Answer:
+        """Let the user follow a command's hint. If that names a further option, returns the answer of the repetition."""
+        if self.follow_hint is None or answer.status is None:
+            return answer
+        more = await self.follow_hint(host, command, answer)
+        return await self.finish(self.launch(host, command, *words, *more), None) if more and not answer.ok else answer
 
     async def finish(self, program: Program, kill_after_s: float | None) -> Answer:
         operation, began_s = program.process.name.partition(": ")[2], self.scheduler.now_s
