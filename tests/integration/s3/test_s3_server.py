@@ -489,7 +489,7 @@ async def test_a_server_that_cannot_write_at_its_start_serves_reads_and_writes_w
         async with machine(paid, "new") as new:
             s3, warnings = connect(new.port, old.default_key), asyncio.Queue[str]()
             becoming = asyncio.create_task(new._become_writer(warnings.put_nowait))
-            assert "holders of a log answer" in await warnings.get()
+            assert "holders of the log default.buckets answer" in await warnings.get()
             assert await to_thread(read, s3, "media", "post") == b"post"
             assert await to_thread(code, s3.put_object, Bucket="media", Key="a") == "ServiceUnavailable"
             failing[0].lies.clear()

@@ -155,6 +155,7 @@ class Holders:
         self, network: Network, ledger: LedgerClient | None, anchor: SegmentID, key: bytes, room_bytes: int, own: bytes = b""
     ) -> None:
         self.key, self.group = key, Group(0, ())
+        self.what = "a log"  # for messages
         self.copies = self.former_copies = 0
         self._network, self._ledger, self._anchor, self._room_bytes, self._own = network, ledger, anchor, room_bytes, own
         self._claimed_copies: dict[NodeID, int] = {}
@@ -212,7 +213,7 @@ class Holders:
 
         await poll.search(is_enough)
         if poll.claimed is None and 2 * poll.silent >= len(poll.asked):
-            raise NotEnoughNodes("cannot find the holders of a log: most nodes do not answer", hint=SHORT_HINT)
+            raise NotEnoughNodes(f"cannot find the holders of {self.what}: most nodes do not answer", hint=SHORT_HINT)
         self.group = poll.claimed or self.group
         return poll.claimed is not None
 
@@ -235,7 +236,7 @@ class Holders:
         return self._too_few(votes(self.group, answers), needed or survey_quorum(self.group.width, self.copies or 1))
 
     def _too_few(self, known: int, needed: int) -> NotEnoughNodes:
-        message = f"{known} of the {self.group.width} holders of a log answer, and {needed} are needed"
+        message = f"{known} of the {self.group.width} holders of {self.what} answer, and {needed} are needed"
         return NotEnoughNodes(message, hint=SHORT_HINT, needed=needed, known=known)
 
     async def survey(

@@ -195,6 +195,7 @@ class Logs:
         await network.keep_current()
         anchor = await asyncio.to_thread(lambda: key.anchor)
         holders = Holders(network, network.configured_ledger(), anchor.segment, key.signer.public, key.room_bytes)
+        holders.what = f"the log {key.label}"
         return holders if await holders.find() else None
 
     async def close(self) -> None:
