@@ -109,7 +109,10 @@ class Posts:
         Raises:
             As `pack`.
         """
-        if (found := await self.log.logs.salvage(self.log.key)) is None or not found.gaps:
+        state = await read_posts(self.log.logs, self.log.key, with_unconfirmed=False)
+        if (found := state.value.confirmed) is None:
+            state.certain()
+        if found is None or not found.gaps:
             return None
         if found.silent:
             known = await asyncio.to_thread(self._catalog.posts.unpacked)
