@@ -10,6 +10,7 @@ from dds import Client
 from dds.apps.cli.main import run
 from dds.client.links import parse_link
 from dds.client.results import PutOptions
+from dds.client.write import pack_publishing
 from dds.client.write.pack_publishing import PackPublishing
 from dds.client.write.put import Put
 from dds.ledger.records import SEGMENTS
@@ -96,7 +97,7 @@ async def test_each_put_of_a_group_keeps_its_limit(tmp_path):
         assert len(await client.list()) == 4
 
 
-@pytest.mark.parametrize(("step", "stored"), [((Put, "run_pack"), 2), ((PackPublishing, "_send"), 1)])
+@pytest.mark.parametrize(("step", "stored"), [((Put, "run_pack"), 2), ((pack_publishing, "spread_manifest"), 1)])
 async def test_a_failed_pack_is_replaced_by_single_puts_and_paid_once(tmp_path, monkeypatch, step, stored):
     async def fail(owner, *_):
         if isinstance(owner, Put):
