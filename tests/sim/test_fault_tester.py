@@ -18,7 +18,7 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.lines import LINE_FAULTS, drawn_lines
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, plan_of, prelude_of
+from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, is_protected, plan_of, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -104,6 +104,24 @@ def test_a_prelude_has_its_outcome(name):
 def test_the_backup_undoes_all_that_a_copied_working_key_has_done():
     done = sim("--story", "theft", "--nodes", "4", "--steps", "1")
     assert done.returncode == exits.OK and "thefts undone" in done.stdout, done.stdout + done.stderr
+
+
+def test_any_16_consecutive_seeds_have_each_theme_with_and_without_a_working_key():
+    for first in range(16):
+        drawn = {(plan_of(seed, Options()).theme, is_protected(seed, Options())) for seed in range(first, first + 16)}
+        assert len(drawn) == 2 * len(THEMES)
+
+
+def test_an_erasure_may_be_undone_only_if_it_came_after_the_chosen_time():
+    promises = Promises()
+    for name, at_ms in ("early", 100), ("late", 300):
+        promises.objects[name] = Object(name=name, content=name, files={"": name.encode()})
+        promises.erasures[name] = at_ms
+    promises.allow_erased_since(200)
+    row = {"term": "paid", "in_grace": False, "paid_until_ms": 10**9, "stored_until_ms": 10**9}
+    promises.returned([{"content": name, **row} for name in ("early", "late")])
+    assert promises.erased() == ["early"]
+    assert [each.content for each in promises.due(0, instant())] == ["late"]
 
 
 def test_any_200_consecutive_seeds_play_each_prelude_twice():
