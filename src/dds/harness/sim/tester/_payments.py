@@ -199,7 +199,7 @@ class Payments:
     async def _audit(self, user: User) -> None:
         self._world.history.note(f"the payments of {user.name} are audited")
         for pause_s in (*PAUSES_S, None):
-            if pause_s is None and not user.is_tidy and not await self._repair(user):
+            if pause_s is None and (user.has_leftovers or not user.is_tidy) and not await self._repair(user):
                 return
             if not (problem := await self._surplus(user)):
                 return
@@ -239,7 +239,7 @@ class Payments:
                 return False
         for home in user.homes:
             await self._world.dds(home, "catalog check", "--repair", "--yes")
-        if user.has_lost_records:
+        if user.has_lost_records or user.has_leftovers:
             user.give_up_unlisted()
             await self._world.dds(user.homes[0], "catalog check", "--repair", "--only-home", "--yes")
         return True

@@ -48,6 +48,7 @@ class User:
     is_tidy: bool = True  # nothing of it was interrupted, so nothing may be left paid for
     has_lost_records: bool = False  # a home or the ledger was lost or restored
     root_options: tuple[object, ...] = ()  # once its homes have a working key: those that open the backup
+    has_leftovers: bool = False  # a revocation has said that it may have kept data that nothing lists
     root_account: str = ""
     is_changing_key: bool = False  # `account` may have an heir already
     new_homes: list[Host] = field(default_factory=list)  # that are getting a key

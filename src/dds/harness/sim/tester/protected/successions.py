@@ -74,6 +74,7 @@ class Successions:
         before = await self._calm_listing(self._random.choice(user.homes))
         told = await self._revoke(revocation)
         self._counts["revocations with --no-erased"] += revocation.with_erased is False
+        user.has_leftovers |= "dds catalog check" in told
         for site in user.promises.sites.values():  # their build keys are revoked too
             self._users.builders.pop(site, None)
         home = await self._current_home()
