@@ -19,6 +19,7 @@ from dds.client.payment.books import read_books
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import TTL_S
+from dds.client.session import ClientSession
 from dds.client.sites.delegation import find_delegation
 from dds.client.sites.site_head import SiteHead, commit_head, label_of, mark_head, read_head, site_key
 from dds.client.stores.packs import anchor_ends_ms
@@ -26,6 +27,7 @@ from dds.erasure.geometry import Geometry
 from dds.ledger.records import SEGMENTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, NotFoundError
+from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol._references import ADDRESS_PREFIX, address_of
 from dds.protocol._replacement import paying
@@ -45,8 +47,15 @@ async def quote_sites(succession: Succession) -> None:
         anchor = site_key(succession.new, succession.root, name, label).anchor
         ends_ms = [await anchor_ends_ms(each.network, anchor.segment) for each in (succession.old, succession.new)]
         stored = await succession.new.ledger().find(SEGMENTS, anchor.segment)
+        others_ms = await _paid_by_anybody_ms(succession.new, anchor.segment) if stored else 0  # such as a build key
+        ends_ms.append((min(others_ms, succession.new.network.now_ms() + UNVERIFIED_MS_MAX), 0))
         like = [Geometry(each.k, each.m) for each in (stored.stripes[:1] if stored else ())]
         await succession.plan.add_cost(succession.new, ANCHOR_BYTES * (1 if stored else 2), max(map(max, ends_ms)), like)
+
+
+async def _paid_by_anybody_ms(client: ClientSession, anchor: SegmentID) -> int:
+    books = await read_books(client.ledger(), client.network.key.public, [anchor], client.network.now_ms)
+    return paid_until_ms(books.params, max((each.end_epoch for each in paying(books.segments[anchor])), default=0))
 
 
 async def inherit_sites(succession: Succession, *, is_finished: bool = False) -> None:
@@ -226,10 +235,8 @@ class Handover:
             return
         if await ledger_group(new.ledger(), anchor.segment) is None:
             await new.heads.keep(self.address.key, like)
-        books = await read_books(new.ledger(), new.network.key.public, [anchor.segment], new.network.now_ms)
-        end = max((each.end_epoch for each in paying(books.segments[anchor.segment])), default=0)
         prepaid_ms, endowed_ms = await anchor_ends_ms(new.network, anchor.segment)
-        wanted_ms = max(paid_until_ms(books.params, end), endowed_ms)
+        wanted_ms = max(await _paid_by_anybody_ms(new, anchor.segment), endowed_ms)
         entry = succession.entries.get(anchor.content)
         recorded_ms = 0 if entry is None else max(entry.ends_ms or 0, entry.promised_ms)
         own_ms = max(prepaid_ms, endowed_ms) if succession.since_ms is None else recorded_ms

@@ -168,6 +168,8 @@ class _Store:
             self._is_copied = wire.root_of(self._new.signer.seed, seen.note).is_inherited
             if not self._is_copied and await succession.old.logs.exists(self._old):
                 raise UnavailableError("the new key already has its own")
+            if self._is_copied:  # `_list` pays a term for a log that the killed run has not listed
+                await succession.plan.add_cost(succession.new, anchor_bytes(self._old.room_bytes) + SLACK_BYTES, 0)
             return self._is_copied
         if await self._is_absent():
             return False
