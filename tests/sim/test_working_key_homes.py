@@ -7,6 +7,7 @@ import pytest
 
 from dds.api.client import Client
 from dds.client.keys import objects
+from dds.client.stores.catalog.sync import CatalogSync
 from dds.harness.sim.tester.faults import ROLLBACK_NOTICED_S
 from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.world import HOUR_S
@@ -78,6 +79,27 @@ async def the_ledger_forgets_a_key(world):
 
 def test_a_key_that_the_ledger_has_forgotten_is_not_sent_for_tokens(tmp_path):
     play(the_ledger_forgets_a_key, tmp_path)
+
+
+async def an_image_has_an_unsent_put(world, is_revoked):
+    it, me = await begin(world)
+    backup = await protect(it)
+    with patch.object(CatalogSync, "sync", side_effect=UnavailableError("offline")):
+        await me.put("secret", data(1), "--term", "1y")
+    image = world.snapshot(it.home)
+    await it.dds(it.home, "catalog sync")
+    await it.dds(it.home, "rm secret --erase --yes")
+    if is_revoked:
+        await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+    world.restore(it.home, image)
+    await it.dds(it.home, "key restore", *backup[1:])
+    await it.dds(it.home, "catalog sync")
+    assert await me.names() == []
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_a_disk_image_does_not_list_its_unsent_put_after_that_was_erased(tmp_path, is_revoked):
+    play(an_image_has_an_unsent_put, tmp_path, is_revoked)
 
 
 async def a_home_with_a_former_key_erases(world):

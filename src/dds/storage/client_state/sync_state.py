@@ -172,6 +172,9 @@ class SyncState:
             count = sum(self._receive(key, value, released, now_ms, overruled) for key, value in pins_first)
             for cid, entry in overruled.items():
                 self._extend_removal(cid, entry, now_ms)
+            for key, raw in changes.items():
+                if raw and key.startswith(TOMBSTONE_KEY):
+                    self._drop_if_erased(decode_tombstone(raw))
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
             for key in [key for key in lost if key.startswith(TOMBSTONE_KEY)]:
@@ -381,6 +384,14 @@ class SyncState:
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
         return True
+
+    def _drop_if_erased(self, removal: Tombstone) -> None:
+        """A disk image may have a put as unsent that was sent and erased later. A new put or a restore has a later date."""
+        cid = CID(removal.content)
+        if removal.is_erased and self._synced(CONTENT_KEY + cid)[0] is None:
+            ours = self._entry(cid)
+            if ours is not None and ours.put_ms == removal.entry.put_ms and ours.name == removal.entry.name:
+                self._write(cid, ours, None)
 
     def _extend_removal(self, cid: CID, repacked: Entry, now_ms: int) -> None:
         """Nodes now serve the repack's manifest. So a restore needs its segments, and an erasure must cover them too."""
