@@ -162,6 +162,8 @@ class SyncState:
             for cid in (CID(key[1:]) for key in touched_keys(self._db) if key.startswith(CONTENT_KEY)):
                 if several := self._keeping.several(cid):  # for listings, after an upgrade
                     self._keeping.set_several(cid, several, self._keeping.promises(cid))
+            # Only these are news. A home that knew of an erasure, and lists the object, has restored it.
+            removals = [raw for key, raw in changes.items() if key.startswith(TOMBSTONE_KEY) and raw != self._synced(key)[0]]
             if not descends(root, self._root()):  # absence then proves nothing, so take the union
                 self._db.execute("DELETE FROM synced")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
@@ -172,9 +174,8 @@ class SyncState:
             count = sum(self._receive(key, value, released, now_ms, overruled) for key, value in pins_first)
             for cid, entry in overruled.items():
                 self._extend_removal(cid, entry, now_ms)
-            for key, raw in changes.items():
-                if raw and key.startswith(TOMBSTONE_KEY):
-                    self._drop_if_erased(decode_tombstone(raw))
+            for raw in filter(None, removals):
+                self._drop_if_erased(decode_tombstone(raw))
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
             for key in [key for key in lost if key.startswith(TOMBSTONE_KEY)]:
@@ -386,7 +387,7 @@ class SyncState:
         return True
 
     def _drop_if_erased(self, removal: Tombstone) -> None:
-        """A disk image may have a put as unsent that was sent and erased later. A new put or a restore has a later date."""
+        """A disk image may have a put as unsent that was sent and erased later. A new put has a later date."""
         cid = CID(removal.content)
         if removal.is_erased and self._synced(CONTENT_KEY + cid)[0] is None:
             ours = self._entry(cid)
