@@ -102,6 +102,34 @@ def test_a_disk_image_does_not_list_its_unsent_put_after_that_was_erased(tmp_pat
     play(an_image_has_an_unsent_put, tmp_path, is_revoked)
 
 
+async def an_erased_post_is_restored(world):
+    it, me = await begin(world)
+    await me.put("post", b"a few words", "--append-log")
+    await it.dds(it.home, "rm post --erase --yes")
+    it.home = me.home = await it.users.restore(it.users.all[0])
+    await it.dds(it.home, "restore post --erased --yes")
+    await it.dds(it.home, "catalog sync")
+    assert "post" in await me.names()
+
+
+def test_a_restored_post_is_not_taken_for_an_unsent_put_that_was_erased(tmp_path):
+    play(an_erased_post_is_restored, tmp_path)
+
+
+async def a_site_has_a_custom_class(world):
+    it, _ = await begin(world)
+    backup = await protect(it)
+    site = it.users.write({"index.html": data(1)}, "site")
+    published = await it.dds(it.home, "publish", site, "--name", "blog", "--class", "custom", "-k", 1, "-m", 2, "--yes")
+    await it.dds(it.home, "key revoke laptop --since", "3 days ago", *backup, "--yes")
+    await it.dds(it.home, "get", published["address"], "--out", out := it.users.write({}, "out"))
+    assert (out / "index.html").read_bytes() == data(1)
+
+
+def test_a_site_in_a_custom_class_outlasts_a_revocation_from_before_it(tmp_path):
+    play(a_site_has_a_custom_class, tmp_path)
+
+
 async def a_home_with_a_former_key_erases(world):
     it, me = await begin(world)
     await me.put("photo", data(1), "--term", "1y")

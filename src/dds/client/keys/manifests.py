@@ -12,6 +12,8 @@ from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final, Protocol
 
+from msgspec import structs
+
 from dds.client.discovery.annotations import annotate, indexed_keys, own_annotations
 from dds.client.discovery.former_keys import former_keys, note_former
 from dds.client.discovery.own_manifests import with_manifest
@@ -25,6 +27,7 @@ from dds.client.payment.books import read_books
 from dds.client.read.content_stat import Usage
 from dds.client.session import ClientSession
 from dds.client.transfer.manifest import are_enough, spread_manifest
+from dds.erasure.geometry import CUSTOM_CLASS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
@@ -235,7 +238,11 @@ class _Page:
     def _entry(self, said: Manifest, keepers: Sequence[NodeID]) -> Entry:
         needs = pack_needs(self.needs[said.content])
         put_ms = said.created_ms or self.succession.new.network.now_ms()
-        return Entry(cid_text(said.content), said.content_bytes, said.class_name, said.kind, put_ms, b"".join(keepers), needs)
+        entry = Entry(cid_text(said.content), said.content_bytes, said.class_name, said.kind, put_ms, b"".join(keepers), needs)
+        if said.class_name != CUSTOM_CLASS or not self.needs[said.content]:
+            return entry
+        need = next(iter(self.needs[said.content].values()))  # this class has no geometry of its own
+        return structs.replace(entry, tier=(need.k, need.n - need.k, None, None, None, None))
 
     def _holders(self, manifest: Manifest) -> list[NodeID]:
         holders = self.succession.estate.holders

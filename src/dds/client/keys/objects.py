@@ -152,6 +152,7 @@ def _with_copy(succession: Succession, content: CID, entry: Entry, found: Entry)
     if content in succession.unverified:
         private = entry.private and (*entry.private[:2], min(max(0, entry.private[2]), found.size_bytes))
         entry = replace(entry, size_bytes=found.size_bytes, class_name=found.class_name, kind=found.kind, private=private)
+        entry = replace(entry, tier=found.tier)
     said = succession.later.entries.get(content)
     is_its_copy = said is not None and unpack_needs(said.needs or b"").keys() == unpack_needs(found.needs or b"").keys()
     return stored_as(entry, said) if said and is_its_copy else entry

@@ -16,6 +16,7 @@ from dds.client.keys.site_labels import inherited_labels, label_register, regist
 from dds.client.keys.site_versions import history_after_theft
 from dds.client.keys.succession import Succession
 from dds.client.payment.books import read_books
+from dds.client.payment.put_terms import TERM
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import TTL_S
@@ -230,6 +231,7 @@ class Handover:
         new = succession.new
         anchor = self.address.key.anchor
         like = await asyncio.to_thread(anchor_options, new, self.address)
+        like = replace(like, term=TERM)  # as quoted, whatever term the contract has
         if not is_listed:
             await new.heads.keep(key, like)
             return

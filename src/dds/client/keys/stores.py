@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager, nullcontext, suppress
@@ -24,6 +25,7 @@ from dds.client.keys.sites import UNVERIFIED_MS_MAX
 from dds.client.keys.store_index import GROWTH_BYTES_MAX, UNVERIFIED_MARK, InheritedIndex, is_gone
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import RestorePoints
+from dds.client.payment.put_terms import TERM
 from dds.client.results import PutOptions
 from dds.client.stores.packs import anchor_ends_ms
 from dds.client.uploads import store as uploads
@@ -130,7 +132,7 @@ class _Store:
         self._title = {DEFAULT_STORE: "the buckets", STORE_NAME: "the gateway's uploads"}.get(name, f"the store {name}")
         self._old = succession.old.logs.key(name + wire.LABEL_ENDING, room_bytes)
         self._new = succession.new.logs.key(name + wire.LABEL_ENDING, room_bytes)
-        self._packs = BucketPacks(succession.new, name, PutOptions())
+        self._packs = BucketPacks(succession.new, name, PutOptions(term=TERM))
         self._trusted: dict[CID, Entry] = {  # its log, layers and packs in the old catalog
             content: entry
             for content, entry in succession.entries.items()
@@ -384,6 +386,7 @@ class _Store:
     async def _publish(self, index: InheritedIndex, options: PutOptions, until_ms: int) -> None:
         logs = self._succession.new.logs
         secret = self._new.signer.seed
+        options = dataclasses.replace(options, term=TERM)  # as quoted, whatever term the contract has
         packs = BucketPacks(self._succession.new, self._name, options)
         packs.writer = replace(self._packs.writer, turn=INHERITED_TURN + 1)
         await logs.keep(self._new, packs.options, until_ms)
