@@ -17,7 +17,7 @@ from dds.harness.sim.tester.oracle import Files, Object, Site, instant
 from dds.harness.sim.tester.uploads import Uploads
 from dds.harness.sim.tester.users import User, Users
 from dds.harness.sim.tester.world import Host
-from dds.primitives.errors import DDSError, NoEntryError
+from dds.primitives.errors import DDSError, InputError, NoEntryError
 
 PAUSES_S: Final = (8.0, 40.0, 120.0)  # before further attempts: nodes that have just returned need a moment
 HOMES_MAX: Final = 4  # of a user, so that they meet
@@ -135,5 +135,9 @@ async def _has(client: Client, link: str, files: Files) -> bool:
             if await client.read(f"{content}{'/' if path else ''}{path}{mark}{key}") != data:
                 return False
         except NoEntryError:
+            return False
+        except InputError as error:  # another version may have a directory there
+            if "not a file" not in error.message:
+                raise
             return False
     return True
