@@ -156,9 +156,8 @@ class Steps:
             await posts.plan_posts(succession)
             await sites.quote_sites(succession)
         await owner.dates()
-        until_ms = await asyncio.to_thread(
-            SyncState(owner.catalog.database).last_end_ms, new.network.now_ms() + FORECAST_MS_MAX
-        )
+        until_ms = await asyncio.to_thread(SyncState(owner.catalog.database).last_end_ms, 0)
+        until_ms = max(until_ms, new.network.now_ms() + FORECAST_MS_MAX)  # posts may be packed under an escrow
         (params,) = await new.ledger().find_many([(PARAMS, b"")])
         ends = (each.prepaid_end for segment in succession.estate.entries.values() for each in segment.sponsors)
         until_ms = max(until_ms, paid_until_ms(params, max(ends, default=0)))
