@@ -105,6 +105,7 @@ async def the_owner_has_worked_since(world, choice):
     await it.dds(it.home, "renew renewed --term 5y --yes")
     await it.dds(it.home, "renew marked --keep --yes")
     await it.dds(it.home, "renew --auto 7")
+    await it.dds(it.home, "wallet notice 60d --yes")
     await me.put("copy", data("copied"))
     await me.put("new", data("new"), "--private", "--term", "3y")
     await me.put("post", data("post", 900), "--append-log")
@@ -124,6 +125,7 @@ async def the_owner_has_worked_since(world, choice):
         "new": "private; it is kept",
         "post": "public; it is kept",
         "automatic renewal": "it is on",
+        "the notice period": "changed to 60 d, and is 14 d again",
     } | ({"the site blog": "online again"} if is_back else {})
     assert said(done).keys() == expected.keys()
     assert [name for name, pattern in expected.items() if not re.search(pattern, said(done)[name])] == [], said(done)
@@ -138,6 +140,8 @@ async def the_owner_has_worked_since(world, choice):
     assert await me.names() == sorted({*names, "copy", "new", "post"} - (set() if is_back else {"erased"}))
     assert [await me.get(name) for name in ("restored", "removed", "new")] == [*map(data, ("restored", "removed", "new"))]
     assert await is_readable(world, it, site["address"]) == is_back
+    hint = re.search(r"dds (wallet notice.*)", said(done)["the notice period"])[1]
+    assert (await it.dds(it.home, *shlex.split(hint), "--yes"))["notice_ms"] == 60 * 86_400_000
 
 
 @pytest.mark.parametrize("choice", [(), ("--no-erased",)])
@@ -194,8 +198,10 @@ async def the_plan_is_declined_and_the_command_repeated(world):
         (each["account"], each["balance"]) for each in status["keys"]
     ]
     await wait_days(world, 1)
-    hint = re.search(r"dds (key revoke.*)", again["notes"][0])[1]
+    hint = re.search(r"dds (key revoke.*) --backup FILE", again["notes"][0])[1]
     assert not (await it.dds(it.home, *shlex.split(hint), *backup, "--yes"))["is_repeated"]
+    await me.put("later", data(3), "--term", "1y")
+    assert not (await revoke(it, me, since, backup))["is_repeated"]  # the new laptop is lost too
     unused = [await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes") for _ in range(2)]
     assert [each["is_repeated"] for each in unused] == [False, True] and unused[0]["account"] == unused[1]["account"]
     assert await me.get("photo") == data(1)

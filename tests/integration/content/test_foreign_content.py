@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable, Sequence
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -12,6 +13,7 @@ from dds.client.discovery.network import Network
 from dds.client.read.get import Reading
 from dds.client.results import LeftOut, PutOptions
 from dds.client.write import put_source
+from dds.client.write.put import Put
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.content.unixfs import DIRECTORY_DATA, DataType, UnixFSData, encode_unixfs
@@ -66,6 +68,7 @@ async def put_made(
 
     with monkeypatch.context() as patched:
         patched.setattr(put_source, "build_dag", build)
+        patched.setattr(Put, "_require_complete", AsyncMock())  # another program may publish a DAG with gaps
         return (await put(network, home, home, OPTIONS)).content
 
 

@@ -14,6 +14,7 @@ from typing import Final
 
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
+from dds.client.objects._settling import keep_promises
 from dds.ledger.params import Params
 from dds.ledger.records import PARAMS
 from dds.ledger.rent import sponsored_bytes, stripe_count
@@ -60,6 +61,9 @@ class LaterCopies:
         if cost > REFUND_FACTOR * refund:
             self._leave(kept)
             wanted.clear()
+        for content, end_ms in self._ends_ms.items():
+            text = f"was repacked or moved; its earlier copy, with all in the same segments, is extended to {date_text(end_ms)}"
+            succession.plan.differ(Aspect.DATE, kept[content].name, text, cid_text(content))
         needed = {at for each in kept.values() for at in unpack_needs(each.needs or b"")}
         repacked = needed & set[SegmentID]().union(*succession.left_erased.values(), *succession.deleted_uploads.values())
         await self._quote(params, [*wanted.items(), *((at, wanted.get(at) or self._end(at)) for at in repacked)])
@@ -88,7 +92,7 @@ class LaterCopies:
         return sponsored_bytes(stripes, (1 << stripe_count(stripes)) - 1)
 
     async def run(self) -> None:
-        """Call it once all is listed. The next synchronization pays, and releases a later copy only after that."""
+        """Call it once all is listed. The next synchronization releases the later copies of the objects that are extended."""
         succession = self.succession
         keeping = succession.new.catalog.keeping
         await succession.move({at for each in self._segments.values() for at in each}, take_back=False)
@@ -102,3 +106,6 @@ class LaterCopies:
                     keeping.queue(segments, content)
 
         await asyncio.to_thread(succession.new.catalog.database.batch, "recording later copies", record)
+        new = succession.new
+        extended = await keep_promises(new.network, new.catalog, new.ledger(), self._ends_ms.keys())
+        succession.notes += [f"{row.name} was not extended: {row.problem}" for row in extended.contents if row.problem]

@@ -40,7 +40,7 @@ from dds.wire.catalog import Changes, Entry, Tombstone
 
 NAMES_SHOWN_MAX: Final = 10
 UNLISTED_DATA: Final = (
-    "to find paid data that no catalog has named, run 'dds catalog check'; it takes a thief's for that of another home"
+    "'dds catalog check' finds paid data that no catalog has listed. It cannot tell a thief's from that of your other homes"
 )
 
 

@@ -31,13 +31,13 @@ from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.payment._holds import locked
 from dds.client.session import ClientSession, open_client
 from dds.ledger.notice import NOTICE_MS
-from dds.ledger.records import ACCOUNTS, PARAMS
+from dds.ledger.records import ACCOUNTS, PARAMS, WORKING_KEYS
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
-from dds.runtime.dates import date_text
+from dds.runtime.dates import date_text, iso_text
 from dds.storage.disk.read_only import has_rows
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
@@ -47,7 +47,7 @@ from dds.wire.codec import decode, encode
 
 HEIR_BALANCE_MIN: Final = TOKEN  # base units; a thief leaves nothing
 DEFAULTS: Final = Options()
-UNUSED_REPEAT_MS: Final = 3_600_000  # later, `--unused` replaces even a key that has stored nothing
+REPEAT_MS: Final = 3_600_000  # later, a revocation replaces even a key that has stored nothing
 EARLIER_CHANGES: Final = "to undo earlier changes within their notice period, run: dds restore --at TIME --erased"
 
 
@@ -102,14 +102,14 @@ async def revoke(
         *_, former, _ = None, *ring.line_of(root.public, account)
         began_ms = (former and await Journal(network, former).finished_ms()) or 0
         notes = []
-        if former in ring.keys and key.revoked_epoch < 0 and await _is_repeated(network, ledger, ring, former, since_ms):
+        if former and key.revoked_epoch < 0 and await _is_repeated(home, network, ledger, former, since_ms):
             notes += [_already_revoked(name, began_ms), *[EARLIER_CHANGES] * (since_ms is not None)]
             async with scratch_client(home, "new", secret) as client:
                 await client.catalog_sync.pull(is_patient=True)
                 outcome = replace(await _outcome(ledger, root, secret, client, 0, [], Plan()), is_repeated=True)
         else:
             if since_ms is not None and since_ms < began_ms:  # nobody had the key before its own succession ended
-                notes.append(f"the revoked key had replaced another on {date_text(began_ms)}; {EARLIER_CHANGES}")
+                notes.append(f"the revoked key was made on {date_text(began_ms)}, so the list begins then; {EARLIER_CHANGES}")
                 since_ms = began_ms
             heir = secret_of(root, name, ring.next_salt(name, is_heir=key.revoked_epoch < 0), config)
             outcome = await _succeed(home, network, ledger, ring, secret, heir, since_ms, options)
@@ -120,24 +120,30 @@ async def revoke(
     return await _install(home, outcome) if is_its_home else outcome
 
 
-async def _is_repeated(network: Network, ledger: LedgerClient, ring: Ring, former: bytes, since_ms: int | None) -> bool:
-    """Whether the command means the revocation that has replaced `former`, and not that of its heir."""
-    key = ring.keys[former]
+async def _is_repeated(home: Home, network: Network, ledger: LedgerClient, former: bytes, since_ms: int | None) -> bool:
+    """Whether the command means the revocation that has replaced `former`, and not that of its heir. A new machine is what
+    a second loss looks like, so there the heir must still be unused.
+    """
+    key, params = await ledger.find_many([(WORKING_KEYS, former), (PARAMS, b"")])
+    if key is None:  # the root
+        return False
     journal = Journal(network, former)
     ended_ms = await journal.finished_ms() or 0
     age_ms = network.now_ms() - ended_ms
+    is_unused = await journal.spent() == await paid_by(ledger, key.heir)
     if since_ms is None:
-        return key.stolen_epoch < 0 and age_ms < UNUSED_REPEAT_MS and await journal.spent() == await paid_by(ledger, key.heir)
-    (params,) = await ledger.find_many([(PARAMS, b"")])
+        return key.stolen_epoch < 0 and is_unused and age_ms < REPEAT_MS
+    if key.stolen_epoch < 0 or since_ms >= ended_ms:
+        return False
     is_same_time = key.stolen_epoch == max(0, params.epoch_of(since_ms))
-    return key.stolen_epoch >= 0 and since_ms < ended_ms and (is_same_time or age_ms < NOTICE_MS)
+    if home.identity_file.exists() and home.identity().public == key.heir:
+        return is_same_time or age_ms < NOTICE_MS
+    return is_unused and (is_same_time or age_ms < REPEAT_MS)
 
 
 def _already_revoked(name: str, ended_ms: int) -> str:
-    return (
-        f"nothing has changed, because {name} was already replaced on {date_text(ended_ms)}. If somebody else may have the new "
-        f"key too, say when that one was last safe: dds key revoke {name} --since '{date_text(ended_ms + 60_000)}'"
-    )
+    command = f"dds key revoke {name} --since {iso_text(ended_ms + 1000)} --backup FILE"
+    return f"{name} was already replaced on {date_text(ended_ms)}. If somebody else may have the new key too, run: {command}"
 
 
 async def _has_unused_key(home: Home, ledger: LedgerClient) -> bool:

@@ -67,7 +67,9 @@ async def fund(home: Home, root: SigningKey, name: str, amount: int) -> int:
 def unfinished(ring: Ring, heir: bytes) -> InputError:
     name = ring.keys[heir].name
     if heir != ring.heir:
-        return InputError(f"the revocation of {name} is unfinished", hint=f"first repeat it: dds key revoke {name}")
+        return InputError(
+            f"the revocation of {name} is unfinished", hint=f"first repeat 'dds key revoke {name}' with its options"
+        )
     hint = "first repeat 'dds key protect', in its home or in a new one after 'dds key restore FILE --root'"
     return InputError(f"the move to the key {name} is unfinished", hint=hint)
 

@@ -10,11 +10,12 @@ from typing import Final
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
 from dds.client.payment._executor import Executor
-from dds.client.payment.books import find_all
+from dds.client.payment.books import find_all, read_books
 from dds.client.payment.renewal_budget import budget_limit, limit_text, set_budget
 from dds.ledger.key_records import WorkingKey
 from dds.ledger.records import CONTRACTS, NOTICES, RENEWAL_BUDGETS, contract_id
 from dds.ledger_client.client import LedgerClient
+from dds.primitives.amounts import duration_text
 from dds.wire.codec import Message
 
 CONTRACTS_MAX: Final = 16  # that fit in a restore point
@@ -32,7 +33,7 @@ class Settings(Message, frozen=True):
 
     limit: int | None = None
     contracts: tuple[Terms, ...] = ()
-    has_notice: bool = False
+    notice_epochs: int | None = None
 
 
 async def changed_settings(ledger: LedgerClient, account: bytes, key: WorkingKey, since_ms: int) -> Settings:
@@ -41,7 +42,8 @@ async def changed_settings(ledger: LedgerClient, account: bytes, key: WorkingKey
     names = [each[1:] for each in changed if each[:1] == CONTRACTS.prefix][:CONTRACTS_MAX]
     found = filter(None, await find_all(ledger, CONTRACTS, names))
     terms = tuple(Terms(each.class_name, each.term_epochs, each.price_max, each.renews) for each in found)
-    return Settings(None if budget is None else budget.limit, terms, NOTICES.key(account) in changed)
+    notice = await ledger.find(NOTICES, account) if NOTICES.key(account) in changed else None
+    return Settings(None if budget is None else budget.limit, terms, None if notice is None else notice.epochs)
 
 
 async def keep_renewing(succession: Succession, last: Settings) -> None:
@@ -59,5 +61,8 @@ async def keep_renewing(succession: Succession, last: Settings) -> None:
             await Executor(ledger, key).loosen_contract(name, contract, terms.price_max, renews=terms.renews)
             text = "was changed; it has its earlier term, and the higher price limit; see: dds contract list"
             plan.differ(Aspect.SETTING, f"the contract {terms.class_name}", text)
-    if last.has_notice:
-        plan.differ(Aspect.SETTING, "the notice period", "was changed, and is set back; see: dds wallet notice")
+    if last.notice_epochs is not None:
+        books = await read_books(ledger, key.public, [], succession.new.network.now_ms)
+        chosen, kept = (duration_text(each * books.params.epoch_ms) for each in (last.notice_epochs, books.notice_epochs))
+        text = f"was changed to {chosen}, and is {kept} again. If that was you, run: dds wallet notice '{chosen}'"
+        plan.differ(Aspect.SETTING, "the notice period", text)

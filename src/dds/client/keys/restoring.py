@@ -65,9 +65,8 @@ async def _choose(network: Network, name: str) -> WorkingKey | None:
     if not name and not found.is_listed and ring.live(DEFAULT_NAME) and not registered.live(DEFAULT_NAME):
         name = DEFAULT_NAME
     if not name:
-        # A network whose nodes have yet to join has only its ledger.
-        if found.doubt and (on_ledger is None or network.storing_nodes()):
-            raise UnavailableError("too few nodes answer")
+        if found.doubt and on_ledger is None:
+            raise UnavailableError("neither the ledger nor enough nodes answer")
         if not found.is_listed:
             await _require_unmoved(network, has_ledger=on_ledger is not None)
         return None

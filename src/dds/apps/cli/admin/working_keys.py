@@ -149,7 +149,7 @@ class _Asking:
         if self.erased is None and self.yes:
             self.session.say("a thief may have erased that, so it comes back; if you did, repeat: dds rm NAME --erase")
         elif self.erased is None:
-            return ask_yes("Bring that back? Say no only if you erased all of it yourself.")
+            return not ask_yes("Did you erase all of that yourself, and should it stay erased?")
         return self.erased is not False
 
     def confirm(self, plan: Plan) -> bool:
@@ -195,6 +195,8 @@ def _succeed(asking: _Asking, run: Callable[[Options], Awaitable[Outcome]], budg
         f"its account is {account_text(info.account)}",
         f"this cost {short_tokens(done.cost, up=True)}; the root keeps {short_tokens(done.root_balance)} for a revocation",
     ]
+    if done.is_repeated:
+        lines = [f"no key was revoked, because an earlier command has already replaced {info.name}", *lines[:2]]
     data = {"name": info.name, "account": info.account, **{each: getattr(done, each) for each in shown}, **planned}
     session.result(data, lines)
     for note in done.notes:
