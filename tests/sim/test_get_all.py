@@ -60,6 +60,7 @@ async def a_home_gets_everything_with_and_without_the_ledger(world):
         k: k.encode() for k in HOSTILE
     }
     assert (world.root / "rescue/out/buckets/media/folder").is_dir()
+    assert [each["name"] for each in json.loads((world.root / "rescue/out/index.json").read_text())["folders"]] == ["folder/"]
     assert {path: raw for path, raw in files.items() if not path.startswith("buckets/")} == {
         "objects/report": data(2),
         "objects/report~2": data(1),
@@ -131,13 +132,18 @@ async def what_is_lost_is_named_and_the_rest_is_written(world):
     result, _, files = await get_all(it, *backup, *stores_of(world, world.nodes), home=new)
     assert files == {"objects/safe": data(1), "objects/fragile": data(2)} and result["present"] == 1
 
+    for host in world.nodes[2:]:
+        await world.start(host).started()
+    await world.pass_epochs(2)
+    await it.dds(it.home, "key protect --name laptop --yes", *backup)
+    await me.put("diary", data(3), "--private")
     for host in world.nodes:  # bare stores have no names
         world.power_off(host)
         host.home.node.store_dir.rename(world.root / f"{host.name}-store")
     bare = [word for each in world.root.glob("*-store") for word in ("--store", each)]
-    result, rows, files = await get_all(it, *backup, *bare, home=new, out="bare", status=4)
-    assert {data(1), data(2)} <= {*files.values()} and {each["state"] for each in rows.values()} == {"unlisted"}
-    assert [each["what"] for each in result["missing"]] == ["the catalog"]
+    result, rows, files = await get_all(it, *backup, *bare, "--key", "laptop", home=new, out="bare", status=4)
+    assert {data(1), data(2), data(3)} <= {*files.values()} and {each["state"] for each in rows.values()} == {"unlisted"}
+    assert [each["what"] for each in result["missing"]] == ["names, sites, buckets, owners and the newest small objects"]
     assert "no heads or logs" in result["warnings"][0]
 
 

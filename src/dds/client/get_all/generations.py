@@ -30,6 +30,7 @@ from dds.storage.homes.working_key import derive_working_key
 
 ROOT: Final = "root"
 UNLISTED: Final = "unlisted"
+GENERATIONS_GUESSED: Final = 64  # of each name
 
 Read = Callable[[SigningKey, Sequence[SigningKey]], Awaitable[Holdings]]  # a key, and the others that it may have succeeded
 
@@ -99,16 +100,19 @@ class Generations:
         line = [Generation(key, name, generation_of(salt), holdings=await read(key, []))]
         await self._add(sessions, line, [], read, is_finished=True)
 
-    async def unlisted(self, sessions: Sessions) -> list[Generation]:
-        """If stopped nodes have no catalog, their manifests still tell which objects the keys have published."""
+    async def unlisted(self, sessions: Sessions, formers: Sequence[SigningKey] = ()) -> list[Generation]:
+        """If stopped nodes have no catalog, their manifests still tell which objects the keys have published.
+        `formers`: further keys that the identity may have had.
+        """
         stores = sessions.stores
         read = [each for each in self.all if each.holdings is not None]
         if stores is None or any(each.holdings and each.holdings.has_catalog for each in read):
             return []
-        holdings = Holdings(await sessions.of(read[0].key), [Keys(each.key.seed) for each in self.all])
+        keys = [*(each.key for each in self.all), *formers]
+        holdings = Holdings(await sessions.of(read[0].key), [Keys(each.seed) for each in keys])
 
         def take() -> None:
-            accounts = {each.key.public for each in self.all}
+            accounts = {each.public for each in keys}
             for account in accounts.union(*map(stores.heirs_of, accounts)):
                 holdings.take_manifests(stores.published_by(account))
 
@@ -148,6 +152,14 @@ class Generations:
             if each.holdings.has_catalog:
                 return
             later.append(each.holdings)
+
+
+def guessed_keys(root: SigningKey, names: Sequence[str]) -> list[SigningKey]:
+    """For stores without heads, where nothing says which generations exist."""
+    numbers = range(GENERATIONS_GUESSED)
+    return [
+        derive_working_key(root, name, salt_of(each)) for name in sorted({*names, key_list.DEFAULT_NAME}) for each in numbers
+    ]
 
 
 async def _has_heir(sessions: Sessions, key: SigningKey) -> bool:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final, ParamSpec, TypeVar
 
 from dds import platforms
-from dds.client.get_all.generations import UNLISTED, Generation, Generations
+from dds.client.get_all.generations import UNLISTED, Generation, Generations, guessed_keys
 from dds.client.get_all.items import Holdings, Item
 from dds.client.get_all.sessions import Sessions
 from dds.client.keys.ring import key_name
@@ -49,6 +49,7 @@ T = TypeVar("T")
 INDEX_VERSION: Final = 1
 ITEMS_AT_ONCE: Final = 8
 LARGE_BYTES: Final = 8 * MIB  # larger items are read one at a time, which bounds the memory
+NO_HEADS: Final = "they are in heads.sqlite and logs.sqlite, which lie beside a node's store and not in it"
 QUOTED_OBJECTS_MAX: Final = 8  # the largest ones, whose holders name the price
 
 
@@ -74,6 +75,7 @@ class GetAllResult:
     missing: list[Problem] = field(default_factory=list)
     uncertain: list[Problem] = field(default_factory=list)  # where a newer state may exist
     warnings: list[str] = field(default_factory=list)
+    lacks_heads: bool = False  # only stores were given, without any node's own directory
 
 
 async def get_all(
@@ -118,7 +120,7 @@ async def get_all(
             opened = await stack.enter_async_context(open_stores(nodes, config.network, collection.scratch))
             result.warnings += opened.warnings
             if blind_spot := await asyncio.to_thread(opened.blind_spot):
-                result.uncertain.append(Problem("", "what exists", blind_spot))
+                result.uncertain.append(Problem("", "the list of keys, sites and logs", blind_spot))
         sessions = Sessions(stack, config, known_nodes, opened, own, bytes_per_s_max)
 
         async def read(key: SigningKey, formers: Sequence[SigningKey]) -> Holdings:
@@ -135,8 +137,11 @@ async def get_all(
             await found.read_root(sessions, key, names, read)
         progress(Progress("waiting", 0))
         writer = _Writer(collection, result, progress)
-        await writer.write([*found.all, *await found.unlisted(sessions)], consent)
+        await writer.write([*found.all, *await found.unlisted(sessions, guessed_keys(key, names))], consent)
         is_explained = any(each.holdings and (each.holdings.has_catalog or each.holdings.gaps) for each in found.all)
+        result.lacks_heads = bool(nodes) and all(each.directory is None for each in nodes)
+        if result.lacks_heads:  # this explains every key and catalog that was not found
+            found.gaps[:] = [Gap("names, sites, buckets, owners and the newest small objects", NotFoundError(NO_HEADS))]
         if not (is_explained or found.gaps) and (backup is not None or result.unlisted):
             why = "none was found. If the home had a working key, pass its name with --key"
             found.gaps.append(Gap("the catalog", NotFoundError(why)))
@@ -144,7 +149,7 @@ async def get_all(
         result.warnings += sessions.warnings
         if not (result.missing or result.uncertain):
             await writer.on_disk(collection.set_aside_the_rest)
-        await writer.on_disk(collection.write_index, _summary(config.network, found, result))
+        await writer.on_disk(collection.write_index, _summary(config.network, found, result) | {"folders": writer.folders})
     return result
 
 
@@ -157,6 +162,7 @@ class _Writer:
         self._large = asyncio.Lock()
         self._total_bytes = 0
         self._done_bytes = 0
+        self.folders = list[dict[str, object]]()  # the empty keys with which S3 clients mark them
 
     async def on_disk(self, work: Callable[Params, T], *args: Params.args, **kwargs: Params.kwargs) -> T:
         async with self._disk:
@@ -202,6 +208,7 @@ class _Writer:
         try:
             if item.write is None:
                 await self.on_disk(self._collection.make_folder, path)
+                self.folders += [{"path": path, **item.record, "key": owner.label}] if item.record else []
             elif await self._fetch(owner, item, path, show):
                 self._result.items += 1
                 self._result.size_bytes += item.size_bytes

@@ -248,7 +248,7 @@ class _Store:
         elif states:
             await self._merge_buckets(index, states, present)
         if succession.is_revocation and self._name == DEFAULT_STORE:
-            self._differ(Aspect.SETTING, NEW_CREDENTIALS)
+            self._differ(Aspect.SETTING, "lose their S3 access keys")
         index.apply_all(with_secret(index.rows, self._old.signer.seed))
         await self._choose_date(note)
         for state in states:

@@ -14,6 +14,7 @@ from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.root_key import read_backup
 from dds.apps.cli.common.session import Session, fields, progress_on, run_async
 from dds.client.get_all.run import GetAllResult, Problem, get_all
+from dds.primitives.errors import UnavailableError
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.storage.homes.home import home_path
@@ -47,8 +48,15 @@ def get_everything(
                 bytes_per_s_max=session.bytes_per_s_max,
             )
 
-    with exits.resumable(can_resume=True):
-        result = run_async(work(), verbose=session.verbose)
+    try:
+        with exits.resumable(can_resume=True):
+            result = run_async(work(), verbose=session.verbose)
+    except UnavailableError as error:
+        if not stores:
+            error.hint = "; ".join(
+                filter(None, [error.hint, "if the network is gone, name nodes' directories with --store DIR"])
+            )
+        raise
     session.result({**fields(result), "complete": not result.missing}, result.out, exact=result.out)
     present = f"; {result.present} had been written before" if result.present else ""
     session.say(f"{counted(result.items, 'item')}, {human_bytes(result.size_bytes)}, every byte verified{present}")
@@ -61,7 +69,13 @@ def get_everything(
     if result.unlisted:
         lines.append(f"warning: {counted(result.unlisted, 'object')} in unlisted/ had no catalog, and may have been removed")
     lines += _lines("may have a newer state:", result.uncertain) + _lines("missing:", result.missing)
-    if result.missing:
+    if result.lacks_heads:
+        lines.append(
+            "hint: pass the nodes' own directories, such as ~/.dds/node. Without those, --key NAME opens private objects"
+        )
+    elif result.uncertain and not result.missing:
+        lines.append("hint: this is all that these nodes know. Others could only add a change that never reached them")
+    elif result.missing:
         more = "add the directories of more nodes with --store" if stores else "wait until more nodes are online"
         lines.append(f"hint: {more}, and run this again; it keeps what it has written")
     for line in lines:
