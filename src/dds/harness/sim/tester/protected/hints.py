@@ -23,6 +23,7 @@ class Hints(Objects):
         super().__init__(users)
         self._faults = faults
         self._user = user
+        self.has_waited = False  # for the faults to end; a node that is still offline is gone for good
         self._locks: dict[Host, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._world.follow_hint = self._follow
         faults.on_end.append(self.update_homes)
@@ -32,7 +33,7 @@ class Hints(Objects):
         user = self._user
         if not user.root_options or not (home in user.homes or home in user.new_homes):
             return ()
-        if GIVE_UP in answer.stderr and command in GIVING_UP and self._faults.are_all_online:
+        if GIVE_UP in answer.stderr and command in GIVING_UP and (self._faults.are_all_online or self.has_waited):
             self.count(GIVE_UP)
             return (GIVE_UP,)
         if command.startswith("key ") or self._locks[home].locked():

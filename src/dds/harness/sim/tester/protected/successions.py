@@ -166,7 +166,9 @@ class Successions:
         if not answer.ok and not is_quiet:
             self._user.lose_records()
             await self._end_faults()
+            self._hints.has_waited = True
             answer = await run()
+            self._hints.has_waited = False
         if not answer.ok:
             raise Violation(f"a change of keys fails although all faults are over: {answer.error or answer.stderr}")
         return answer
