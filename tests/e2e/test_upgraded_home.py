@@ -151,8 +151,8 @@ async def test_a_home_of_rules_9_keeps_its_dates_escrows_disk_erasure_and_build_
 
 STEPS = (
     *(f"payment._executor.Executor.{each}" for each in ("add_key", "revoke_key", "move_segments")),
-    *(f"keys.objects.{each}" for each in ("inherit_catalog", "inherit_posts")),
-    *(f"keys.{each}.inherit_{each}" for each in ("sites", "stores")),
+    *(f"keys.{each}" for each in ("objects.inherit_catalog", "sites.prepare_sites", "posts.inherit_posts")),
+    *(f"keys.{each}" for each in ("sites.hand_over", "stores.PlannedStores.run")),
     *(f"keys.objects.{each}" for each in ("inherit_unlisted", "release_obsolete")),
     "keys.journal.Journal.finish",
     "keys.switching.write_key_info",

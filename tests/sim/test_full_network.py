@@ -146,7 +146,7 @@ async def failed_puts_are_freed_within_a_day(world):
     assert (await it.dds("job abandon", path, "--yes"))["released"]
     with pytest.raises(DDSError, match="enough space"):
         await it.stream(io.BytesIO(it.noise(30 * MB)))
-    assert max(await it.promised()) > 0.8 * CAPACITY
+    assert sum(await it.promised()) > 0.8 * 3 * CAPACITY  # the fourth disk is the room for repair
     full = it.on_disks()
     await world.pass_epochs(14)
     assert sum(await it.promised()) < sum(before) + MB
