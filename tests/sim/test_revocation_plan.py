@@ -201,6 +201,7 @@ async def the_plan_is_declined_and_the_command_repeated(world):
     hint = re.search(r"dds (key revoke.*) --backup FILE", again["notes"][0])[1]
     assert not (await it.dds(it.home, *shlex.split(hint), *backup, "--yes"))["is_repeated"]
     await me.put("later", data(3), "--term", "1y")
+    await wait_days(world, 1)
     assert not (await revoke(it, me, since, backup))["is_repeated"]  # the new laptop is lost too
     unused = [await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes") for _ in range(2)]
     assert [each["is_repeated"] for each in unused] == [False, True] and unused[0]["account"] == unused[1]["account"]

@@ -122,7 +122,7 @@ async def revoke(
 
 async def _is_repeated(home: Home, network: Network, ledger: LedgerClient, former: bytes, since_ms: int | None) -> bool:
     """Whether the command means the revocation that has replaced `former`, and not that of its heir. A new machine is what
-    a second loss looks like, so there the heir must still be unused.
+    a second loss looks like, so there it takes two signs of a repetition.
     """
     key, params = await ledger.find_many([(WORKING_KEYS, former), (PARAMS, b"")])
     if key is None:  # the root
@@ -138,7 +138,7 @@ async def _is_repeated(home: Home, network: Network, ledger: LedgerClient, forme
     is_same_time = key.stolen_epoch == max(0, params.epoch_of(since_ms))
     if home.identity_file.exists() and home.identity().public == key.heir:
         return is_same_time or age_ms < NOTICE_MS
-    return is_unused and (is_same_time or age_ms < REPEAT_MS)
+    return sum((is_unused, is_same_time, age_ms < REPEAT_MS)) >= 2
 
 
 def _already_revoked(name: str, ended_ms: int) -> str:

@@ -136,8 +136,10 @@ class Successions:
         self._counts["revocations repeated after their end"] += 1
         account = self._user.account
         before = await self._calm_listing(home, is_calm=self._faults.is_quiet)
+        on_new = self._counts["revocations on a new machine"]
         await self._revoke(revocation)
-        if self._user.account != account and not self._faults.rollbacks:
+        is_second_loss = self._counts["revocations on a new machine"] > on_new  # if the new key has been used meanwhile
+        if self._user.account != account and not (self._faults.rollbacks or is_second_loss):
             raise Violation("repeating a finished revocation has replaced the new key")
         if before is not None:
             self._compare("repeating key revoke", before, await self._listing(home), "")

@@ -62,6 +62,8 @@ class Theft(Stage):
         await world.pass_epochs(2)
         now = await self._dates(user.homes[0])
         for named, until_ms in dates.items():
+            if named not in now and "upload." in named[0]:  # deleted, but not yet swept; the others are read back below
+                continue
             expect(until_ms < world.now_ms() or now.get(named, 0) + SLACK_MS >= until_ms, f"{named} has lost prepaid time")
         await self._reading.check(user, must_succeed=True)
         for each in expired:  # as `catalog check` advises, which releases none of the thief's segments until then
