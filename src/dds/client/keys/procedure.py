@@ -138,7 +138,7 @@ async def _is_repeated(home: Home, network: Network, ledger: LedgerClient, forme
     is_same_time = key.stolen_epoch == max(0, params.epoch_of(since_ms))
     if home.identity_file.exists() and home.identity().public == key.heir:
         return is_same_time or age_ms < NOTICE_MS
-    return sum((is_unused, is_same_time, age_ms < REPEAT_MS)) >= 2
+    return [is_unused, is_same_time, age_ms < REPEAT_MS].count(True) >= 2
 
 
 def _already_revoked(name: str, ended_ms: int) -> str:
