@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable
 from datetime import UTC, datetime, tzinfo
 from typing import Final
 
@@ -14,6 +16,22 @@ DAYS_TOLD_MS: Final = 90 * 86_400_000
 def date_text(time_ms: int, zone: tzinfo | None = None) -> str:
     """Format as `2027-01-16 14:05 CET`. `zone` defaults to this machine's."""
     return _moment(time_ms).astimezone(zone).strftime("%Y-%m-%d %H:%M %Z")
+
+
+def date_texts(times_ms: Iterable[int], zone: tzinfo | None = None) -> dict[int, str]:
+    """Format the times of one name's versions: as `date_text`, but with seconds or milliseconds where two would look alike.
+
+    Each text, given to `--at`, then selects its own version.
+    """
+    distinct = set(times_ms)
+    minutes = Counter(each // 60_000 for each in distinct)
+    seconds = Counter(each // 1000 for each in distinct)
+
+    def text(time_ms: int) -> str:
+        finer = ":%S" * (minutes[time_ms // 60_000] > 1) + f".{time_ms % 1000:03}" * (seconds[time_ms // 1000] > 1)
+        return _moment(time_ms).astimezone(zone).strftime(f"%Y-%m-%d %H:%M{finer} %Z")
+
+    return {each: text(each) for each in distinct}
 
 
 def about_date(time_ms: int, now_ms: int, zone: tzinfo | None = None) -> str:
@@ -29,6 +47,12 @@ def about_date(time_ms: int, now_ms: int, zone: tzinfo | None = None) -> str:
 def iso_text(time_ms: int) -> str:
     """`2027-01-16T13:05:00Z`."""
     return _moment(time_ms).strftime("%Y-%m-%dT%H:%M:%SZ")
+
+
+def exact_text(time_ms: int) -> str:
+    """`2027-01-16T13:05:00.123Z`, for a command in a hint: it means this millisecond alone, and needs no quotes."""
+    zone = "Z" if time_ms % 1000 else "+00:00"  # ".000Z" is how S3 writes a whole second
+    return f"{iso_text(time_ms).removesuffix('Z')}.{time_ms % 1000:03}{zone}"
 
 
 def _moment(time_ms: int) -> datetime:
