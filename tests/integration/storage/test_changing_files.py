@@ -9,7 +9,7 @@ import pytest
 from dds import platforms
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
-from dds.storage.trees import source
+from dds.storage.trees import walk
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
 
 LIVE = SourceOptions(may_change=True)
@@ -58,7 +58,7 @@ def test_a_small_file_is_read_again_and_leaves_no_torn_block(database, monkeypat
 
 @pytest.mark.parametrize("large_bytes_min", [MIB, 32 * MIB])
 def test_a_torn_file_is_named_or_else_an_error(database, monkeypatch, large_bytes_min):
-    monkeypatch.setattr(source, "LARGE_FILE_BYTES_MIN", large_bytes_min)
+    monkeypatch.setattr(walk, "LARGE_FILE_BYTES_MIN", large_bytes_min)
     monkeypatch.setattr(platforms, "pread", rewriting(database, 99))
     assert read(database.parent)[1].changed == [b"database"]
     for path, options in (database, LIVE), (database.parent, SourceOptions()):
@@ -67,7 +67,7 @@ def test_a_torn_file_is_named_or_else_an_error(database, monkeypatch, large_byte
 
 
 def test_a_large_file_that_is_deleted_while_it_is_read_is_intact(database, monkeypatch):
-    monkeypatch.setattr(source, "LARGE_FILE_BYTES_MIN", MIB)
+    monkeypatch.setattr(walk, "LARGE_FILE_BYTES_MIN", MIB)
     before = read(database.parent)[0]
     blocks, caveats = read(database.parent, lambda: (os.utime(database, (5, 5)), database.unlink()))
     assert blocks == before and not caveats.changed and caveats.outdated.count == 1

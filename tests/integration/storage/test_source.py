@@ -183,7 +183,7 @@ def test_sparse_files_read_as_zeros(tmp_path: Path) -> None:
 
 
 def test_a_large_file_that_grows_while_it_is_read_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.storage.trees.source.LARGE_FILE_BYTES_MIN", MIB)
+    monkeypatch.setattr("dds.storage.trees.walk.LARGE_FILE_BYTES_MIN", MIB)
     path = tmp_path / "log"
     path.write_bytes(bytes(3 * MIB))
 
@@ -197,7 +197,7 @@ def test_a_large_file_that_grows_while_it_is_read_is_an_error(tmp_path: Path, mo
 
 
 def test_a_large_file_rewritten_in_place_while_it_is_read_is_an_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.storage.trees.source.LARGE_FILE_BYTES_MIN", MIB)
+    monkeypatch.setattr("dds.storage.trees.walk.LARGE_FILE_BYTES_MIN", MIB)
     path = tmp_path / "data"
     path.write_bytes(bytes(3 * MIB))
 

@@ -63,7 +63,7 @@ def test_a_large_file_is_read_again_instead_of_copied_and_a_change_is_noticed(
     (tree / "a").write_bytes(source.randbytes(1000))  # so that chunks lie across slots and stripes
     (tree / "b").write_bytes(source.randbytes(3 * MIB) + bytes(MIB) + source.randbytes(MIB + 77))
     plain_cid, open_before = compute_cid(tree, options), descriptors()
-    monkeypatch.setattr("dds.storage.trees.source.LARGE_FILE_BYTES_MIN", MIB)
+    monkeypatch.setattr("dds.storage.trees.walk.LARGE_FILE_BYTES_MIN", MIB)
     spool, builder, expected, written = Spool(tmp_path / "spool"), SegmentBuilder(2, 1, "custom"), [], []
     pwritev = os.pwritev
     monkeypatch.setattr(os, "pwritev", lambda *arguments: written.append(pwritev(*arguments)) or written[-1])
@@ -93,7 +93,7 @@ def test_a_large_file_is_read_again_instead_of_copied_and_a_change_is_noticed(
 
 
 def test_only_so_many_large_files_are_kept_open(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("dds.storage.trees.source.LARGE_FILE_BYTES_MIN", 1)
+    monkeypatch.setattr("dds.storage.trees.walk.LARGE_FILE_BYTES_MIN", 1)
     for number in range(OPEN_FILES_MAX + 5):
         (tmp_path / str(number)).write_text(str(number))
     blocks: list[Block] = []

@@ -1,4 +1,4 @@
-"""Warnings collected during a walk (source.py): what is left out of the content, and what will not work once it is stored."""
+"""Warnings collected during a walk (walk.py): what is left out of the content, and what will not work once it is stored."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Builds the DAG of one local file, and finds out whether the file changed meanwhile.
 
 Blocks that were passed on cannot be taken back. So a small file is held in memory until it is known to be intact, and is read
-again if it is not. A large one is passed on as it is read. source.py decides what a torn file means for its tree.
+again if it is not. A large one is passed on as it is read. walk.py decides what a torn file means for its tree.
 Source: docs/spec/content-id.md, "Sources".
 """
 

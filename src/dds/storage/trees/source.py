@@ -4,141 +4,36 @@ Regular files, directories (even empty ones) and symbolic links become content. 
 included only on request, and patterns may exclude entries (ignoring.py). Any other kind of file is an error that names it.
 Names are the file system's bytes. The given path is followed (named_path.py); links below it are followed only on request. A
 change that reading again (file_reader.py) does not resolve is an error, or with `may_change` a caveat. content/builder.py
-defines the DAG's shape.
-
-Directories are walked relative to an open descriptor, one at a time, without recursion: neither depth nor path length nor the
-number of open files limits the tree.
+defines the DAG's shape, and walk.py visits the entries.
 """
 
 from __future__ import annotations
 
-import errno
-import os
-import stat
-from collections.abc import Callable, Iterator
-from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from dds import platforms
-from dds.content.block import Built, Output
 from dds.content.builder import (
-    DirectoryBuilder,
     FileBuilder,
     PostOrder,
     Sink,
     SizeOnly,
-    build_symlink,
-    measure_directory,
-    needs_shards,
-    needs_shards_by_names,
 )
 from dds.content.chunking import FIXED, make_chunker, read_chunks
-from dds.content.expand import DIRECTORY_DEPTH_MAX
-from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME
-from dds.content.unixfs import NO_METADATA, Metadata
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, LimitError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
-from dds.storage.homes.keyfile import KEY_SUFFIX, is_key
-from dds.storage.trees._file_cache import PATH_BYTES_MAX, FileCache
-from dds.storage.trees._typed_patterns import as_meant
-from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
-from dds.storage.trees.file_reader import FileReader
-from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
-from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN
-from dds.storage.trees.named_path import kind_text, status_of
+from dds.storage.trees._file_cache import FileCache
+from dds.storage.trees.caveats import Caveats
+from dds.storage.trees.source_types import BuiltTree as BuiltTree
+from dds.storage.trees.source_types import Chosen as Chosen
+from dds.storage.trees.source_types import NotKept as NotKept
+from dds.storage.trees.source_types import SourceOptions as SourceOptions
+from dds.storage.trees.walk import FOLLOWED_DEPTH_MAX as FOLLOWED_DEPTH_MAX
+from dds.storage.trees.walk import Listing, Walk
 
 if TYPE_CHECKING:
     from dds.storage.trees._pattern_check import PatternUse
-
-FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
-_KEY_SUFFIX: Final = KEY_SUFFIX.encode()
-_ALL_MAY_READ: Final = stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH
-_ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
-_OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
-_OPEN_DIRECTORY = _OPEN | platforms.O_DIRECTORY
-
-
-@dataclass(frozen=True, slots=True)
-class SourceOptions:
-    """What `dds put` and `dds cid` let the user choose about a source; the defaults give the canonical ContentID."""
-
-    chunker: str = FIXED
-    hidden: bool = False
-    follow_symlinks: bool = False
-    exclude: tuple[str, ...] = ()  # patterns as in .gitignore, relative to the root
-    preserve_mode: bool = False
-    preserve_mtime: bool = False
-    may_change: bool = False  # changes inside a directory become caveats, which the caller must report
-    file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
-    well_known: bool = False  # the root's .well-known does not count as hidden
-
-    @classmethod
-    def of(cls, chosen: Chosen) -> SourceOptions:
-        return cls(
-            chosen.chunker,
-            chosen.hidden,
-            chosen.follow_symlinks,
-            tuple(chosen.exclude),
-            chosen.preserve_mode,
-            chosen.preserve_mtime,
-            well_known=getattr(chosen, "well_known", False),  # only a publication has it
-        )
-
-    def metadata_of(self, status: os.stat_result) -> Metadata | None:
-        """What is stored about an entry. Like Kubo, omit the mode of a link, and a file's mode of 0."""
-        if not (self.preserve_mode or self.preserve_mtime):
-            return None
-        has_mode = self.preserve_mode and not stat.S_ISLNK(status.st_mode) and status.st_mode != stat.S_IFREG
-        return Metadata(stat.S_IMODE(status.st_mode) if has_mode else None, status.st_mtime_ns if self.preserve_mtime else None)
-
-
-class Chosen(Protocol):
-    """The options of a put that concern its source."""
-
-    @property
-    def chunker(self) -> str: ...
-    @property
-    def hidden(self) -> bool: ...
-    @property
-    def follow_symlinks(self) -> bool: ...
-    @property
-    def exclude(self) -> tuple[str, ...]: ...
-    @property
-    def preserve_mode(self) -> bool: ...
-    @property
-    def preserve_mtime(self) -> bool: ...
-
-
-@dataclass(frozen=True, slots=True)
-class NotKept:
-    """Counts of what a source has but its content does not keep."""
-
-    hidden: int = 0  # hidden entries that were skipped, not counting their children
-    ignored: int = 0  # the same for patterns
-    executables: int = 0  # files stored without their executable bit
-    caveats: Caveats = field(default_factory=Caveats, compare=False)
-
-
-@dataclass(frozen=True, slots=True)
-class BuiltTree:
-    """The root, and counts over everything below it (the root included). `content_bytes`: bytes of all files."""
-
-    root: Built
-    files: int
-    directories: int
-    symlinks: int
-    content_bytes: int
-    not_kept: NotKept = NotKept()
-
-    @property
-    def kind(self) -> str:
-        """The kind as a manifest records it."""
-        if self.directories:
-            return "directory"
-        return "file" if self.files else "symlink"
 
 
 def build_dag(path: Path, options: SourceOptions, sink: Sink, cache: FileCache | None = None) -> BuiltTree:
@@ -152,7 +47,7 @@ def build_dag(path: Path, options: SourceOptions, sink: Sink, cache: FileCache |
         InputError: missing, unreadable, or a kind of file that content cannot hold; the message names the path.
         SourceChangedError: something changed while it was read.
     """
-    return _Walk(path, options, PostOrder(sink), cache=cache).run()
+    return Walk(path, options, PostOrder(sink), cache=cache).run()
 
 
 class Readable(Protocol):
@@ -201,7 +96,7 @@ def measure_dag(
     """Sizes and counts ahead of `build_dag`, from metadata alone (with a content-defined chunker, files are read but not
     hashed). `on_file` is told each file's name and size, and `use` each entry. Raises what `build_dag` raises."""
     wanted, out = options or SourceOptions(), _Counting()
-    tree = _Walk(path, wanted, out, on_file, use, cache).run()
+    tree = Walk(path, wanted, out, on_file, use, cache).run()
     # A file of the fixed chunker is counted as one block. Each chunk after its first adds at most one inner node.
     more = 2 * (tree.content_bytes // CHUNK_BYTES) if wanted.chunker == FIXED else 0
     return MeasuredTree(
@@ -211,405 +106,4 @@ def measure_dag(
 
 def list_tree(path: Path, options: SourceOptions, use: PatternUse) -> Caveats:
     """Show `use` the entries and patterns of a source, without opening the files in it. Raises what `build_dag` raises."""
-    return _Listing(path, replace(options, chunker=FIXED), SizeOnly(), use=use).run().not_kept.caveats
-
-
-class _Gone(Exception):
-    """A listed entry no longer exists, or is now of another kind."""
-
-
-class _Frame:
-    """A directory that is being read: `todo` in the order that its builder wants, or any when only sizes count."""
-
-    __slots__ = ("before", "builder", "built", "entries", "is_cached", "last", "name", "path", "return_fd", "todo")
-
-    def __init__(self, name: bytes, before: os.stat_result, entries: dict[bytes, int], return_fd: int | None) -> None:
-        self.name = name
-        self.before = before
-        self.entries = entries  # name to the type bits of its mode
-        self.return_fd = return_fd  # the parent, if a symbolic link was followed and ".." does not lead back
-        self.builder: DirectoryBuilder | None = None
-        self.built: dict[bytes, Built] = {}
-        self.todo: Iterator[bytes] = iter(entries)
-        self.path = b""  # absolute, with a final slash, for the file cache; cut off where that no longer applies
-        self.is_cached = False
-        self.last: tuple[bytes, Built] | None = None  # not added to the builder until its successor is known to exist
-
-    def add_last(self) -> None:
-        """Call it before the next block is emitted."""
-        if self.builder is not None and self.last is not None:
-            self.builder.add(*self.last)
-            self.last = None
-
-
-class _Walk:
-    """One run over one source. `SizeOnly` as output: nothing is hashed, and files of the fixed chunker are not read."""
-
-    def __init__(
-        self,
-        path: Path,
-        options: SourceOptions,
-        out: Output,
-        on_file: Callable[[bytes, int], None] | None = None,
-        use: PatternUse | None = None,
-        cache: FileCache | None = None,
-    ) -> None:
-        self._reader = FileReader(out, options.chunker, cache or FileCache(None), options.metadata_of, LARGE_FILE_BYTES_MIN)
-        self._real_path = b"" if cache is None else os.fsencode(os.path.realpath(path))
-        self._path = path
-        self._options = options
-        self._out = out
-        self._on_file = on_file
-        self._ignoring = Ignoring(as_meant(options.exclude, path))
-        self._use = use
-        self._measuring = isinstance(out, SizeOnly)
-        self._may_change = options.may_change or self._measuring
-        self._cwd = -1  # descriptor of the innermost frame's directory
-        self._frames: list[_Frame] = []
-        self._files = self._directories = self._symlinks = self._content_bytes = 0
-        self._ignored = self._executables = 0
-        self._caveats = Caveats()
-
-    def run(self) -> BuiltTree:
-        make_chunker(self._options.chunker)  # reject an invalid name before any work
-        try:
-            root = self._run_at(None, os.fsencode(self._path), stat.S_IFMT(status_of(self._path).st_mode))
-        except _Gone:
-            raise self._changed() from None
-        finally:
-            self._close_all()
-        not_kept = NotKept(self._caveats.hidden.count, self._ignored, self._executables, self._caveats)
-        return BuiltTree(root, self._files, self._directories, self._symlinks, self._content_bytes, not_kept)
-
-    def tsizes_here(self, directory_fd: int, frame: _Frame, ignoring: Ignoring) -> list[tuple[bytes, int]]:
-        """Measure the entries of a directory that another walk is about to read."""
-        self._ignoring = ignoring
-        self._cwd = os.dup(directory_fd)
-        self._frames = [frame]
-        try:
-            while (name := next(frame.todo, None)) is not None:
-                with suppress(_Gone):
-                    frame.built[name] = self._run_at(self._cwd, name, frame.entries[name])
-        finally:
-            self._close_all()
-        return [(name, built.tsize) for name, built in frame.built.items()]
-
-    def _run_at(self, directory_fd: int | None, name: bytes, mode: int) -> Built:
-        """Build one entry and everything below it."""
-        floor = len(self._frames)
-        built = self._entry(directory_fd, name, mode)
-        while len(self._frames) > floor:
-            frame = self._frames[-1]
-            below = next(frame.todo, None)
-            if below is None:
-                built = self._leave()
-                if len(self._frames) > floor:
-                    self._add(self._frames[-1], frame.name, built)
-            else:
-                self._visit(frame, below)
-        assert built is not None
-        return built
-
-    def _visit(self, frame: _Frame, name: bytes) -> None:
-        try:
-            if (leaf := self._entry(self._cwd, name, frame.entries[name])) is not None:
-                self._add(frame, name, leaf)
-        except _Gone:
-            if not self._may_change:
-                raise self._changed(name) from None
-            self._caveats.vanished.append(self._inside(name))
-            if frame.builder is not None:
-                frame.builder.drop(name)
-
-    def _exists(self) -> None:
-        """The current entry will be stored."""
-        if self._frames:
-            self._frames[-1].add_last()
-
-    def _add(self, frame: _Frame, name: bytes, built: Built) -> None:
-        if frame.builder is None:
-            frame.built[name] = built
-        else:
-            frame.last = name, built
-
-    def _entry(self, directory_fd: int | None, name: bytes, mode: int) -> Built | None:
-        """Build a file or link; enter a directory and return None."""
-        if stat.S_ISREG(mode):
-            return self._file(directory_fd, name)
-        if stat.S_ISLNK(mode):
-            return self._symlink(directory_fd, name)
-        if stat.S_ISDIR(mode):
-            self._enter(directory_fd, name)
-            return None
-        raise InputError(f"{self._where(name)} is {kind_text(mode)}: only files, directories and symbolic links can be stored")
-
-    # --- leaves -----------------------------------------------------------------------------------------------------------
-
-    def _symlink(self, directory_fd: int | None, name: bytes) -> Built:
-        try:
-            target = platforms.readlink(name, dir_fd=directory_fd)
-            status = platforms.lstat(name, dir_fd=directory_fd)
-        except OSError as error:
-            raise _Gone if error.errno in (errno.ENOENT, errno.EINVAL) else self._refused(name, error) from error
-        self._exists()
-        self._symlinks += 1
-        is_outside = leaves_content(self._inside(b""), target, has_hidden=self._options.hidden)
-        if is_outside or not platforms.access(name, os.F_OK, dir_fd=directory_fd):
-            self._caveats.broken_links.add(self._inside(name))
-        return build_symlink(self._out, target, self._metadata(status))
-
-    def _file(self, directory_fd: int | None, name: bytes) -> Built:
-        path = self._frames[-1].path + name if self._frames else self._real_path
-        try:
-            built, status = self._read(directory_fd, name, path)
-        except OSError as error:
-            raise self._refused(name, error) from error
-        self._files += 1
-        self._executables += bool(status.st_mode & _ANY_MAY_RUN) and not self._options.preserve_mode
-        self._content_bytes += built.filesize
-        if self._on_file is not None:
-            self._on_file(name if self._frames else os.path.basename(name), built.filesize)
-        return built
-
-    def _read(self, directory_fd: int | None, name: bytes, path: bytes) -> tuple[Built, os.stat_result]:
-        is_special = name in (RULES_NAME, HEADERS_FILE) or _KEY_SUFFIX in name.lower()
-        may_skip = self._measuring or not self._frames or self._frames[-1].is_cached
-        status = _readable_status(directory_fd, name) if may_skip and not is_special else None
-        if status is not None and (built := self._reader.without_reading(path, status, self._exists)):
-            return built, status
-        fd = self._open(directory_fd, name)
-        try:
-            status = os.fstat(fd)
-            if not stat.S_ISREG(status.st_mode):
-                raise _Gone
-            self._exists()
-            if is_special:
-                self._inspect(fd, name, status.st_size)
-            if may_skip and (built := self._reader.without_reading(path, status, self._exists, fd)):
-                return built, status
-            if (limit := self._options.file_bytes_max) is not None and status.st_size > limit:
-                raise LimitError(f"{self._where(name)} has more than {limit} bytes")
-            built, is_intact = self._reader.read(fd, status, path, lambda: self._where(name), waits=bool(self._frames))
-        finally:
-            os.close(fd)
-        if not is_intact:
-            if not (self._may_change and self._frames):  # a lone torn file is not worth storing
-                raise self._changed(name)
-            self._caveats.changed.append(self._inside(name))
-        return built, status
-
-    def _inspect(self, fd: int, name: bytes, size_bytes: int) -> None:
-        if is_key(os.path.basename(os.fsdecode(name)), size_bytes, fd):
-            raise InputError(
-                f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
-                hint="exclude it with --exclude '*.key*', or put a directory that does not contain a dds home",
-            )
-        if name in (RULES_NAME, HEADERS_FILE) and len(self._frames) == 1:
-            self._caveats.check_site_rules(name, platforms.pread(fd, RULES_BYTES_MAX + 1, 0))
-
-    # --- directories ------------------------------------------------------------------------------------------------------
-
-    def _enter(self, directory_fd: int | None, name: bytes) -> None:
-        if len(self._frames) > DIRECTORY_DEPTH_MAX:
-            raise InputError(f"{self._where(name)} is nested deeper than {DIRECTORY_DEPTH_MAX} directories")
-        fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
-        try:
-            before = os.fstat(fd)
-            self._exists()
-            entries = self._list(fd, name)
-            return_fd = self._way_back(directory_fd, name, before)
-        except BaseException:
-            os.close(fd)
-            raise
-        if self._cwd >= 0 and return_fd is None:
-            os.close(self._cwd)
-        self._cwd = fd
-        frame = _Frame(name, before, entries, return_fd)
-        frame.path = (self._frames[-1].path + name if self._frames else self._real_path)[: PATH_BYTES_MAX + 1] + b"/"
-        self._frames.append(frame)
-        self._directories += 1
-        if not self._measuring:
-            frame.is_cached = self._reader.cache.knows(frame.path)
-            frame.builder = DirectoryBuilder(
-                self._out, entries, sharded=self._is_sharded(frame), metadata=self._metadata(before)
-            )
-            frame.todo = iter(list(frame.builder.order))
-
-    def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
-        entries: dict[bytes, int] = {}
-        at = name
-        prefix = os.path.join(name, b"")
-        shown = WELL_KNOWN if self._options.well_known and not self._frames else b""
-        inside = b"" if self._use is None else self._inside(name + b"/")
-        try:
-            is_ignored = self._judge(fd, name)
-            with platforms.scandir(fd) as listing:
-                for entry in listing:
-                    entry_name = os.fsencode(entry.name)
-                    at = prefix + entry_name
-                    if not self._options.hidden and entry_name.startswith(b".") and entry_name != shown:
-                        self._caveats.has_well_known |= entry_name == WELL_KNOWN and not self._frames
-                        if entry_name != IGNORE_FILE:
-                            self._caveats.hidden.add(self._inside(at))
-                    elif is_ignored is not None and is_ignored(entry.name, _is_directory(entry, self._options.follow_symlinks)):
-                        self._ignored += 1
-                    else:
-                        entries[entry_name] = _mode_of(entry, self._options.follow_symlinks)
-                    if self._use is not None:
-                        self._use.see(
-                            inside + entry_name, _is_directory(entry, self._options.follow_symlinks), entry_name in entries
-                        )
-        except OSError as error:
-            raise self._refused(at, error) from error
-        return entries
-
-    def _judge(self, directory_fd: int, name: bytes) -> Judge | None:
-        """Apply the patterns in force, including the directory's own .ddsignore unless that is a link."""
-        raw, path = b"", os.path.join(name, IGNORE_FILE)
-        try:
-            fd = platforms.open(IGNORE_FILE, _OPEN | platforms.O_NOFOLLOW, dir_fd=directory_fd)
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ELOOP):
-                raise self._refused(path, error) from error
-            if error.errno == errno.ELOOP:
-                self._caveats.add_problems(self._inside(path), ["it is a symbolic link, so its patterns do not apply"])
-        else:
-            try:
-                if stat.S_ISREG(os.fstat(fd).st_mode):
-                    raw = os.read(fd, IGNORE_FILE_BYTES_MAX + 1)
-            finally:
-                os.close(fd)
-        text = patterns_text(raw, self._where(path)) if raw else ""
-        if text:
-            self._caveats.add_problems(self._inside(path), unusable_lines(text))
-            if self._use is not None:
-                self._use.add_file(self._inside(name) if self._frames else b"", text)
-        return self._ignoring.enter(os.fsdecode(name), text)
-
-    def _way_back(self, directory_fd: int | None, name: bytes, entered: os.stat_result) -> int | None:
-        """The parent's descriptor when the entry is a symbolic link that is being followed, None when ".." will do."""
-        if directory_fd is None or not self._options.follow_symlinks:
-            return None
-        if not stat.S_ISLNK(platforms.lstat(name, dir_fd=directory_fd).st_mode):
-            return None
-        here = (entered.st_dev, entered.st_ino)
-        if any((frame.before.st_dev, frame.before.st_ino) == here for frame in self._frames):
-            raise InputError(f"{self._where(name)} is a symbolic link to one of its parent directories and cannot be followed")
-        if sum(frame.return_fd is not None for frame in self._frames) >= FOLLOWED_DEPTH_MAX:
-            raise InputError(f"{self._where(name)}: more than {FOLLOWED_DEPTH_MAX} levels of symbolic links")
-        return self._cwd
-
-    def _is_sharded(self, frame: _Frame) -> bool:
-        """Decide on sharding before the entries are read, because it fixes their order. In the narrow band where it depends on
-        their sizes, measure them first.
-        """
-        decided = needs_shards_by_names(frame.entries, self._metadata(frame.before))
-        if decided is not None:
-            return decided
-        ahead = _Walk(self._path, self._options, SizeOnly())
-        here = _Frame(frame.name, frame.before, frame.entries, None)
-        return needs_shards(ahead.tsizes_here(self._cwd, here, self._ignoring.copy()), self._metadata(frame.before))
-
-    def _leave(self) -> Built:
-        frame = self._frames[-1]
-        if _state(frame.before) != _state(os.fstat(self._cwd)):
-            if not self._may_change:
-                raise SourceChangedError(f"the directory {self._where()} changed while it was read", path=self._where())
-            self._caveats.outdated.add(self._inside(b"") or b"./")
-        frame.add_last()
-        if frame.builder is None:
-            built = measure_directory(self._out, frame.built, self._metadata(frame.before))
-        else:
-            built = frame.builder.finish()
-        self._frames.pop()
-        self._ignoring.leave()
-        self._go_back(frame)
-        return built
-
-    def _go_back(self, frame: _Frame) -> None:
-        if not self._frames:
-            return
-        here, parent = self._cwd, self._frames[-1]
-        with suppress(FileNotFoundError):  # a deleted directory may have no parent, which the check below reports
-            self._cwd = platforms.open("..", _OPEN_DIRECTORY, dir_fd=here) if frame.return_fd is None else frame.return_fd
-            os.close(here)
-        if not os.path.samestat(os.fstat(self._cwd), parent.before):
-            raise SourceChangedError(f"the directory {self._where(frame.name)} was moved while it was read")
-
-    # --- shared -----------------------------------------------------------------------------------------------------------
-
-    def _open(self, directory_fd: int | None, name: bytes, flags: int = 0) -> int:
-        nofollow = 0 if self._options.follow_symlinks or directory_fd is None else platforms.O_NOFOLLOW
-        try:
-            return platforms.open(name, _OPEN | nofollow | flags, dir_fd=directory_fd)
-        except OSError as error:
-            if error.errno in (errno.ELOOP, errno.ENOENT, errno.ENOTDIR) and directory_fd is not None:
-                raise _Gone from error
-            raise self._refused(name, error) from error
-
-    def _inside(self, name: bytes) -> bytes:
-        """The path from the root to `name` in the innermost directory. Before the root is entered, `name` starts with it."""
-        if not self._frames:
-            return os.path.basename(name)
-        return b"/".join([*(frame.name for frame in self._frames[1:]), name])
-
-    def _where(self, name: bytes | None = None) -> str:
-        """The path of an entry of the innermost directory, for messages."""
-        parts = [os.fsencode(self._path), *(frame.name for frame in self._frames[1:])]
-        if name is not None and self._frames:
-            parts.append(name)
-        return os.path.join(*parts).decode("utf-8", "backslashreplace")
-
-    def _metadata(self, status: os.stat_result) -> Metadata:
-        return self._options.metadata_of(status) or NO_METADATA
-
-    def _changed(self, name: bytes | None = None) -> DDSError:
-        return SourceChangedError(f"{self._where(name)} changed while it was read", path=self._where(name))
-
-    def _refused(self, name: bytes, error: OSError) -> DDSError:
-        return InputError(f"cannot read {self._where(name)}: {error.strerror}", path=self._where(name))
-
-    def _close_all(self) -> None:
-        for frame in self._frames:
-            if frame.return_fd is not None:
-                os.close(frame.return_fd)
-        if self._cwd >= 0:
-            os.close(self._cwd)
-        self._frames, self._cwd = [], -1
-
-
-class _Listing(_Walk):
-    """Visits directories only."""
-
-    def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
-        return {each: mode for each, mode in super()._list(fd, name).items() if stat.S_ISDIR(mode)}
-
-
-def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:
-    """An entry's type bits, from the listing itself where it holds them."""
-    mode = platforms.entry_mode(entry)
-    return stat.S_IFMT(entry.stat().st_mode) if follow and stat.S_ISLNK(mode) else mode
-
-
-def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
-    """Used for entries that may be excluded, so a dangling link is not an error yet."""
-    return entry.is_dir(follow_symlinks=follow)
-
-
-def _readable_status(directory_fd: int | None, name: bytes) -> os.stat_result | None:
-    """The status of a readable regular file in a directory. Windows tells a change time only for an open file."""
-    if platforms.IS_WINDOWS or directory_fd is None:
-        return None
-    try:
-        status = platforms.lstat(name, dir_fd=directory_fd)
-    except OSError:  # opening it tells why
-        return None
-    if not stat.S_ISREG(status.st_mode):
-        return None
-    is_readable = status.st_mode & _ALL_MAY_READ == _ALL_MAY_READ or platforms.access(name, os.R_OK, dir_fd=directory_fd)
-    return status if is_readable else None
-
-
-def _state(status: os.stat_result) -> tuple[int, ...]:
-    """Return the metadata that changes when a directory does."""
-    return (status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns)
+    return Listing(path, replace(options, chunker=FIXED), SizeOnly(), use=use).run().not_kept.caveats

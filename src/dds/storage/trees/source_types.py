@@ -1,0 +1,93 @@
+"""The options for reading a local source, and what a reading returns."""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import dataclass, field
+from typing import Protocol
+
+from dds.content.block import Built
+from dds.content.chunking import FIXED
+from dds.content.unixfs import Metadata
+from dds.storage.trees.caveats import Caveats
+
+
+@dataclass(frozen=True, slots=True)
+class SourceOptions:
+    """What `dds put` and `dds cid` let the user choose about a source; the defaults give the canonical ContentID."""
+
+    chunker: str = FIXED
+    hidden: bool = False
+    follow_symlinks: bool = False
+    exclude: tuple[str, ...] = ()  # patterns as in .gitignore, relative to the root
+    preserve_mode: bool = False
+    preserve_mtime: bool = False
+    may_change: bool = False  # changes inside a directory become caveats, which the caller must report
+    file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
+    well_known: bool = False  # the root's .well-known does not count as hidden
+
+    @classmethod
+    def of(cls, chosen: Chosen) -> SourceOptions:
+        return cls(
+            chosen.chunker,
+            chosen.hidden,
+            chosen.follow_symlinks,
+            tuple(chosen.exclude),
+            chosen.preserve_mode,
+            chosen.preserve_mtime,
+            well_known=getattr(chosen, "well_known", False),  # only a publication has it
+        )
+
+    def metadata_of(self, status: os.stat_result) -> Metadata | None:
+        """What is stored about an entry. Like Kubo, omit the mode of a link, and a file's mode of 0."""
+        if not (self.preserve_mode or self.preserve_mtime):
+            return None
+        has_mode = self.preserve_mode and not stat.S_ISLNK(status.st_mode) and status.st_mode != stat.S_IFREG
+        return Metadata(stat.S_IMODE(status.st_mode) if has_mode else None, status.st_mtime_ns if self.preserve_mtime else None)
+
+
+class Chosen(Protocol):
+    """The options of a put that concern its source."""
+
+    @property
+    def chunker(self) -> str: ...
+    @property
+    def hidden(self) -> bool: ...
+    @property
+    def follow_symlinks(self) -> bool: ...
+    @property
+    def exclude(self) -> tuple[str, ...]: ...
+    @property
+    def preserve_mode(self) -> bool: ...
+    @property
+    def preserve_mtime(self) -> bool: ...
+
+
+@dataclass(frozen=True, slots=True)
+class NotKept:
+    """Counts of what a source has but its content does not keep."""
+
+    hidden: int = 0  # hidden entries that were skipped, not counting their children
+    ignored: int = 0  # the same for patterns
+    executables: int = 0  # files stored without their executable bit
+    caveats: Caveats = field(default_factory=Caveats, compare=False)
+
+
+@dataclass(frozen=True, slots=True)
+class BuiltTree:
+    """The root, and counts over everything below it (the root included). `content_bytes`: bytes of all files."""
+
+    root: Built
+    files: int
+    directories: int
+    symlinks: int
+    content_bytes: int
+    not_kept: NotKept = NotKept()
+
+    @property
+    def kind(self) -> str:
+        """The kind as a manifest records it."""
+        if self.directories:
+            return "directory"
+        return "file" if self.files else "symlink"
