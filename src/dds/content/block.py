@@ -9,8 +9,9 @@ position is wrong too, and the reader searches for the block. See docs/spec/cont
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import NamedTuple, Protocol
 
 from dds.content.dagpb import PBLink
@@ -56,6 +57,17 @@ class UnreadBlock(Block):
     @property
     def size_bytes(self) -> int:
         return self._size_bytes
+
+
+class Leaves(NamedTuple):
+    """Consecutive blocks, none empty, that are known from an earlier reading. `load` takes an index, as in `UnreadBlock`."""
+
+    cids: Sequence[CID]
+    sizes: Sequence[int]
+    load: Callable[[int], bytes]
+
+    def block(self, at: int) -> Block:
+        return UnreadBlock(self.cids[at], self.sizes[at], partial(self.load, at))
 
 
 class Built(NamedTuple):

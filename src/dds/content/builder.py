@@ -13,8 +13,8 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from dds.content.block import Block, Built, Output, UnreadBlock
-from dds.content.dagpb import PBLink, PBNode, encode_node, link_bytes, varint_bytes
+from dds.content.block import Block, Built, Leaves, Output, UnreadBlock
+from dds.content.dagpb import PBLink, PBNode, encode_entry, encode_node, link_bytes, varint_bytes
 from dds.content.hamt import ShardBuilder, hash_order
 from dds.content.leaves import encode_leaf, leaf_bytes, leaf_codec, leaf_metadata
 from dds.content.names import check_name
@@ -40,15 +40,18 @@ _TSIZE_MAX = (1 << 63) - 1
 _ANY_CID = {codec: cid_from_digest(bytes(32), codec) for codec in (RAW, DAG_PB)}
 
 Sink = Callable[[Block, int], None]
+LeavesSink = Callable[[Leaves, int], None]  # with the position of the first
 
 
 class PostOrder:
     """Hashes each block and passes it to `sink` with its position. All builders under one root share one PostOrder."""
 
-    __slots__ = ("_sink", "position")
+    __slots__ = ("_leaves_sink", "_sink", "position")
 
-    def __init__(self, sink: Sink) -> None:
+    def __init__(self, sink: Sink, leaves_sink: LeavesSink | None = None) -> None:
+        """`leaves_sink` takes what `take_leaves` would otherwise pass to `sink` one by one."""
         self._sink = sink
+        self._leaves_sink = leaves_sink
         self.position = 0
 
     def emit(self, data: bytes, codec: int) -> CID:
@@ -59,6 +62,14 @@ class PostOrder:
         self._sink(block, self.position)
         self.position += block.size_bytes
         return block.cid
+
+    def take_leaves(self, leaves: Leaves) -> None:
+        if self._leaves_sink is None:
+            for at in range(len(leaves.cids)):
+                self.take(leaves.block(at))
+        else:
+            self._leaves_sink(leaves, self.position)
+            self.position += sum(leaves.sizes)
 
 
 class SizeOnly:
@@ -221,7 +232,7 @@ class DirectoryBuilder:
 
     def __init__(self, out: Output, names: Iterable[bytes], *, sharded: bool, metadata: Metadata = NO_METADATA) -> None:
         self._out = out
-        self._sharded = sharded
+        self.is_sharded = sharded
         self._metadata = metadata
         given = list(names)
         for name in given:
@@ -230,7 +241,8 @@ class DirectoryBuilder:
             raise FormatError("the same name appears twice in a directory")
         self.order: list[bytes] = hash_order(given) if sharded else sorted(given)
         self._shards = ShardBuilder(out, self.order) if sharded else None
-        self._links: list[PBLink] = []
+        self._links = bytearray()  # of a basic directory, encoded
+        self._below_bytes = 0
         self._basic_bytes = _EMPTY_DIRECTORY_BYTES + len(encode_metadata(metadata))
         self._next = 0
 
@@ -242,7 +254,17 @@ class DirectoryBuilder:
         if self._shards is not None:
             self._shards.add(child)
         else:
-            self._links.append(PBLink(child.cid, name, child.tsize))
+            self._links += encode_entry(child.cid, name, child.tsize)
+            self._below_bytes += child.tsize
+
+    def add_leaves(self, names: list[bytes], leaves: Leaves) -> None:
+        """Like `add` for files of one block each. Not for a sharded directory, whose shards come between them."""
+        assert not self.is_sharded and names == self.order[self._next : self._next + len(names)]
+        links = b"".join(map(encode_entry, leaves.cids, names, leaves.sizes))
+        self._next += len(names)
+        self._basic_bytes += len(links)
+        self._links += links
+        self._below_bytes += sum(leaves.sizes)
 
     def drop(self, name: bytes) -> None:
         """Leave out an entry. Call it before adding the preceding one, whose shard depends on its successor."""
@@ -258,13 +280,12 @@ class DirectoryBuilder:
             SourceChangedError: the entries' sizes contradict the `sharded` argument.
         """
         assert self._next == len(self.order), "every entry has been added"
-        if (self._basic_bytes > BASIC_DIRECTORY_BYTES_MAX) != self._sharded:
+        if (self._basic_bytes > BASIC_DIRECTORY_BYTES_MAX) != self.is_sharded:
             raise SourceChangedError("a directory's entries changed their sizes while it was read")
         if self._shards is not None:
             return self._shards.finish(self._metadata)
-        block = encode_node(PBNode(tuple(self._links), DIRECTORY_DATA + encode_metadata(self._metadata)))
-        tsize = len(block) + sum(link.tsize or 0 for link in self._links)
-        return Built(self._out.emit(block, DAG_PB), tsize, 0)
+        block = bytes(self._links) + encode_node(PBNode((), DIRECTORY_DATA + encode_metadata(self._metadata)))
+        return Built(self._out.emit(block, DAG_PB), len(block) + self._below_bytes, 0)
 
 
 def build_directory(out: Output, entries: Mapping[bytes, Built], metadata: Metadata = NO_METADATA) -> Built:

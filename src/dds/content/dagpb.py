@@ -68,6 +68,14 @@ def encode_link(link: PBLink) -> bytes:
     return b"\x12" + encode_varint(len(body)) + body
 
 
+def encode_entry(cid: CID, name: bytes, tsize: int) -> bytes:
+    """Like `encode_link`, and faster for the short names of most directories."""
+    if len(name) > _SHORT_NAME_BYTES_MAX:
+        return encode_link(PBLink(cid, name, tsize))
+    body = b"%b%b\x12%c%b\x18%b" % (_HASH_FIELD, cid, len(name), name, encode_varint(tsize))
+    return b"\x12%c%b" % (len(body), body)
+
+
 def encode_node(node: PBNode) -> bytes:
     """The canonical block bytes."""
     parts = [encode_link(link) for link in node.links]

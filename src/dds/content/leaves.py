@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from dds.content.block import Block
 from dds.content.dagpb import PBNode, decode_node, encode_node, varint_bytes
-from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, decode_unixfs, encode_metadata, encode_unixfs
+from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, decode_unixfs, encode_unixfs, metadata_bytes
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_of, cids_of, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.units import CHUNK_BYTES
@@ -32,7 +32,7 @@ def leaf_bytes(chunk_bytes: int, metadata: Metadata | None) -> int:
     """The length of `encode_leaf` for a chunk that is not empty."""
     if metadata is None:
         return chunk_bytes
-    data_bytes = 2 + 2 * (1 + varint_bytes(chunk_bytes)) + chunk_bytes + len(encode_metadata(metadata))
+    data_bytes = 2 + 2 * (1 + varint_bytes(chunk_bytes)) + chunk_bytes + metadata_bytes(metadata)
     return 1 + varint_bytes(data_bytes) + data_bytes
 
 

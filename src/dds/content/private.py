@@ -22,7 +22,7 @@ from functools import partial
 from itertools import accumulate
 from typing import Final
 
-from dds.content.block import Block, Ref
+from dds.content.block import Block, Leaves, Ref
 from dds.content.nodes import DirectoryNode, parse_node
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_from_digest, cid_of, codec_of, digest_of
 from dds.primitives.errors import FormatError, InputError, IntegrityError, LimitError, PrivateError
@@ -192,6 +192,17 @@ class Encrypting:
             self._tsize += block.size_bytes
             self._piece(block.cid, block.size_bytes + PIECE_EXTRA_BYTES, partial(self._cipher.encrypt, block))
 
+    def add_leaves(self, leaves: Leaves, position: int) -> None:
+        assert position == self._tsize, "every block, in order"
+        self._lengths += b"".join(map(TAIL.pack, leaves.sizes))
+        self._tsize += sum(leaves.sizes)
+
+        def encrypt(at: int) -> bytes:
+            return self._cipher.encrypt(leaves.block(at))
+
+        for at, (cid, size_bytes) in enumerate(zip(leaves.cids, leaves.sizes, strict=True)):
+            self._piece(cid, size_bytes + PIECE_EXTRA_BYTES, partial(encrypt, at))
+
     def finish(self, root: CID, name: bytes) -> None:
         """Write the padding, table and footer. Browsers derive a single file's type from the root's `name`."""
         count = len(self._lengths) // TAIL.size
@@ -259,6 +270,10 @@ class Table:
         if not 0 < at < len(ends) or ends[at] != ref.end or ends[at] - ends[at - 1] > min(ref.bytes_max, BLOCK_BYTES_MAX):
             raise _malformed("a link points to a missing block")
         return ends[at - 1] + (at - 1) * PIECE_EXTRA_BYTES, ends[at] + at * PIECE_EXTRA_BYTES
+
+    def blocks_below(self, ref: Ref) -> int:
+        """The number of non-empty blocks in this subtree, repeats included."""
+        return bisect_left(self._ends, ref.end or 0) - bisect_left(self._ends, ref.start or 0)
 
     def block(self, ref: Ref, piece: bytes) -> bytes:
         """Decrypt a piece; raises IntegrityError unless it is the referenced block."""

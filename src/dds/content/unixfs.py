@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from dds.content.dagpb import NODE_LINKS_MAX
+from dds.content.dagpb import NODE_LINKS_MAX, varint_bytes
 from dds.primitives.errors import FormatError
 from dds.primitives.units import BLOCK_BYTES_MAX
 from dds.primitives.varint import decode_varint, encode_varint
@@ -91,6 +91,16 @@ def encode_metadata(metadata: Metadata) -> bytes:
     if nanoseconds:
         mtime += b"\x15" + nanoseconds.to_bytes(4, "little")
     return mode + b"\x42" + encode_varint(len(mtime)) + mtime
+
+
+def metadata_bytes(metadata: Metadata) -> int:
+    """The length of `encode_metadata`."""
+    mode, mtime_ns = metadata
+    size = 0 if mode is None else 1 + varint_bytes(mode)
+    if mtime_ns is None:
+        return size
+    seconds, nanoseconds = divmod(mtime_ns, SECOND_NS)
+    return size + 3 + (10 if seconds < 0 else varint_bytes(seconds)) + (5 if nanoseconds else 0)
 
 
 def decode_unixfs(raw: bytes) -> UnixFSData:

@@ -11,7 +11,7 @@ import asyncio
 import os
 import secrets
 import shutil
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from functools import partial
@@ -27,8 +27,8 @@ from dds.client.write.put_source import file_cache
 from dds.client.write.resume_key import private_key
 from dds.client.write.slow_paths import warn_if_chunking_is_slow
 from dds.client.write.stoppable_input import StoppableInput
-from dds.content.block import Block
-from dds.content.builder import PostOrder, Sink, build_directory
+from dds.content.block import Block, Leaves
+from dds.content.builder import LeavesSink, PostOrder, Sink, build_directory
 from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN
 from dds.content.private import ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
 from dds.erasure.geometry import class_geometry
@@ -103,7 +103,7 @@ class PrivateSource:
         try:
             fingerprint = self._keys.salt_for(secrets.token_bytes(32))
             if isinstance(self._source, Path):
-                self.plain = await asyncio.to_thread(self._build, self._count, "reading")
+                self.plain = await asyncio.to_thread(self._build, self._count, self._count_leaves, "reading")
                 fingerprint = self._fingerprint(self.plain)
             if self._job_keys is not None:
                 self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt, self._content_with)
@@ -163,14 +163,21 @@ class PrivateSource:
         keys = self._job_keys if self._has_key else None
         changed = SourceChangedError(f"{self._source} changed while it was read", path=str(self._source))
 
-        def add(block: Block, position: int) -> None:
-            if self._allowed is not None and block.cid not in self._allowed:  # the root comes too late: this is sent by then
+        def admit(blocks: Iterable[CID]) -> None:
+            if self._allowed is not None and self._allowed.lacking(blocks):  # the root comes too late: this is sent by then
                 if not (keys and keys.admits_change()):
                     raise changed
                 self._allowed = None
+
+        def add(block: Block, position: int) -> None:
+            admit((block.cid,))
             encrypting.add(block, position)
 
-        plain = self._build(add, phase)
+        def add_leaves(leaves: Leaves, position: int) -> None:
+            admit(leaves.cids)
+            encrypting.add_leaves(leaves, position)
+
+        plain = self._build(add, add_leaves, phase)
         has_changed = isinstance(self._source, Path) and plain.root != self.plain.root
         if has_changed and not (keys and keys.covers(self._fingerprint(plain))):
             raise changed
@@ -184,17 +191,29 @@ class PrivateSource:
         if self._allowed is not None and block.cid not in self._allowed:
             self._allowed.add(block.cid)
 
-    def _build(self, sink: Sink, phase: str) -> BuiltTree:
+    def _count_leaves(self, leaves: Leaves, _position: int) -> None:
+        self._blocks += len(leaves.cids)
+        if self._allowed is not None:
+            self._allowed.update(leaves.cids)
+
+    def _build(self, sink: Sink, leaves_sink: LeavesSink, phase: str) -> BuiltTree:
         """Build the plaintext DAG. `phase` is empty if the put reports the progress itself."""
 
-        def take(block: Block, position: int) -> None:
+        def reach(position: int) -> None:
             if self._is_stopped:
                 raise UnavailableError("the put was stopped")
-            sink(block, position)
             if phase:
-                self._progress(Progress(phase, position + block.size_bytes))
+                self._progress(Progress(phase, position))
+
+        def take(block: Block, position: int) -> None:
+            reach(position + block.size_bytes)
+            sink(block, position)
+
+        def take_leaves(leaves: Leaves, position: int) -> None:
+            reach(position + sum(leaves.sizes))
+            leaves_sink(leaves, position)
 
         if isinstance(self._source, Path):
             with self._cache() as cache:
-                return build_dag(self._source, self._how, take, cache)
+                return build_dag(self._source, self._how, take, cache, take_leaves)
         return build_stream(StoppableInput(self._source, lambda: self._is_stopped), self._how, take)

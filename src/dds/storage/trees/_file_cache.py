@@ -14,7 +14,7 @@ import struct
 import time
 from array import array
 from collections import defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, Self, TypeVar
@@ -49,6 +49,8 @@ TOUCH_DAYS: Final = 30  # a row's use is recorded this seldom
 PENDING_BYTES_MAX: Final = MIB // 4  # of chunk lists, for one transaction
 DIRECTORY_ROWS_MAX: Final = 20_000  # in memory at once; further files are looked up one by one
 
+_RUNS: Final = tagged_hash(b"dds/file-cache-runs/v1")[:HALF_KEY_BYTES]  # starts the key of a run (file_runs.py)
+_LAST: Final = b"\xff" * HALF_KEY_BYTES
 _SEPARATOR: Final = os.sep.encode()
 _LAYOUT: Final = Layout(
     "the file cache",
@@ -87,19 +89,20 @@ class Unread:
     """What a put took from the cache on trust, over all its readings of the source."""
 
     def __init__(self) -> None:
-        # Hashes of keys, by a key's last byte: a set of all would take 100 bytes a file. A collision only miscounts.
+        # Hashes of paths, by their last byte: a set of all would take 100 bytes a file. A collision only miscounts.
         self._trusted: dict[int, array[int]] = defaultdict(lambda: array("q"))
         self._read: dict[int, array[int]] = defaultdict(lambda: array("q"))
         self._left_bytes: dict[bytes, int] = {}  # of files that were read in part
 
-    def trust(self, key: bytes) -> None:
-        self._trusted[key[-1]].append(hash(key))
+    def trust(self, paths: Iterable[bytes]) -> None:
+        for each in map(hash, paths):
+            self._trusted[each & 0xFF].append(each)
 
-    def read(self, key: bytes, size_bytes: int, file_bytes: int) -> None:
-        if (left_bytes := self._left_bytes.pop(key, file_bytes) - size_bytes) > 0:
-            self._left_bytes[key] = left_bytes
+    def read(self, path: bytes, size_bytes: int, file_bytes: int) -> None:
+        if (left_bytes := self._left_bytes.pop(path, file_bytes) - size_bytes) > 0:
+            self._left_bytes[path] = left_bytes
         else:
-            self._read[key[-1]].append(hash(key))
+            self._read[hash(path) & 0xFF].append(hash(path))
 
     @property
     def files(self) -> int:
@@ -111,7 +114,7 @@ class FileCache:
 
     def __init__(self, path: Path | None, *, reread: bool = False, unread: Unread | None = None) -> None:
         self._path, self._reread = path, reread
-        self._unread = unread or Unread()
+        self.unread = unread or Unread()
         self._is_sound: dict[int, bool] = {}  # by device: a tree may span several file systems
         self._db: Database | None = None
         self._day = time.time_ns() // (86_400 * SECOND_NS)
@@ -132,26 +135,30 @@ class FileCache:
 
     def knows(self, directory: bytes) -> bool:
         """Whether any file in this directory, a path with a final slash, may be unchanged."""
-        return self._path is not None and bool(self._directory(directory.replace(_SEPARATOR, b"/"))[1])
+        return bool(self._rows(_prefix(directory.replace(_SEPARATOR, b"/")), 1))
+
+    def chunks_of(self, path: bytes, chunker: str, state: FileState) -> bytes:
+        """Those of the file at this absolute path if it is unchanged, or nothing."""
+        key, row = self._file_row(path, chunker, state)
+        return b"" if row is None else self._checked(key, state.encode(), row)
 
     def replay(self, path: bytes, chunker: str, state: FileState, out: Output, on_found: Callable[[], None]) -> Built | None:
         """Build the file at this absolute path if it is unchanged. `on_found` is called before its first block is emitted."""
-        key, row = self._file_row(path, chunker, state)
-        if row is None or not (chunks := self._checked(key, state.encode(), row)):
+        if not (chunks := self.chunks_of(path, chunker, state)):
             return None
         on_found()
-        self._unread.trust(key)
+        self.unread.trust((path,))
         if len(chunks) == CHUNK.size and isinstance(out, PostOrder):  # most files: the leaf is the root
             cid, size_bytes = CHUNK.unpack(chunks)
             tsize = leaf_bytes(size_bytes, state.metadata)
-            out.take(UnreadBlock(cid, tsize, partial(self._load, key, path, size_bytes, 0, size_bytes, cid, state.metadata)))
+            out.take(UnreadBlock(cid, tsize, partial(self.load, path, chunker, size_bytes, 0, size_bytes, cid, state.metadata)))
             return Built(cid, tsize, size_bytes)
         builder = FileBuilder(out, state.metadata)
         metadata = leaf_metadata(state.metadata, len(chunks) // CHUNK.size)
         is_large = state.size_bytes >= LARGE_FILE_BYTES_MIN
         offset = 0
         for cid, size_bytes in CHUNK.iter_unpack(chunks):
-            load = partial(self._load, key, path, state.size_bytes, offset, size_bytes, cid, metadata)
+            load = partial(self.load, path, chunker, state.size_bytes, offset, size_bytes, cid, metadata)
             builder.take(UnreadBlock(cid, leaf_bytes(size_bytes, metadata), load, may_reread=is_large), size_bytes)
             offset += size_bytes
         return builder.finish()
@@ -159,23 +166,24 @@ class FileCache:
     def learn(self, path: bytes, chunker: str, state: FileState, chunks: bytes, began_ns: int) -> None:
         """Record a reading that began at that time. `chunks` is empty if they cannot be trusted."""
         if key := self._file_row(path, chunker, state)[0]:
-            self._unread.read(key, state.size_bytes, state.size_bytes)
+            self.unread.read(path, state.size_bytes, state.size_bytes)
             if chunks and not state.is_generated and is_settled(state.times_ns, began_ns):
                 self.note(key, state.encode(), chunks)
 
     def _file_row(self, path: bytes, chunker: str, state: FileState) -> tuple[bytes, Row | None]:
         """The key is empty if the cache does not apply. No lookup is made then: earlier releases recorded such files."""
-        if self._path is None or len(path) > PATH_BYTES_MAX or not self._shows_changes(path, state.device):
+        if not self.applies(path, state.device):
             return b"", None
         directory, _, name = path.replace(_SEPARATOR, b"/").rpartition(b"/")
         prefix, rows = self._directory(directory + b"/")
-        leaves = b"/" if state.metadata is None else b" dag-pb/"
-        key = prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode() + leaves + name)[:HALF_KEY_BYTES]
+        key = _key(prefix, name, chunker, state.metadata)
         if len(rows) == DIRECTORY_ROWS_MAX and key not in rows:
             rows = self._rows(key)
         return key, rows.get(key)
 
-    def _shows_changes(self, path: bytes, device: int) -> bool:
+    def applies(self, path: bytes, device: int) -> bool:
+        if self._path is None or len(path) > PATH_BYTES_MAX:
+            return False
         if device not in self._is_sound:
             try:
                 self._is_sound[device] = file_system(Path(os.fsdecode(path))).shows_changes
@@ -193,17 +201,25 @@ class FileCache:
         if self._pending_bytes >= PENDING_BYTES_MAX:
             self._flush()
 
+    def find_run(self, label: bytes, state: bytes) -> bytes:
+        """Like `find`. An old row is made again from those of its files, or these would expire."""
+        row = self._rows(key := _run_key(label)).get(key)
+        return self._checked(key, state, row) if row is not None and row[2] else b""
+
+    def note_run(self, label: bytes, state: bytes, blocks: bytes) -> None:
+        self.note(_run_key(label), state, blocks)
+
     def _directory(self, path: bytes) -> tuple[bytes, dict[bytes, Row]]:
         """The common start of its files' keys, and their rows."""
         if path not in self._directories:
-            prefix = tagged_hash(b"dds/file-cache-directory/v1", path)[:HALF_KEY_BYTES]
+            prefix = _prefix(path)
             self._directories = {each: known for each, known in self._directories.items() if path.startswith(each)}
             self._directories[path] = prefix, self._rows(prefix)
         return self._directories[path]
 
-    def _rows(self, prefix: bytes) -> dict[bytes, Row]:
+    def _rows(self, prefix: bytes, limit: int = 0) -> dict[bytes, Row]:
         query = "SELECT key, CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key BETWEEN ? AND ? LIMIT ?"
-        values = self._day - TOUCH_DAYS, prefix, prefix + b"\xff" * HALF_KEY_BYTES, DIRECTORY_ROWS_MAX
+        values = self._day - TOUCH_DAYS, prefix, prefix + _LAST, limit or DIRECTORY_ROWS_MAX
         found = None if self._reread else self._use(lambda db: db.run("reading", lambda: db.execute(query, values).fetchall()))
         return {row[0]: row[1:] for row in found or ()}
 
@@ -216,16 +232,20 @@ class FileCache:
             self.note(key, state, chunks)
         return chunks
 
-    def _load(
-        self, key: bytes, path: bytes, file_bytes: int, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None
+    def load(
+        self, path: bytes, chunker: str, file_bytes: int, offset: int, size_bytes: int, cid: CID, metadata: Metadata | None
     ) -> bytes:
-        """May be called in any thread, also after the reading has ended."""
-        self._unread.read(key, size_bytes, file_bytes)
+        """Read a block that was taken on trust. May be called in any thread, also after the reading has ended."""
+        self.unread.read(path, size_bytes, file_bytes)
         try:
             return reread_chunk(path, path.decode("utf-8", "backslashreplace"), offset, size_bytes, cid, metadata)
         except SourceChangedError:
-            self._pending.pop(key, None)
-            with FileCache(self._path) as again:  # or a change that kept the times would fail every put
+            directory, _, name = path.replace(_SEPARATOR, b"/").rpartition(b"/")
+            key = _key(_prefix(directory + b"/"), name, chunker, metadata)
+            for each in list(self._pending):
+                if each == key or each.startswith(_RUNS):
+                    self._pending.pop(each, None)
+            with FileCache(self._path, reread=True) as again:  # or a change that kept the times would fail every put
                 again.note(key, b"", b"")
             raise
 
@@ -234,6 +254,8 @@ class FileCache:
 
         def write(db: Database) -> None:
             db.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?)", rows)
+            if self._reread:  # a file may now have other chunks for the same state, and its run would hide them
+                db.execute("DELETE FROM files WHERE key BETWEEN ? AND ?", (_RUNS, _RUNS + _LAST))
             db.execute("DELETE FROM files WHERE day < ?", (self._day - UNUSED_DAYS_MAX,))
 
         if rows:
@@ -249,6 +271,19 @@ class FileCache:
             log.info("the file cache is not used: %s", error)
             self._path = None
             return None
+
+
+def _prefix(directory: bytes) -> bytes:
+    return tagged_hash(b"dds/file-cache-directory/v1", directory)[:HALF_KEY_BYTES]
+
+
+def _key(prefix: bytes, name: bytes, chunker: str, metadata: Metadata | None) -> bytes:
+    leaves = b"/" if metadata is None else b" dag-pb/"
+    return prefix + tagged_hash(b"dds/file-cache-name/v1", chunker.encode() + leaves + name)[:HALF_KEY_BYTES]
+
+
+def _run_key(label: bytes) -> bytes:
+    return _RUNS + tagged_hash(b"dds/file-cache-run/v1", label)[:HALF_KEY_BYTES]
 
 
 def _digest(key: bytes, state: bytes, chunks: bytes) -> bytes:

@@ -111,9 +111,13 @@ class FileReader:
         return is_all and (after.size_bytes, after.times_ns) == (said, before.times_ns)
 
     def _state(self, fd: int, status: os.stat_result) -> FileState:
-        times_ns = status.st_mtime_ns, platforms.changed_ns(fd, status)
-        is_generated = getattr(status, "st_blocks", None) == 0
-        return FileState(status.st_dev, status.st_ino, status.st_size, times_ns, is_generated, self.metadata_of(status))
+        return state_of(fd, status, self.metadata_of(status))
+
+
+def state_of(fd: int, status: os.stat_result, metadata: Metadata | None) -> FileState:
+    times_ns = status.st_mtime_ns, platforms.changed_ns(fd, status)
+    is_generated = getattr(status, "st_blocks", None) == 0
+    return FileState(status.st_dev, status.st_ino, status.st_size, times_ns, is_generated, metadata)
 
 
 def _emit(chunks: list[bytes], metadata: Metadata | None, out: PostOrder, seen: bytearray) -> Built:

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from dds.content.builder import (
     FileBuilder,
+    LeavesSink,
     PostOrder,
     Sink,
     SizeOnly,
@@ -36,18 +37,20 @@ if TYPE_CHECKING:
     from dds.storage.trees._pattern_check import PatternUse
 
 
-def build_dag(path: Path, options: SourceOptions, sink: Sink, cache: FileCache | None = None) -> BuiltTree:
+def build_dag(
+    path: Path, options: SourceOptions, sink: Sink, cache: FileCache | None = None, leaves_sink: LeavesSink | None = None
+) -> BuiltTree:
     """Build the DAG of a file or directory and hand every block with its position to `sink`, in post-order.
 
     Blocks until done; run it in a thread of its own and let `sink` block on a bounded queue to hold it back, or raise to stop
     it. Memory: a few chunks, a file's open nodes, and the names of the directories on the current path. Unchanged files in
-    `cache` are read only when the `data` of their blocks is used.
+    `cache` are read only when the `data` of their blocks is used. `leaves_sink` gets runs of them in place of `sink`.
 
     Raises:
         InputError: missing, unreadable, or a kind of file that content cannot hold; the message names the path.
         SourceChangedError: something changed while it was read.
     """
-    return Walk(path, options, PostOrder(sink), cache=cache).run()
+    return Walk(path, options, PostOrder(sink, leaves_sink), cache=cache).run()
 
 
 class Readable(Protocol):

@@ -15,16 +15,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds import platforms
-from dds.content.block import Built, Output
+from dds.content.block import Built, Leaves, Output
 from dds.content.builder import (
     DirectoryBuilder,
+    PostOrder,
     SizeOnly,
     build_symlink,
     measure_directory,
+    measure_fixed_file,
     needs_shards,
     needs_shards_by_names,
 )
-from dds.content.chunking import make_chunker
+from dds.content.chunking import FIXED, make_chunker
 from dds.content.expand import DIRECTORY_DEPTH_MAX
 from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME
 from dds.content.unixfs import NO_METADATA, Metadata
@@ -34,6 +36,7 @@ from dds.storage.trees._file_cache import PATH_BYTES_MAX, FileCache
 from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
 from dds.storage.trees.file_reader import FileReader
+from dds.storage.trees.file_runs import RUN_FILES_MIN, Run, singles, unchanged_leaves
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN
 from dds.storage.trees.named_path import kind_text, status_of
@@ -76,6 +79,18 @@ class _Frame:
         if self.builder is not None and self.last is not None:
             self.builder.add(*self.last)
             self.last = None
+
+    def add_leaves(self, out: PostOrder, names: list[bytes], leaves: Leaves) -> None:
+        """Emit and add files of one block each."""
+        assert self.builder is not None
+        if self.builder.is_sharded:
+            for at, name in enumerate(names):
+                self.add_last()
+                self.last = name, Built(out.take(leaves.block(at)), leaves.sizes[at], 0)
+        else:
+            self.add_last()
+            out.take_leaves(leaves)
+            self.builder.add_leaves(names, leaves)
 
 
 class Walk:
@@ -208,7 +223,7 @@ class Walk:
         return built
 
     def _read(self, directory_fd: int | None, name: bytes, path: bytes) -> tuple[Built, os.stat_result]:
-        is_special = name in (RULES_NAME, HEADERS_FILE) or _KEY_SUFFIX in name.lower()
+        is_special = _is_special(name)
         may_skip = self._measuring or not self._frames or self._frames[-1].is_cached
         status = _readable_status(directory_fd, name) if may_skip and not is_special else None
         if status is not None and (built := self._reader.without_reading(path, status, self._exists)):
@@ -233,6 +248,31 @@ class Walk:
                 raise self._changed(name)
             self._caveats.changed.append(self._inside(name))
         return built, status
+
+    def _file_status(self, name: bytes) -> os.stat_result | None:
+        is_file = self._frames[-1].entries[name] == stat.S_IFREG
+        return _readable_status(self._cwd, name) if is_file and not _is_special(name) else None
+
+    def _take_run(self, run: Run) -> bool:
+        """Add these files to the innermost directory, unless one of them must be read."""
+        frame, out, options = self._frames[-1], self._out, self._options
+        sizes = [each.st_size for each in run.statuses]
+        if frame.builder is None:
+            for name, size_bytes, status in zip(run.names, sizes, run.statuses, strict=True):
+                frame.built[name] = measure_fixed_file(out, size_bytes, options.metadata_of(status))
+        elif (leaves := unchanged_leaves(self._reader.cache, frame.path, run, options)) is None:
+            return False
+        else:
+            assert isinstance(out, PostOrder)
+            frame.add_leaves(out, run.names, leaves)
+        self._files += len(sizes)
+        self._content_bytes += sum(sizes)
+        if not options.preserve_mode:
+            self._executables += sum(bool(each.st_mode & _ANY_MAY_RUN) for each in run.statuses)
+        if self._on_file is not None:
+            for name, size_bytes in zip(run.names, sizes, strict=True):
+                self._on_file(name, size_bytes)
+        return True
 
     def _inspect(self, fd: int, name: bytes, size_bytes: int) -> None:
         if is_key(os.path.basename(os.fsdecode(name)), size_bytes, fd):
@@ -270,6 +310,8 @@ class Walk:
                 self._out, entries, sharded=self._is_sharded(frame), metadata=self._metadata(before)
             )
             frame.todo = iter(list(frame.builder.order))
+        if len(entries) >= RUN_FILES_MIN and (self._options.chunker == FIXED if self._measuring else frame.is_cached):
+            frame.todo = singles(frame.todo, self._options.chunker, self._file_status, self._take_run)
 
     def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
         entries: dict[bytes, int] = {}
@@ -430,6 +472,11 @@ def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:
 def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
     """Used for entries that may be excluded, so a dangling link is not an error yet."""
     return entry.is_dir(follow_symlinks=follow)
+
+
+def _is_special(name: bytes) -> bool:
+    """Whether such a file is inspected in every walk."""
+    return name in (RULES_NAME, HEADERS_FILE) or _KEY_SUFFIX in name.lower()
 
 
 def _readable_status(directory_fd: int | None, name: bytes) -> os.stat_result | None:

@@ -1,0 +1,97 @@
+"""Handles consecutive small files of a directory together, so that an unchanged one costs little more than its `lstat`.
+
+The file cache has one row for such a run. That row is made only from valid rows of its files, so their rules hold for it.
+Source: docs/spec/deduplication.md, "Unchanged files".
+"""
+
+from __future__ import annotations
+
+import marshal
+import os
+import zlib
+from collections.abc import Callable, Iterable, Iterator
+from typing import Final, NamedTuple
+
+from dds import platforms
+from dds.content.block import Leaves
+from dds.content.chunking import FASTCDC_BYTES_MIN, FIXED
+from dds.content.leaves import leaf_bytes
+from dds.primitives.units import CHUNK_BYTES
+from dds.storage.trees._file_cache import CHUNK, FileCache
+from dds.storage.trees.file_reader import NOT_OPEN, state_of
+from dds.storage.trees.source_types import SourceOptions
+
+RUN_FILES_MIN: Final = 3  # fewer are faster one by one
+RUN_FILES_USUAL: Final = 256  # names decide where a run ends, so a new file changes only its own run
+RUN_FILES_MAX: Final = 1024
+_MARSHAL_VERSION: Final = 2  # later ones encode equal values differently, by their reference counts
+
+
+class Run(NamedTuple):
+    """Regular files of one chunk each."""
+
+    names: list[bytes]
+    statuses: list[os.stat_result]
+
+
+def singles(
+    names: Iterable[bytes], chunker: str, status_of: Callable[[bytes], os.stat_result | None], take: Callable[[Run], bool]
+) -> Iterator[bytes]:
+    """Offer the runs among `names` to `take`, and yield all other names, in order. `status_of` is None except for a file."""
+    bytes_max = CHUNK_BYTES if chunker == FIXED else FASTCDC_BYTES_MIN
+    run = Run([], [])
+
+    def refused() -> list[bytes]:
+        return [] if len(run.names) >= RUN_FILES_MIN and take(run) else run.names
+
+    for name in names:
+        status = status_of(name)
+        if status is not None and 0 < status.st_size <= bytes_max:
+            run.names.append(name)
+            run.statuses.append(status)
+            if zlib.crc32(name) % RUN_FILES_USUAL and len(run.names) < RUN_FILES_MAX:
+                continue
+            yield from refused()
+        else:
+            yield from refused()
+            yield name
+        run = Run([], [])
+    yield from refused()
+
+
+def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> Leaves | None:
+    """The run's blocks, if all of its files are unchanged. `directory` is absolute, with a final slash."""
+    names, statuses = run
+    chunker, metadata_of = options.chunker, options.metadata_of
+    on_devices = dict(zip([each.st_dev for each in statuses], names, strict=True))
+    if not all(cache.applies(directory + name, device) for device, name in on_devices.items()):
+        return None
+    label = b"%s %d %d %s" % (chunker.encode(), options.preserve_mode, options.preserve_mtime, directory + names[0])
+    changed_ns = platforms.changed_ns
+    states = [(each.st_size, each.st_ino, each.st_mtime_ns, changed_ns(NOT_OPEN, each), each.st_mode) for each in statuses]
+    state = marshal.dumps((names, states), _MARSHAL_VERSION)
+    if not (row := cache.find_run(label, state)):
+        if not (row := _joined_rows(cache, directory, run, options)):
+            return None
+        cache.note_run(label, state, row)
+    cids, sizes = zip(*CHUNK.iter_unpack(row), strict=True)
+    cache.unread.trust(map(directory.__add__, names))
+
+    def load(at: int) -> bytes:
+        size_bytes = statuses[at].st_size
+        return cache.load(directory + names[at], chunker, size_bytes, 0, size_bytes, cids[at], metadata_of(statuses[at]))
+
+    return Leaves(cids, sizes, load)
+
+
+def _joined_rows(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> bytes:
+    """The CID and size of each file's block; nothing if a file is not known as it is now."""
+    row = bytearray()
+    for name, status in zip(*run, strict=True):
+        metadata = options.metadata_of(status)
+        chunks = cache.chunks_of(directory + name, options.chunker, state_of(NOT_OPEN, status, metadata))
+        if len(chunks) != CHUNK.size:
+            return b""
+        cid, size_bytes = CHUNK.unpack(chunks)
+        row += CHUNK.pack(cid, leaf_bytes(size_bytes, metadata))
+    return bytes(row)
