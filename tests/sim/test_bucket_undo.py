@@ -1,6 +1,7 @@
 """A bucket that a script has ruined comes back on day 13, on a machine that has only the key backup."""
 
 import asyncio
+import re
 
 import pytest
 
@@ -11,6 +12,7 @@ from dds.ledger import machine
 from dds.ledger.machine import EPOCH_STEPS
 from dds.ledger.records import RENT
 from dds.runtime.dates import iso_text
+from dds.s3.core.dates import iso_date
 from dds.storage.fragments.fragment_store import FragmentStore
 from tests.integration.client.test_bucket_restore import overwrite_log
 from tests.sim.test_carrying_over import say
@@ -173,3 +175,32 @@ async def the_rent_clock_stands(world):
 
 def test_a_history_does_not_age_while_the_rent_clock_stands(tmp_path):
     play(the_rent_clock_stands, tmp_path)
+
+
+async def printed_times_are_pasted(world):
+    it = await village(world, 4, with_content=False)
+    server = await it.buckets.start(it.home)
+    store = server.hosted.store
+    call = server.program.call
+    await call(store.create_bucket("media"))
+    listed = []
+    for data in b"first", b"second", b"third":
+        await asyncio.sleep(2.3 - world.now_ms() % 1000 / 1000)
+        await call(write(store, {"key": data, "brief": data}))
+        await call(store.delete("media", ["brief"]))
+        listed.append(iso_date(store.head("media", "key").modified_ms))
+    await it.buckets.stop()
+    await asyncio.sleep(2)
+    overwritten = re.search(r"overwritten +(\S+)", await say(it, "list --removed --bucket media"))[1]
+    await it.dds(it.home, *RESTORE, "--at", overwritten)
+    assert (await served(it))["key"] == b"second"
+    said = await say(it, *RESTORE, "--at", listed[2])
+    assert await served(it) == {"key": b"third", "brief": b"third"}
+    await it.dds(it.home, *RESTORE, "--at", re.search(r"to undo that too, use --at (\S+)", said)[1])
+    assert (await served(it))["key"] == b"second"
+    await it.dds(it.home, *RESTORE, "--at", listed[0])
+    assert await served(it) == {"key": b"first", "brief": b"first"}
+
+
+def test_the_times_of_s3_and_of_the_list_of_removals_select_their_versions(tmp_path):
+    play(printed_times_are_pasted, tmp_path)

@@ -1,6 +1,7 @@
 """`dds restore` and `dds list --removed`, on the real programs in virtual time."""
 
 import asyncio
+import re
 import shlex
 from random import Random
 from unittest.mock import patch
@@ -16,7 +17,7 @@ from dds.node.keep.service import NodeService
 from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
-from dds.runtime.dates import iso_text
+from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.tombstones import Tombstones
 from dds.wire.catalog import SALT_BYTES, Root, seal
 from tests.sim.test_carrying_over import begin, say
@@ -155,6 +156,28 @@ async def a_build_overwrites_a_site(world):
 
 def test_a_site_goes_back_beyond_its_history(tmp_path):
     play(a_build_overwrites_a_site, tmp_path)
+
+
+async def printed_times_are_pasted(world):
+    it, me = await begin(world)
+    for seed, wait_s in ((1, 120), (2, 120), (3, 1), (4, 120)):
+        await asyncio.sleep(65 - world.now_ms() % 60_000 / 1000 if seed != 4 else 1)
+        site = await publish(it, seed)
+        await asyncio.sleep(wait_s)
+    times = dict(re.findall(r"(?m)^ +(\d)  (.*?)  ", await say(it, "site history blog")))
+    assert [times[each].count(":") for each in "1234"] == [1, 1, 2, 2]
+    assert "shows its version of" in await say(it, "restore blog --yes --at", times["4"])
+    for seed in (2, 3, 1, 4):
+        assert times[str(seed)] in await say(it, "restore blog --yes --at", times[str(seed)])
+        assert await page_of(it, site) == data(seed)
+    await me.put("photo", data(5))
+    await me.rm("photo")
+    (row,) = await removed(it)
+    assert (await it.dds(it.home, "restore", "photo", "--at", date_text(row["removed_ms"]), "--yes"))["restored"]
+
+
+def test_a_printed_time_selects_its_version_and_undoes_its_removal(tmp_path):
+    play(printed_times_are_pasted, tmp_path)
 
 
 async def the_catalog_is_wiped(world):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 import unicodedata
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
 from typing import Final
 
@@ -27,6 +27,7 @@ _DAYS_BACK: Final = {"": 0, "today": 0, "yesterday": 1}
 _UNIX: Final = re.compile(r"(?:@(\d{1,11})|(\d{10}))(?:[.,](\d{1,9}))?|@?(\d{13})(?:\d{3}){0,2}")
 _ISO_DAY: Final = r"\d{4}-\d\d-\d\d|\d{8}|\d{4}-w\d\d-\d"
 _ISO: Final = re.compile(rf"^({_ISO_DAY})[t_ -](\d\d)(?:(:?)(\d\d)(?:\3(\d\d))?|(?=$|z$|[+-]\d\d:\d\d$))(?![\d:])")
+_PLAIN_UTC: Final = re.compile(r"[\d-]{10}T[\d:]{8}Z")
 _CLOCK: Final = re.compile(
     r"(?<![^ ,])(?:at )?(?P<hour>\d\d?)"
     r"(?:(?P<mark>[:.h])(?P<minute>\d\d)(?:(?P=mark)(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,9}))?)?|(?= ?[ap]\.?m\b))"
@@ -48,6 +49,7 @@ class Span:
 
     first_ms: int
     last_ms: int
+    is_plain_utc: bool = field(default=False, compare=False)  # written as 2027-01-16T13:05:00Z
 
 
 class _Unclear(Exception):
@@ -71,10 +73,10 @@ def parse_span(when: When, now_ms: int, zone: tzinfo | None = None) -> Span:
     """
     if not isinstance(when, When):
         raise InputError("a time must be a string, a datetime or a number of milliseconds", hint=_HINT)
-    text = when.isoformat(timespec="microseconds") if isinstance(when, datetime) else str(when)
+    text = when.isoformat() if isinstance(when, datetime) else str(when)
     shown = repr(text[:MOMENT_CHARS_MAX])
     if isinstance(when, datetime) and when.tzinfo is None and when.fold:
-        text = when.replace(tzinfo=zone).astimezone(UTC).isoformat(timespec="microseconds")
+        text = when.replace(tzinfo=zone).astimezone(UTC).isoformat()
     try:
         first_ms, unit_ms = _Reader(text, now_ms, zone).read()
     except _Unclear as unclear:
@@ -84,7 +86,7 @@ def parse_span(when: When, now_ms: int, zone: tzinfo | None = None) -> Span:
         raise InputError(f"not a time: {shown}", hint=_advice(text, now_ms, zone)) from None
     if first_ms > now_ms:
         raise InputError(f"{shown} lies in the future", hint=f"a time without a zone is this machine's; {_HINT}")
-    return Span(max(0, first_ms), max(0, first_ms + unit_ms - 1))
+    return Span(max(0, first_ms), max(0, first_ms + unit_ms - 1), bool(_PLAIN_UTC.fullmatch(text.strip())))
 
 
 def _advice(text: str, now_ms: int, zone: tzinfo | None) -> str:

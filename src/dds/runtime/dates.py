@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable
 from datetime import UTC, datetime, tzinfo
-from typing import Final
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from dds.primitives.moments import Span
 
 LAST_MS: Final = 253_402_300_799_000 - 86_400_000  # the end of the year 9999 in any zone; later times are clamped to it
 LAST_YEAR_TOLD: Final = 2200  # for estimates
@@ -15,7 +18,7 @@ DAYS_TOLD_MS: Final = 90 * 86_400_000
 
 def date_text(time_ms: int, zone: tzinfo | None = None) -> str:
     """Format as `2027-01-16 14:05 CET`. `zone` defaults to this machine's."""
-    return _moment(time_ms).astimezone(zone).strftime("%Y-%m-%d %H:%M %Z")
+    return _text(time_ms, 60_000, zone)
 
 
 def date_texts(times_ms: Iterable[int], zone: tzinfo | None = None) -> dict[int, str]:
@@ -27,11 +30,15 @@ def date_texts(times_ms: Iterable[int], zone: tzinfo | None = None) -> dict[int,
     minutes = Counter(each // 60_000 for each in distinct)
     seconds = Counter(each // 1000 for each in distinct)
 
-    def text(time_ms: int) -> str:
-        finer = ":%S" * (minutes[time_ms // 60_000] > 1) + f".{time_ms % 1000:03}" * (seconds[time_ms // 1000] > 1)
-        return _moment(time_ms).astimezone(zone).strftime(f"%Y-%m-%d %H:%M{finer} %Z")
+    def unit_ms(time_ms: int) -> int:
+        return 1 if seconds[time_ms // 1000] > 1 else 1000 if minutes[time_ms // 60_000] > 1 else 60_000
 
-    return {each: text(each) for each in distinct}
+    return {each: _text(each, unit_ms(each), zone) for each in distinct}
+
+
+def span_text(span: Span, zone: tzinfo | None = None) -> str:
+    """Repeat a time that the user gave, as precisely as it was given."""
+    return _text(span.first_ms, span.last_ms - span.first_ms + 1, zone)
 
 
 def about_date(time_ms: int, now_ms: int, zone: tzinfo | None = None) -> str:
@@ -53,6 +60,11 @@ def exact_text(time_ms: int) -> str:
     """`2027-01-16T13:05:00.123Z`, for a command in a hint: it means this millisecond alone, and needs no quotes."""
     zone = "Z" if time_ms % 1000 else "+00:00"  # ".000Z" is how S3 writes a whole second
     return f"{iso_text(time_ms).removesuffix('Z')}.{time_ms % 1000:03}{zone}"
+
+
+def _text(time_ms: int, unit_ms: int, zone: tzinfo | None) -> str:
+    finer = ":%S" * (unit_ms < 60_000) + f".{time_ms % 1000:03}" * (unit_ms < 1000)
+    return _moment(time_ms).astimezone(zone).strftime(f"%Y-%m-%d %H:%M{finer} %Z")
 
 
 def _moment(time_ms: int) -> datetime:

@@ -24,13 +24,14 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
 from dds.primitives.errors import InputError, LimitError
+from dds.primitives.moments import Span
 from dds.primitives.text import counted
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import NoSuchBucket
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.restoring import Plan, Planner, Selection, is_shared
 from dds.protocol.buckets.view import View
-from dds.runtime.dates import date_text
+from dds.runtime.dates import date_text, exact_text
 from dds.storage.homes.server_lock import is_served
 from dds.wire.buckets import Pack
 
@@ -81,12 +82,12 @@ class BucketRestore:
         return [f"{each}: too few holders answer, or they have deleted the data" for each in names]
 
 
-def select(path: str, at_ms: int | None = None, *, public: bool = False) -> Selection:
+def select(path: str, at_ms: int | Span | None = None, *, public: bool = False) -> Selection:
     """`path`: BUCKET or BUCKET/PREFIX. Raises InputError."""
     bucket, _, prefix = path.removeprefix("s3://").partition("/")
     if not bucket or "\0" in path:
         raise InputError(f"not a bucket: {path[:100]!r}", hint="give BUCKET or BUCKET/PREFIX")
-    return Selection(bucket, prefix, at_ms, public)
+    return Selection(bucket, prefix, public=public).during(at_ms)
 
 
 async def removed_objects(client: ClientSession, selection: Selection) -> list[RemovedObject]:
@@ -184,6 +185,11 @@ class Restore:
         notes = [f"bucket {name} comes back private; --public restores its policy and ACL" for name in plan.made_private]
         for name, created_ms in plan.younger.items():
             notes.append(f"bucket {name} did not exist at that time: it was created on {date_text(created_ms)}")
+        if plan.overwritten_then and (first_ms := self._selection.first_ms):
+            notes.append(
+                f"that time includes the overwriting of {counted(plan.overwritten_then, 'key')}; "
+                f"to undo that too, use --at {exact_text(first_ms - 1)}"
+            )
         if count := sum(each.loses_grant for each in plan.versions):
             notes.append(f"the ACL of {counted(count, 'object')} becomes private; --public restores it")
         for name, bucket in (store.buckets() | plan.buckets).items():

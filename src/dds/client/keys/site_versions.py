@@ -20,7 +20,7 @@ from dds.primitives.errors import DDSError, FormatError, NotFoundError
 from dds.primitives.keys import SigningKey
 from dds.protocol.catalog import references_of
 from dds.protocol.inheriting import kept_history
-from dds.runtime.dates import date_text
+from dds.runtime.dates import date_texts
 from dds.wire.site_history import History, SitePoint, Version
 
 LATER_POINTS_MAX: Final = 1024  # of one site; the owner's come first
@@ -79,16 +79,15 @@ def _name_differences(succession: Succession, name: str, then: SitePoint, now: S
     title = f"the site {name}"
     if kept.versions:
         shown = next((each for each in kept.versions if each.number == kept.versions[0].restores), kept.versions[0])
-        text = f"shows version {shown.number} of {date_text(shown.published_ms)}"
+        times = date_texts(each.published_ms for each in kept.versions)
+        text = f"shows version {shown.number} of {times[shown.published_ms]}"
         if not then.history.versions:
             text = f"is new, so check that it is yours; it {text}"
         elif then.history.versions[0].content != shown.content:
             text += f", since nodes no longer have version {then.history.versions[0].number}"
         last = next((each for each in kept.versions for live in now.history.versions[:1] if each.content == live.content), None)
         if last is not None and last.content != shown.content:
-            text += (
-                f". If the version of {date_text(last.published_ms)} is yours, run: dds site rollback {name} --to {last.number}"
-            )
+            text += f". If the version of {times[last.published_ms]} is yours, run: dds site rollback {name} --to {last.number}"
         plan.differ(Aspect.CONTENT, title, text, cid_text(CID(shown.content)))
     if then.history.versions and now.history.keep != then.history.keep:
         plan.differ(Aspect.SETTING, title, f"had its number of versions changed to {now.history.keep}; it keeps {kept.keep}")

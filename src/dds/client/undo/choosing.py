@@ -18,7 +18,7 @@ from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.text import counted, valid_name
 from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
 from dds.protocol.restoring import last_removal, live_at, reference_of, site_of, with_dependencies
-from dds.runtime.dates import date_text
+from dds.runtime.dates import date_text, date_texts, exact_text
 from dds.storage.client_state._selection import Selection, select
 from dds.wire.catalog import Tombstone
 from dds.wire.site_history import Version
@@ -34,6 +34,7 @@ class SiteChange:
     published_ms: int
     number: int  # 0: the site's history no longer has it
     until_ms: int  # the site is prepaid that long
+    published: str = ""  # `published_ms` as the site's history shows it
 
 
 @dataclass(slots=True)
@@ -48,6 +49,7 @@ class Choice:
     sites: dict[str, SiteChange] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)  # what was asked for and cannot come back
+    last_ms: int | None = None  # the end of the minute or second that begins at `at_ms`
     _restorable: Names = field(init=False)
     _gone: Names = field(init=False)
 
@@ -150,20 +152,32 @@ class Choice:
             if wanted is not None and any(each.content == wanted.content for each in head.history.versions):
                 self._add_version(versions[wanted.content])  # its removal did not change what the site shows
                 return
-            wanted = wanted or live_at(head.history, others, self.at_ms or 0)
+            wanted = wanted or live_at(head.history, others, self.last_ms or self.at_ms or 0)
             if wanted is None:
                 self.notes.append(f"the site {site} stays as it is: no version of that time is known")
                 return
             if not self._add_version(versions.get(wanted.content)):
                 return
+            times = date_texts(each.published_ms for each in (*head.history.versions, wanted))
             if head.history.versions and head.history.versions[0].content == wanted.content:
+                if self.at_ms is not None and wanted.published_ms > self.at_ms:
+                    self.notes.append(
+                        f"the site {site} shows its version of {times[wanted.published_ms]} already; "
+                        f"for the one before it, use --at {exact_text(wanted.published_ms - 1)}"
+                    )
                 return
             until_ms = address.entry.promised_ms if address else await promised_until(self.client, head)
         except UnavailableError as error:
             self.problems.append(f"the site {site} cannot be examined: {error.message}")
             return
         self.sites[site] = SiteChange(
-            site, CID(wanted.content), wanted.size_bytes, wanted.published_ms, wanted.number, until_ms
+            site,
+            CID(wanted.content),
+            wanted.size_bytes,
+            wanted.published_ms,
+            wanted.number,
+            until_ms,
+            times[wanted.published_ms],
         )
 
     def _add_version(self, tombstone: Tombstone | None) -> bool:

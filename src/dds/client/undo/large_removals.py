@@ -15,7 +15,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol._references import Role
 from dds.protocol.restoring import reference_of, site_of
-from dds.runtime.dates import date_text, iso_text
+from dds.runtime.dates import date_text, exact_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.home import Home
@@ -43,7 +43,7 @@ def note_large_removals(home: Home, catalog: Catalog, now_ms: int) -> None:
         size = human_bytes(sum(each.entry.size_bytes for each in removed[first:end]))
         found = f"{counted(end - first, 'object')} ({size}) removed within a day, from {date_text(times_ms[first])} on"
         erased = " --erased" if all(each.is_erased for each in removed[first:end]) else ""
-        todo = f"see: dds list --removed; to undo it: dds restore --at {iso_text(times_ms[first])}{erased}"
+        todo = f"see: dds list --removed; to undo it: dds restore --at {exact_text(times_ms[first])}{erased}"
         leave_notice(home, CODE, found, todo, times_ms[first])
         first = end
 

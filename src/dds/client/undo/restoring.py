@@ -37,6 +37,7 @@ from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ids import SegmentID
+from dds.primitives.moments import Span
 from dds.primitives.money import short_tokens
 from dds.protocol._keeping import running
 from dds.protocol._references import Role, version_of
@@ -78,7 +79,7 @@ async def restore(
     client: ClientSession,
     names: Sequence[str] = (),
     *,
-    at_ms: int | None = None,
+    at_ms: int | Span | None = None,
     erased: bool = False,
     term: str = "",
     dry_run: bool = False,
@@ -86,7 +87,7 @@ async def restore(
 ) -> Restore:
     """Undo the last removal of each name, ContentID or pattern. With `at_ms`, undo all their removals since, or the whole
     home's, and publish the sites' versions of that time. Each object gets its former date back, or else `term`.
-    The whole home includes the identity's buckets.
+    The whole home includes the identity's buckets. Of a `Span`, removals count from its start, and versions until its end.
 
     Raises:
         InputError: a name is unknown or erased, the account has too little, or the plan was declined. Nothing has changed.
@@ -97,14 +98,15 @@ async def restore(
     if not all(isinstance(each, str) for each in names):
         raise InputError("each name must be a string", hint="pass several as separate arguments")
     client.catalog.check_writable()
-    choice = Choice(client, await find_removed(client, with_unfinished=True), at_ms, erased)
+    first_ms, last_ms = (at_ms.first_ms, at_ms.last_ms) if isinstance(at_ms, Span) else (at_ms, at_ms)
+    choice = Choice(client, await find_removed(client, with_unfinished=True), first_ms, erased, last_ms=last_ms)
     await choice.make(names)
     work = _Restoring(client, choice, term)
     async with AsyncExitStack() as stack:
         buckets = None
         if not names:
             with _reporting(choice.problems):
-                planned = await stack.enter_async_context(planning(client, Selection(at_ms=at_ms)))
+                planned = await stack.enter_async_context(planning(client, Selection().during(at_ms)))
                 planned.require_no_server()
                 buckets = planned
         plan = done = await work.plan()

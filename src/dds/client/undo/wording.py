@@ -10,7 +10,7 @@ from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol._references import Role
-from dds.runtime.dates import date_text, iso_text
+from dds.runtime.dates import date_text, exact_text
 
 if TYPE_CHECKING:
     from dds.client.buckets.restoring import BucketRestore
@@ -33,7 +33,7 @@ def effect_lines(plan: Restore) -> list[str]:
     if more := plan.objects[OBJECTS_SHOWN_MAX:]:
         lines.append(f"and {counted(len(more), 'more object')}, {human_bytes(sum(row.size_bytes for row in more))}")
     lines += bucket_lines(plan.buckets)
-    return lines + [f"the site {each.site} goes back to its version of {date_text(each.published_ms)}" for each in plan.sites]
+    return lines + [f"the site {each.site} goes back to its version of {each.published}" for each in plan.sites]
 
 
 def quote_line(plan: Restore) -> str:
@@ -47,7 +47,7 @@ def plan_lines(plan: Restore) -> list[str]:
 
 def result_lines(done: Restore) -> list[str]:
     lines = [f"restored {cid_text(row.content)}  {title(row)}" for row in done.objects]
-    lines += [f"the site {each.site} shows its version of {date_text(each.published_ms)} again" for each in done.sites]
+    lines += [f"the site {each.site} shows its version of {each.published} again" for each in done.sites]
     lines += bucket_lines(done.buckets)
     return [*lines, f"it cost {short_tokens(done.total) if done.total else 'nothing'}{_prepaid(done)}"] if lines else [NOTHING]
 
@@ -63,7 +63,7 @@ def bucket_lines(restore: BucketRestore, path: str = "") -> list[str]:
         replaced = f", in place of {counted(restore.replaced, 'later version')}" if restore.replaced else ""
         lines.append(f"that is {human_bytes(restore.size_bytes)}{replaced}")
     if restore.started_ms is not None and restore.replaced:
-        moment = f"{iso_text(restore.started_ms).removesuffix('Z')}.{restore.started_ms % 1000:03}Z"
+        moment = exact_text(restore.started_ms)
         for each in [path] if path else restore.buckets:
             lines.append(f"to get the later versions back: dds restore --bucket {shlex.quote(each)} --at {moment}")
     return lines

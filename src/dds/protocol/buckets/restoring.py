@@ -8,6 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
+from dds.primitives.moments import Span
 from dds.protocol.buckets.history import History, object_of
 from dds.wire import buckets as wire
 from dds.wire.buckets import Bucket, Object, Pack, Piece
@@ -23,6 +24,13 @@ class Selection:
     prefix: str = ""
     at_ms: int | None = None  # None: the deleted keys, in their last version
     public: bool = False  # ACLs and policies come back too
+    first_ms: int | None = None  # where the minute or second that ends at `at_ms` begins; deletions from then on are undone
+
+    def during(self, at: Span | int | None) -> Selection:
+        """A plain UTC second means its start. S3 never dates a version so, and scripts take it just before they write."""
+        if not isinstance(at, Span):
+            return Selection(self.bucket, self.prefix, at, self.public)
+        return Selection(self.bucket, self.prefix, at.first_ms if at.is_plain_utc else at.last_ms, self.public, at.first_ms)
 
 
 class Version(NamedTuple):
@@ -42,6 +50,7 @@ class Plan:
     lost: list[str] = field(default_factory=list)  # BUCKET/KEY of the versions whose data is gone
     made_private: list[str] = field(default_factory=list)  # among `buckets`
     younger: dict[str, int] = field(default_factory=dict)  # buckets that were created after the moment, and when
+    overwritten_then: int = 0  # keys that were overwritten between `first_ms` and `at_ms`
 
     def give_up(self, packs: set[bytes]) -> None:
         """Leave out the versions that need one of these packs."""
@@ -80,6 +89,7 @@ class Planner:
                 self._add_bucket(plan, name, is_needed=len(plan.versions) > count)
             if at_ms is not None and len(plan.versions) == count and (created_ms := self._created_ms(name)) > at_ms:
                 plan.younger[name] = created_ms
+            plan.overwritten_then += self._overwritten_then(name)
         return plan
 
     def _created_ms(self, bucket: str) -> int:
@@ -101,6 +111,22 @@ class Planner:
             ):
                 yield key, found
 
+    def _ended_then(self, index: History, bucket: str, key: str) -> Object | None:
+        """The key's last version that was deleted or overwritten within the selected minute or second."""
+        first_ms = self.selection.first_ms
+        if first_ms is None:
+            return None
+        last_ms = self.selection.at_ms or 0
+        ended = [each for each in index.versions(bucket, key) if each.value and first_ms <= each.ended_ms <= last_ms]
+        return object_of(ended[-1]) if ended else None
+
+    def _overwritten_then(self, bucket: str) -> int:
+        at_ms = self.selection.at_ms
+        if at_ms is None or self.selection.first_ms in (None, at_ms):
+            return 0
+        keys = self.present.changed_keys(bucket, self.selection.prefix)
+        return sum(bool(self._ended_then(self.present, bucket, key) and self.present.at(bucket, key, at_ms)) for key in keys)
+
     def _held_at(self, bucket: str, at_ms: int) -> Iterator[tuple[str, Object]]:
         def knows(index: History, key: str) -> bool:
             """Whether it has the key's version of that moment, or its earlier removal."""
@@ -112,7 +138,9 @@ class Planner:
         for index in self.present, *self.points:
             keys = index.all_keys if newer else index.changed_keys
             for key in keys(bucket, self.selection.prefix):
-                if not any(knows(each, key) for each in newer) and (found := index.at(bucket, key, at_ms)):
+                if any(knows(each, key) for each in newer):
+                    continue
+                if found := index.at(bucket, key, at_ms) or self._ended_then(index, bucket, key):
                     yield key, found
             newer.append(index)
 
@@ -142,7 +170,8 @@ class Planner:
         if (at_ms := self.selection.at_ms) is None:
             is_selected = deleted is not None and deleted.ended_ms > self.since_ms
         else:
-            is_selected = old.created_ms <= at_ms and (deleted is None or deleted.ended_ms > at_ms)
+            first_ms = self.selection.first_ms or at_ms + 1
+            is_selected = old.created_ms <= at_ms and (deleted is None or deleted.ended_ms >= first_ms)
         if is_needed or (is_selected and not self.selection.prefix):
             if is_shared(old) and not self.selection.public:
                 plan.made_private.append(name)

@@ -14,7 +14,7 @@ from dds.apps.cli.content.restore_bucket import BucketOption, PublicOption, Uplo
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.units import human_bytes
-from dds.runtime.dates import date_text
+from dds.runtime.dates import date_text, span_text
 
 if TYPE_CHECKING:
     from dds.client.session import ClientSession
@@ -58,10 +58,11 @@ def restore(
     """
     from dds.client.undo import restoring
     from dds.client.undo.wording import plan_lines, result_lines
-    from dds.primitives.moments import parse_moment
+    from dds.primitives.moments import parse_span
     from dds.storage.disk.clock import wall_clock_ms
 
-    at_ms = None if at is None else parse_moment(at, wall_clock_ms())
+    span = None if at is None else parse_span(at, wall_clock_ms())
+    at_ms = None if span is None else span.first_ms
     shown = set[str]()
 
     def show_notes(found: Restore) -> None:
@@ -78,17 +79,17 @@ def restore(
 
     async def work(client: ClientSession) -> Restore:
         return await restoring.restore(
-            client, names or (), at_ms=at_ms, erased=erased, term=term, dry_run=dry_run, confirm=confirm
+            client, names or (), at_ms=span, erased=erased, term=term, dry_run=dry_run, confirm=confirm
         )
 
-    if at_ms is not None:
-        session.say(f"going back to {date_text(at_ms)}")
+    if span is not None:
+        session.say(f"going back to {span_text(span)}")
     if public and bucket is None:
         raise InputError("--public needs --bucket")
     if (bucket is not None) + uploads + bool(names or erased or term) > 1:
         raise InputError("--bucket and --uploads cannot be combined with each other, a name, --erased or --term")
     if bucket is not None:
-        restore_bucket.restore_bucket(session, bucket, at_ms, public=public, dry_run=dry_run, yes=yes)
+        restore_bucket.restore_bucket(session, bucket, span, public=public, dry_run=dry_run, yes=yes)
         return
     if uploads:
         restore_bucket.restore_uploads(session, at_ms, dry_run=dry_run, yes=yes)

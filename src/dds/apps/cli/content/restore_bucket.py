@@ -18,11 +18,12 @@ from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.runtime.dates import date_text, iso_text
+from dds.runtime.dates import date_text, exact_text
 
 if TYPE_CHECKING:
     from dds.client.buckets.restoring import BucketRestore, RemovedObject
     from dds.client.session import ClientSession
+    from dds.primitives.moments import Span
 
 BucketOption = Annotated[
     str | None, typer.Option("--bucket", metavar="BUCKET[/PREFIX]", help="The deleted and overwritten objects of this bucket.")
@@ -41,7 +42,7 @@ def list_removed_keys(session: Session, path: str) -> None:
             printable(each.key),
             human_bytes(each.size_bytes),
             "deleted" if each.is_deleted else "overwritten",
-            iso_text(each.removed_ms),
+            exact_text(each.removed_ms - 1),  # the last moment of this version, so that --at brings it back
             date_text(each.restorable_until_ms),
         )
         for each in found
@@ -86,7 +87,7 @@ class BucketListing:
         )
 
 
-def restore_bucket(session: Session, path: str, at_ms: int | None, *, public: bool, dry_run: bool, yes: bool) -> None:
+def restore_bucket(session: Session, path: str, at_ms: int | Span | None, *, public: bool, dry_run: bool, yes: bool) -> None:
     from dds.client.buckets.restoring import planning, select
     from dds.client.undo.wording import bucket_lines
 

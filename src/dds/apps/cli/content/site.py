@@ -76,7 +76,7 @@ def _stored(row: ContentRow | None) -> str:
 def history(session: Session, name: NameArgument) -> None:
     """Show the versions that a site keeps, newest first."""
     from dds.client.sites.sites import show_site
-    from dds.runtime.dates import date_text
+    from dds.runtime.dates import date_texts
 
     async def work(client: ClientSession) -> tuple[Site, list[int], dict[CID, ContentRow]]:
         site = await show_site(client, name)
@@ -84,8 +84,11 @@ def history(session: Session, name: NameArgument) -> None:
         return site, elsewhere, await client.dates([CID(each.content) for each in site.versions])
 
     site, elsewhere, dates = with_client(with_build_key(session), work)
+    times = date_texts(each.published_ms for each in site.versions)
+    width = max(map(len, times.values()), default=0)
     rows = [
-        f"{each.number:>5}  {date_text(each.published_ms)}  {human_bytes(each.size_bytes):>10}  {cid_text(CID(each.content))}"
+        f"{each.number:>5}  {times[each.published_ms]:<{width}}  {human_bytes(each.size_bytes):>10}  "
+        + cid_text(CID(each.content))
         + _stored(dates.get(CID(each.content)))
         + ("  live" if each is site.versions[0] else "")
         + (f"  rollback to {each.restores}" if each.restores else "")
