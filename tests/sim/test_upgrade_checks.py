@@ -24,7 +24,8 @@ async def earlier_puts(world):
     FileSystem.shows_changes = False
     assert not await findings(it)
     with Catalog(it.home.home.catalog_file) as catalog:
-        catalog.database.execute("DROP TABLE checked_sources")  # as release 0.2 left it
+        catalog.database.execute("CREATE TABLE sources AS SELECT cid, path FROM versions")  # as release 0.2 left it
+        catalog.database.execute("DELETE FROM versions")
     found = await findings(it)
     assert str(site) in found["stale-files"] and "wages.txt" in found["missed-pattern"]
     moved = site.rename(site.with_name("moved"))

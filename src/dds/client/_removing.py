@@ -7,7 +7,6 @@ gateway's user still needs stays, unless the removal is forced. Source: docs/spe
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
@@ -243,12 +242,12 @@ def _several_names(going: Mapping[CID, Sequence[Reference]], by_name: Collection
 def _last_versions(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], gone: Collection[CID]) -> Iterator[str]:
     """An unchanged path has its old ContentID when it is put again, so "the old version" may be the only one."""
     for name in sorted({each.name for content in gone for each in puts(going[content])}):
-        sources = catalog.sources.of(note.cid for note in catalog.called(name))
+        sources = catalog.histories.of(note.cid for note in catalog.called(name))
         losing = {content for content in sources if any(each.name == name for each in going.get(content, ()))}
         kept = {path for content in sources.keys() - losing for path in sources[content]}
         lost = {path for content in losing.intersection(gone) for path in sources[content]} - kept
         if losing == sources.keys():
             yield f"this is the last stored version of {name}"
         elif all(sources.values()):  # an object of unknown source may be a version of any path
-            paths = sorted(path for path in map(valid_name, lost) if os.path.basename(path) == name)
+            paths = sorted(valid_name(each.path) for each in catalog.histories.named(name) if each.id in lost)
             yield from (f"this is the last stored version of {path}" for path in paths)

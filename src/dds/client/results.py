@@ -12,6 +12,7 @@ from dds.primitives.text import printable
 from dds.protocol._references import Role
 from dds.storage.homes.home import ClientConfig
 from dds.wire import origin
+from dds.wire.histories import Retention
 
 
 class Payment(origin.Payment, frozen=True):
@@ -63,6 +64,10 @@ class PutOptions:
     well_known: bool = False  # include the root's .well-known, as a site does; only with ack "all"
     sized_for: int | None = None  # the new bytes for which a default was chosen; a quote for more may choose again
     is_part: bool = False  # of an upload that is not finished, so it stays a draft; only for a bucket's pack
+    name: str = ""  # of the history that a path's put continues or starts; empty: found from the path. Only with ack "all"
+    allow_empty: bool = False  # an empty source may follow a version with data
+    retention: Retention | None = None  # makes it a backup, and is recorded with the version; the put itself removes nothing
+    follows: CID | None = None  # set by the put: the history's newest version
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:
@@ -128,6 +133,7 @@ class PutResult:
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
     fatal_losses: list[str] | None = None  # of "subnet", "operator", "region": losing one can lose data. None: not known
+    history: bytes = b""  # the id of the history that has this version; empty for a stream
 
     @property
     def warnings(self) -> list[str]:

@@ -213,7 +213,7 @@ class Targets:
 
     def _one_object(self, target: _Target) -> _Target:
         """A removed namesake counts as a version only if it was put from the same path."""
-        sources = self._client.catalog.sources.of([*target.contents, *target.earlier])
+        sources = self._client.catalog.histories.of([*target.contents, *target.earlier])
         newest = [*target.contents, *target.earlier][0]
         others = [cid for cid in target.earlier if cid != newest and not sources[cid] & sources[newest]]
         if len(rivals := target.contents or [newest, *others]) > 1:

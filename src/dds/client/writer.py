@@ -7,7 +7,7 @@ own modules, because loading all of them takes longer than reading a post.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, nullcontext, suppress
 from dataclasses import replace
 from functools import cached_property
@@ -45,6 +45,7 @@ if TYPE_CHECKING:
     from dds.client.stores.posts.posts import Posts
     from dds.client.stores.posts.routing import PostRouting
     from dds.client.write.class_choice import Explanation
+    from dds.client.write.continuing import Continuing
     from dds.client.write.importing import CarSources, ImportedRoot
     from dds.client.write.put import Blocks
     from dds.client.write.storing import Storing
@@ -234,13 +235,9 @@ class ContentWriter(Reader):
             ConfigError: the home's class policy file is invalid.
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
-        from dds.client.stores.posts.choice import groupable_bytes
         from dds.client.write.class_choice import check_exclusions
-        from dds.client.write.job import Job
-        from dds.client.write.preserving import note_preserved, warn_of_dropped
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
-        from dds.wire.log import LOGGED_CLASS
 
         options = _with_key_choice(options or PutOptions())
         await check_exclusions(source, options)
@@ -249,35 +246,101 @@ class ContentWriter(Reader):
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
         if salt and not self.keys.is_safe(salt):
             raise InputError("a revoked working key knows the key of that object", hint="omit --key-of (in Python: key_of)")
+        with readable(source) as opened:
+            if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir):
+                result, is_grouped = await self._put_path(opened, options, progress, total_bytes, confirm, salt)
+            elif options.keep_key:
+                raise InputError("only a file or directory can keep its key", hint="use --key-of (in Python: key_of)")
+            else:
+                attempt, is_grouped = await self._route(opened, options, progress, total_bytes, salt)
+                result = await attempt(confirm)
+        return await self._after_put(result, is_grouped=is_grouped)
+
+    async def _route(
+        self,
+        source: Path | BinaryIO,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        salt: bytes,
+    ) -> tuple[Callable[[Confirm], Awaitable[PutResult]], bool]:
+        """Return one attempt at the put, and whether it shares a pack with concurrent ones."""
+        from dds.client.stores.posts.choice import groupable_bytes
+
         size = groupable_bytes(source, options) if self.network.configured_ledger() else 0
         may_post, may_pay = (False, False) if size else await self._log.may_post(options)
 
         async def attempt(confirm: Confirm) -> PutResult:
-            if size and isinstance(opened, Path):
-                return await self._groups.put(opened, size, options, progress, confirm, salt)
+            if size and isinstance(source, Path):
+                return await self._groups.put(source, size, options, progress, confirm, salt)
             if may_post:
-                return await self.posting.put(opened, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
-            return await self.storing.put(opened, options, progress, total_bytes, confirm, salt)
+                return await self.posting.put(source, options, progress, total_bytes, confirm, salt, may_pay=may_pay)
+            return await self.storing.put(source, options, progress, total_bytes, confirm, salt)
 
-        with readable(source) as opened:
-            path = opened if isinstance(opened, Path) and not opened.is_relative_to(self._home.spool_dir) else None
-            if path is None and options.keep_key:
-                raise InputError("only a file or directory can keep its key", hint="use --key-of (in Python: key_of)")
-            if path is not None:
-                warn_of_dropped(self._catalog, path, options)
-                note_preserved(self._catalog, path, options, is_done=False)
-                result = await Job(self._catalog.jobs, path, options).run(self.keys, confirm, attempt)
-                note_preserved(self._catalog, path, options, is_done=True)
-            else:
-                result = await attempt(confirm)
-        if path is not None:
-            with suppress(DDSError):  # it is stored, and an unknown source is safe
-                await asyncio.to_thread(self._catalog.sources.note, result.content, path)
+        return attempt, bool(size)
+
+    async def history_for(self, path: Path, name: str = "", *, is_backup: bool = False) -> Continuing:
+        """Find the history that a put of this path would continue. `name`: as in `PutOptions`.
+
+        Raises:
+            InputError: as `find_history`. DDSError: for a backup, a restored home cannot read its catalog.
+        """
+        from dds.client.write.continuing import find_history
+        from dds.client.write.preview import is_small_file
+
+        notes = []
+        if is_backup or name or not is_small_file(path):  # a small file's put must stay quick, and has little to gain
+            notes = await self.refresh_catalog(to_list=is_backup and catalog_mode(self._home) == CatalogMode.RESTORING)
+        found = await asyncio.to_thread(find_history, self._catalog, path, name, is_backup=is_backup)
+        found.notes += notes
+        return found
+
+    async def _put_path(
+        self,
+        path: Path,
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        total_bytes: int | None,
+        confirm: Confirm,
+        salt: bytes,
+    ) -> tuple[PutResult, bool]:
+        """Put a file or folder as a job. Unless it belongs to a site or a store, it becomes a version in its history."""
+        from dds.client.write.continuing import begin_version, kept_key, record_version
+        from dds.client.write.job import Job
+        from dds.storage.client_state._sources import source_of
+
+        catalog = self._catalog
+        found = None
+        last_key = b"", False
+        if options.role is None and not options.version_name:
+            found = await self.history_for(path, options.name, is_backup=options.retention is not None)
+            options = await asyncio.to_thread(begin_version, catalog, found, path, options)
+            last_key = await asyncio.to_thread(kept_key, catalog, found)
+        attempt, is_grouped = await self._route(path, options, progress, total_bytes, salt)
+        job = Job(catalog.jobs, path, options, last_key)
+        result = await job.run(self.keys, confirm, attempt)
+
+        def record() -> PutResult:
+            catalog.histories.note_put_again(source_of(path))
+            if found is None:
+                return result
+            now_ms = self.network.now_ms()
+            history = record_version(catalog, found, path, options, result, kept_salt=job.keys.kept_salt(), now_ms=now_ms)
+            return replace(result, history=history, notes=[*result.notes, *found.notes])
+
+        try:
+            return await asyncio.to_thread(record), is_grouped
+        except DDSError as error:  # it is stored, and retention never removes an object without a note
+            return replace(result, notes=[*result.notes, f"it was not added to its history: {error.message}"]), is_grouped
+
+    async def _after_put(self, result: PutResult, *, is_grouped: bool) -> PutResult:
+        from dds.wire.log import LOGGED_CLASS
+
         if not result.on_network:
             return result
         if result.class_name != LOGGED_CLASS:
             result = self._changed(await self._log.keep_date(result))
-        async with self._group_consent if size else nullcontext():
+        async with self._group_consent if is_grouped else nullcontext():
             return await self._tiered(result)
 
     async def _tiered(self, result: PutResult) -> PutResult:

@@ -12,8 +12,10 @@ from typing import Final, TypeVar
 from msgspec.structs import replace
 
 from dds.protocol._references import Reference, Role, decode_references, encode_references, puts, united, with_promises
+from dds.protocol.histories import merge_notes
 from dds.wire._pins import join_pins, split_pins
 from dds.wire.catalog import Changes, Entry, Pack, Root, decode_tombstone
+from dds.wire.histories import VersionNote
 
 T = TypeVar("T")
 END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one
@@ -54,7 +56,7 @@ def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry
         return _after_removal(base, left) if left.put_ms != base.put_ms else None
     if base is not None and not is_changed(base, ours):
         if theirs.promises is not None:
-            return theirs
+            return with_notes(theirs, theirs.versions or ours.versions)
         merged = theirs
     else:
         merged = replace(
@@ -65,6 +67,7 @@ def merge(base: Entry | None, ours: Entry | None, theirs: Entry | None) -> Entry
     if merged is not theirs or theirs.references is None:
         until_ms = max(promised_ms(ours), promised_ms(theirs))
         merged = replace(merged, promised_ms=until_ms if until_ms > (merged.ends_ms or 0) else 0)
+    merged = replace(merged, versions=merge_notes(base.versions if base else (), ours.versions, theirs.versions))
     merged = with_references(merged, _references(base, ours, theirs))
     return replace(merged, promises=None) if ours.promises is None and theirs.promises is None else merged
 
@@ -76,7 +79,15 @@ def references_of(entry: Entry) -> tuple[Reference, ...]:
 
 def with_references(entry: Entry, references: Sequence[Reference]) -> Entry:
     name, several, promises = encode_references(references, entry.size_bytes, entry.put_ms, entry.name)
-    return replace(entry, name=name, references=several, promises=promises)
+    return with_notes(replace(entry, name=name, references=several, promises=promises), entry.versions)
+
+
+def with_notes(entry: Entry, notes: Sequence[VersionNote]) -> Entry:
+    """Leaves out those of names that the entry does not have."""
+    if not (notes or entry.versions):
+        return entry
+    names = {each.name for each in puts(references_of(entry))}
+    return replace(entry, versions=tuple(each for each in notes if each.name in names))
 
 
 def _stated_since(base: Entry | None, entry: Entry, references: Sequence[Reference]) -> list[Reference]:

@@ -17,6 +17,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.protocol._references import Reference, united
 from dds.protocol.catalog import merge, merge_tombstones, references_of, with_references
+from dds.protocol.histories import united_notes, unverified_note
 from dds.protocol.restoring import is_outdated
 from dds.wire import catalog as wire
 from dds.wire.catalog import Changes, Entry, Tombstone
@@ -24,6 +25,7 @@ from dds.wire.site_history import KEEP_MAX, History, Version
 
 LATER_MAX: Final = 4_000_000  # entries, and tombstones; as many as a catalog can hold
 KEEP_TERM_MAX: Final = "1y"  # of a later renewal mark: a forged one would spend the heir's money at once
+NOTES_MAX: Final = 1_000  # of one later entry
 NUMBER_STEP_MAX: Final = 1_000_000  # between two versions of a site; a forged number must not use up the range
 
 
@@ -100,7 +102,8 @@ def _checked(content: CID, entry: Entry, now_ms: int) -> Entry:
 def unverified_entry(said: Entry) -> Entry:
     """Without promises: its date is what the ledger has been paid for, since a forged one would spend the heir's money."""
     bare = Entry(said.name, said.size_bytes, said.class_name, said.kind, said.put_ms, private=said.private)
-    bare = replace(bare, keep_term=_bounded(said.keep_term), is_partial=said.is_partial)
+    notes = united_notes(unverified_note(each, said.put_ms) for each in said.versions[-NOTES_MAX:])
+    bare = replace(bare, keep_term=_bounded(said.keep_term), is_partial=said.is_partial, versions=notes)
     return with_references(bare, [each._replace(until_ms=0) for each in references_of(said)])
 
 
@@ -121,6 +124,7 @@ def joined(entry: Entry, other: Entry) -> Entry:
         return replace(entry, keep_term=keep_term)
     added = [each for each in references_of(other) if not each.role.is_exclusive]
     both = replace(entry, put_ms=max(entry.put_ms, other.put_ms), keep_term=keep_term, private=entry.private or other.private)
+    both = replace(both, versions=united_notes([*other.versions, *entry.versions]))
     return with_references(both, united([*added, *own]))
 
 

@@ -17,6 +17,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID
 from dds.protocol._references import Reference, Role, needed_by, united
 from dds.protocol.catalog import references_of, with_references
+from dds.protocol.histories import united_notes
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms
 from dds.wire.catalog import Entry, Tombstone
 from dds.wire.site_history import History, Version
@@ -62,7 +63,8 @@ def restored_entry(listed: Entry | None, tombstones: Sequence[Tombstone]) -> Ent
     """An object's entry with these references back. They keep the times of their puts, so a newer version stays the newest."""
     entry = listed or max(tombstones, key=lambda each: each.removed_ms).entry
     references = united([*map(reference_of, tombstones), *(references_of(listed) if listed else ())])
-    return with_references(entry, references)
+    notes = united_notes([*(note for each in tombstones for note in each.entry.versions), *entry.versions])
+    return with_references(replace(entry, versions=notes), references)
 
 
 def last_removal(tombstones: Sequence[Tombstone]) -> list[Tombstone]:

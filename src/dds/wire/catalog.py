@@ -16,6 +16,7 @@ from dds.primitives.errors import FormatError, IntegrityError, LimitError, Unsup
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import GIB
 from dds.wire.codec import UPGRADE_HINT, building_lock, newer
+from dds.wire.histories import VersionNote
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
@@ -59,6 +60,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
     promised_ms: int = 0  # if that is later than `ends_ms`
     promises: Promises | None = None  # None: written by a release in which a put replaces the name of an earlier one
     former: Former = ()  # for an erasure; never merged, and no reason for an update
+    versions: tuple[VersionNote, ...] = ()  # what it is in histories; older releases drop them
 
 
 class Tombstone(msgspec.Struct, frozen=True, array_like=True):
@@ -97,12 +99,13 @@ with building_lock:
     _SEVERAL: Final = msgspec.msgpack.Decoder(Several)
     _PROMISES: Final = msgspec.msgpack.Decoder(Promises)
     _TOMBSTONE: Final = msgspec.msgpack.Decoder(Tombstone)
+    _NOTE: Final = msgspec.msgpack.Decoder(VersionNote)
     _POINTERS: Final = msgspec.msgpack.Decoder(PackPointers)
     _ROOT: Final = msgspec.msgpack.Decoder(Root)
     _CHANGES: Final = msgspec.msgpack.Decoder(Changes)
 
 
-def encode(value: Entry | Root | Changes | Several | Promises | Tombstone | PackPointers) -> bytes:
+def encode(value: Entry | Root | Changes | Several | Promises | Tombstone | PackPointers | VersionNote) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
@@ -120,6 +123,10 @@ def decode_promises(raw: bytes | None) -> Promises:
 
 def decode_tombstone(raw: bytes) -> Tombstone:
     return _decode(_TOMBSTONE, raw)
+
+
+def decode_note(raw: bytes) -> VersionNote:
+    return _decode(_NOTE, raw)
 
 
 def decode_pointers(raw: bytes) -> PackPointers:

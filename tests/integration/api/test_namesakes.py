@@ -69,7 +69,7 @@ def test_objects_without_a_recorded_source_give_their_key_only_if_they_agree(wor
     def put_as_an_earlier_release(text, *words):
         link = dds("put", folder("diary", text), *words)[0]
         with Catalog(Home.open(world.reader.parent / "owner").catalog_file) as catalog:
-            catalog.database.execute("DELETE FROM sources WHERE cid = ?", (catalog.newest_named("diary").cid,))
+            catalog.database.execute("DELETE FROM versions WHERE cid = ?", (catalog.newest_named("diary").cid,))
         return link
 
     first = put_as_an_earlier_release("1", "--private")

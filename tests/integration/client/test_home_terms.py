@@ -36,6 +36,7 @@ from dds.runtime.ports import free_ports
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import DAY_MS, End, Need, ends_soon
 from dds.storage.homes.home import write_client_config
+from dds.wire.histories import VersionNote
 from dds.wire.ledger import ExtendSegments, Settle, Sponsor
 from dds.wire.ledger_api import TxOutcome
 from tests.integration.storage.test_catalog import add
@@ -114,7 +115,7 @@ def test_who_puts_a_changed_folder_is_told_that_the_older_ones_stay(desk: Ledger
     def put(name: str, body: bytes, put_ms: int) -> CID:
         with Catalog(desk.home.catalog_file) as catalog:
             catalog.add_content(ContentNote(cid_of(body), name, 1, "custom", "directory", put_ms))
-            catalog.sources.note(cid_of(body), desk.home.root / name)
+            catalog.histories.write(cid_of(body), VersionNote(name.encode(), name, put_ms))
         return cid_of(body)
 
     session = Session(desk.home.root)

@@ -25,11 +25,14 @@ from dds.client.write.preview import is_small_file
 from dds.content.private import Keys
 from dds.primitives.errors import DDSError, LinkDown, OverLimit, RemoteError, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.primitives.text import printable
+from dds.protocol.samples import Likeness
 from dds.runtime.logs import TOLD
 from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.put_jobs import JobKey, JobNote, PutJobs, job_id
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.trees.sampling import SampledSource, is_elsewhere
 from dds.transport.long_outage import OutageDeadline, outlasting_outages
 
 STALLS_MAX: Final = 3  # attempts in a row that get no further
@@ -50,7 +53,11 @@ class Job:
 
     keys: JobKeys
 
-    def __init__(self, records: PutJobs, source: Path, options: PutOptions) -> None:
+    def __init__(
+        self, records: PutJobs, source: Path, options: PutOptions, last_key: tuple[bytes, bool] = (b"", False)
+    ) -> None:
+        """`last_key`: as for `JobKeys`."""
+        self._last_key = last_key
         self.source = source
         self.note: JobNote | None = None  # None until it is worth resuming
         self.end_epoch = 0  # of the term that this run pays for
@@ -81,9 +88,9 @@ class Job:
     async def run(self, keys: Keys, confirm: Confirm, attempt: Callable[[Confirm], Awaitable[PutResult]]) -> PutResult:
         """Raises what the last attempt has raised."""
         if not is_small_file(self.source):
-            notes = await asyncio.to_thread(self._records.resumable, wall_clock_ms())
-            self.note = next((each for each in notes if each.id == self._id), None)
-        self.keys = JobKeys(self._records, keys, self._path, self._options, JobKey() if self.note is None else self.note.key)
+            self.note = await asyncio.to_thread(self._unfinished)
+        begun = JobKey() if self.note is None else self.note.key
+        self.keys = JobKeys(self._records, keys, self._path, self._options, begun, self._last_key)
         token = _running.set(self)
         try:
             if self.note is not None:
@@ -100,6 +107,25 @@ class Job:
             _running.reset(token)
             self._lock.close()
         return self._with_earlier_attempts(replace(result, notes=[*result.notes, *said]))
+
+    def _unfinished(self) -> JobNote | None:
+        """This path's job, or that of the same source before it was moved or mounted elsewhere."""
+        notes = self._records.resumable(wall_clock_ms())
+        if own := next((each for each in notes if each.id == self._id), None):
+            return own
+        source = SampledSource(self.source)
+        for note in notes:
+            sample = self._records.sample(note.id)
+            is_alike = (
+                job_id(self._path, is_private=bool(note.key.salt)) == self._id and source.likeness(sample) == Likeness.SAME
+            )
+            if is_alike and not is_elsewhere(sample, note.path, self._path):
+                with try_lock(self._records.lock_file(note.id), shared=False) as is_stopped:
+                    if is_stopped:
+                        self._records.move(note, self._path)
+                        told.warning("resuming the unfinished put of %s", printable(note.path))
+                        return replace(note, path=self._path)
+        return None
 
     async def _repeat(self, confirm: Confirm, attempt: Callable[[Confirm], Awaitable[PutResult]]) -> PutResult:
         stalls = 0
@@ -151,6 +177,7 @@ class Job:
         began_ms = now_ms if self.note is None else self.note.began_ms
         self.note = JobNote(self._path, self.keys.key, total_bytes or self.source_bytes, done_bytes, began_ms, now_ms)
         await asyncio.to_thread(self._records.save, self.note)
+        await asyncio.to_thread(lambda: self._records.note_sample(self._id, SampledSource(self.source).sample))
         await asyncio.to_thread(self.keys.note_choice)
         await self.reserved()
 

@@ -28,9 +28,20 @@ CHANGED_NOTE: Final = (
 
 
 class JobKeys:
-    """A fingerprint is the salt that a plaintext gets by default. `begun`: the key of an interrupted run."""
+    """A fingerprint is the salt that a plaintext gets by default. `begun`: the key of an interrupted run. `last`: the salt of
+    the history's newest private version, and whether it is kept.
+    """
 
-    def __init__(self, records: PutJobs, keys: Keys, path: str, options: PutOptions, begun: JobKey) -> None:
+    def __init__(
+        self,
+        records: PutJobs,
+        keys: Keys,
+        path: str,
+        options: PutOptions,
+        begun: JobKey,
+        last: tuple[bytes, bool] = (b"", False),
+    ) -> None:
+        self._last_salt, self._was_kept = last
         self.key = begun
         self.is_shared = False  # with other versions, by the user's choice
         self._records = records
@@ -47,9 +58,9 @@ class JobKeys:
         """Return the salt. `given`: the one that the options name. `content_with`: the source's ContentID under a salt."""
         records = self._records
         self._fingerprint = fingerprint
-        kept = b"" if given or self._keep is False else records.kept_salt(self._path)
+        kept = b"" if given or self._keep is False else self.kept_salt()
         self._is_kept = bool(kept or self._keep)
-        shared = given or kept or (records.newest_salt(self._path) if self._keep else b"")
+        shared = given or kept or (self._last_salt if self._keep else b"")
         self.is_shared = bool(given or (shared and self._keys.is_safe(shared) and not records.is_revoked(shared)))
         self._is_replacing |= bool(shared) and not self.is_shared
         if self.is_shared:
@@ -57,6 +68,12 @@ class JobKeys:
         elif self.key.selection != self._selection or self._is_barred(self.key.salt) or not self.covers(fingerprint):
             self.key = JobKey(self._own_salt(content_with), fingerprint, self._selection)  # excluded files stay unreadable
         return self.key.salt
+
+    def kept_salt(self) -> bytes:
+        """That of the next private version, if it shares a key. The choice of a put that has begun overrides the history's."""
+        if self._records.has_chosen_key(self._path):
+            return self._records.kept_salt(self._path)
+        return self._last_salt if self._was_kept else b""
 
     def _own_salt(self, content_with: Callable[[bytes], CID]) -> bytes:
         """The first in a chain that has encrypted nothing but this plaintext. Every home follows the same chain."""
@@ -100,7 +117,7 @@ class JobKeys:
         if self._is_kept and self.key.salt:
             self._records.keep_salt(self._path, self.key.salt)
         elif self._keep is False:
-            self._records.drop_kept_salt(self._path)
+            self._records.keep_salt(self._path, b"")
 
     def finish(self) -> list[str]:
         """Call before the link is shown. Returns notes."""

@@ -12,14 +12,18 @@ from pathlib import Path
 from dds.client.results import PutOptions
 from dds.primitives.errors import DDSError
 from dds.runtime.logs import TOLD
+from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
+from dds.wire.histories import Settings
 
 
-def warn_of_dropped(catalog: Catalog, path: Path, options: PutOptions) -> None:
+def warn_of_dropped(catalog: Catalog, path: Path, options: PutOptions, last: Settings | None = None) -> None:
+    """`last`: those of the history's newest version."""
     if options.version_name:  # `publish` has no such options
         return
     with suppress(DDSError):
-        if dropped := catalog.sources.preserved(path) - _preserved(options):
+        before = catalog.jobs.preserved(source_of(path)) | _preserved(last or Settings())
+        if dropped := before - _preserved(options):
             logging.getLogger(TOLD).warning(
                 "the last put of %s had %s. Without that, unchanged files may be uploaded and paid for again",
                 path,
@@ -27,16 +31,13 @@ def warn_of_dropped(catalog: Catalog, path: Path, options: PutOptions) -> None:
             )
 
 
-def note_preserved(catalog: Catalog, path: Path, options: PutOptions, *, is_done: bool) -> None:
-    """An option counts from the start of a put, which may be resumed. Only a finished put drops one."""
-    if options.version_name:
+def note_preserved(catalog: Catalog, path: Path, options: PutOptions, *, is_done: bool = False) -> None:
+    """An option counts from the start of a put, which may be resumed. Once that is done, the version's note has it."""
+    if options.version_name or is_done or not _preserved(options):
         return
     with suppress(DDSError):  # only a warning depends on it
-        before = catalog.sources.preserved(path)
-        after = _preserved(options) if is_done else before | _preserved(options)
-        if after != before:
-            catalog.sources.note_preserved(path, after)
+        catalog.jobs.note_preserved(source_of(path), catalog.jobs.preserved(source_of(path)) | _preserved(options))
 
 
-def _preserved(options: PutOptions) -> set[str]:
+def _preserved(options: PutOptions | Settings) -> set[str]:
     return {name for name, is_on in (("mode", options.preserve_mode), ("mtime", options.preserve_mtime)) if is_on}

@@ -139,7 +139,8 @@ class Put:
             InputError, SourceChangedError: the source cannot be read.
             NotEnoughNodes: fewer nodes than the geometry needs accepted their fragments. Running it again resumes.
         """
-        name, ledger = self.options.version_name or listed_name(source), None if self.desk is None else self.desk.ledger
+        name = self.options.version_name or self.options.name or listed_name(source)
+        ledger = None if self.desk is None else self.desk.ledger
         references = stated_references(source, self.options)
         self._replacement = Replacement(self.network, self.catalog, self.desk, self._notes, references)
         if self.desk is not None:
@@ -230,7 +231,7 @@ class Put:
         if self.serve and not (isinstance(source, KeptSource) and source.room):
             self._segments.origin = self._origin = PutOrigin(self.network, self.catalog, packer.has)
         try:
-            if isinstance(source, Path) and (previous := await asyncio.to_thread(self._unknown_version, source)):
+            if previous := await asyncio.to_thread(self._unknown_version, source):
                 await reuse.learn_version(previous)
             built = await self._in_thread(lambda: self._read_or_save(source, packer, ahead, total_bytes))
             if self._segments.queued_bytes >= HEAP_TRIM_BYTES_MIN:
@@ -258,13 +259,14 @@ class Put:
         if self.desk is not None:
             await (self.desk.keep_drafts() if self.options.is_part else self.desk.finish_drafts())
 
-    def _unknown_version(self, source: Path) -> ContentNote | None:
+    def _unknown_version(self, source: Source | KeptPack) -> ContentNote | None:
         """Return the previous version of this source, if this home does not know its segments."""
-        cid, catalog = self.options.previous, self.catalog
+        cid = self.options.previous or self.options.follows
+        catalog = self.catalog
         if self.options.dedup != NETWORK:
             return None
         if cid is None:
-            note = catalog.newest_named(valid_name(source.name))
+            note = catalog.newest_named(valid_name(source.name)) if isinstance(source, Path) else None
         else:
             note = catalog.content(cid) or ContentNote(cid, "", 0, "", "", 0)
         if note is None:

@@ -126,7 +126,7 @@ def stated_references(source: Source, options: PutOptions) -> tuple[Reference, .
     """Return the references that a put adds."""
     if isinstance(source, KeptSource) and source.references:
         return source.references
-    name = options.version_name or listed_name(source)
+    name = options.version_name or options.name or listed_name(source)
     if options.role is None and "/" in name:  # no file has such a name: released callers state a role this way
         return (reference_of(name),)
     return (stated(options.role or Role.PUT, name, options.owner),)

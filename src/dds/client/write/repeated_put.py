@@ -91,7 +91,7 @@ async def _is_worth_a_survey(put: Put, source: Source, packed_bytes: int) -> boo
 
     def is_repeated() -> bool:
         begun = put.catalog.jobs.resumable(put.network.now_ms())
-        if options.previous is not None or any(each.path == source_of(path) for each in begun):
+        if (options.previous or options.follows) is not None or any(each.path == source_of(path) for each in begun):
             return True
         is_temporary = path.is_relative_to(put.spool_dir)  # bytes or an upload: its name says nothing
         return not is_temporary and was_put(put.catalog, listed_name(source), path)

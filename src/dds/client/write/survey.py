@@ -60,8 +60,8 @@ def was_put(catalog: Catalog, name: str, path: Path) -> bool:
     """Whether the home lists a version of this path. Earlier releases recorded no paths, so their names must do."""
     if catalog.newest_named(name) is None:  # the cheap query, for first puts
         return False
-    sources = catalog.sources.of(note.cid for note in catalog.called(name)).values()
-    return source_of(path) in set[str]().union(*sources) or not all(sources)
+    histories = catalog.histories.of(note.cid for note in catalog.called(name)).values()
+    return not all(histories) or bool(catalog.histories.from_path(source_of(path)))
 
 
 def skips_unchanged(path: Path, options: PutOptions) -> bool:

@@ -12,14 +12,13 @@ import sqlite3
 from contextlib import suppress
 from pathlib import Path
 
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state import _keeping_records as keeping_records
 from dds.storage.client_state import _needs_index as needs_index
-from dds.storage.client_state import _removed, check_records, put_jobs, secret_records, tombstones
+from dds.storage.client_state import _removed, check_records, histories, put_jobs, secret_records, tombstones
 from dds.storage.client_state._drafts import TABLES as DRAFT_TABLES
 from dds.storage.client_state._drafts import DraftRecords
-from dds.storage.client_state._sources import CHECKED_TABLE, PRESERVED_TABLE, Sources
-from dds.storage.client_state._sources import TABLE as SOURCES_TABLE
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
@@ -100,8 +99,7 @@ def _extend(db: sqlite3.Connection) -> None:
     for statement in (
         _MOVES,
         _TIERS,
-        SOURCES_TABLE,
-        CHECKED_TABLE,
+        *histories.TABLES,
         *TERM_TABLES,
         *CARE_TABLES,
         *COMPACTION_TABLES,
@@ -114,12 +112,11 @@ def _extend(db: sqlite3.Connection) -> None:
         *DRAFT_TABLES,
         tombstones.TABLE,
         secret_records.TABLE,
-        PRESERVED_TABLE,
     ):  # older releases ignore them
         add_table(db, statement)
     needs_index.add_index(db)
     with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
-        for statement in (*_INDEXES, tombstones.INDEX, *keeping_records.TRIGGERS, *_removed.FORMER):
+        for statement in (*_INDEXES, *histories.INDEXES, tombstones.INDEX, *keeping_records.TRIGGERS, *_removed.FORMER):
             db.execute(statement)
 
 
@@ -158,7 +155,8 @@ class Catalog(ObjectRecords, UploadCache):
                     raise
         self._db = Database(path, _LAYOUT, read_only=open_read_only)
         self.terms, self.care = TermRecords(self._db, self._db.run), DaemonRecords(self._db, self._db.run)
-        self.posts, self.sources = PostIndex(self._db), Sources(self._db)
+        self.posts = PostIndex(self._db)
+        self.histories = histories.Histories(self._db)
         self.keeping = keeping_records.KeepingRecords(self._db)
         self.removed = _removed.RemovedRecords(self._db)
         self.checks = check_records.CheckRecords(self._db)
@@ -167,6 +165,19 @@ class Catalog(ObjectRecords, UploadCache):
         self.deleted = tombstones.Tombstones(self._db)
         self.secrets = secret_records.SecretRecords(self._db)
         self.compaction = CompactionJournal(self._db, self._db.run)
+        with suppress(DDSError):  # on a full disk the old records stay, for the next opening
+            self._adopt_sources()
+
+    def _adopt_sources(self) -> None:
+        def has_sources() -> bool:
+            has_table = self._db.execute("SELECT 1 FROM sqlite_master WHERE name = 'sources'").fetchone()
+            return bool(has_table and self._db.execute("SELECT 1 FROM sources LIMIT 1").fetchone())
+
+        if self._db.run("looking up sources", has_sources):
+            from dds.storage.client_state._adopting import adopt_sources
+
+            run = self._db.run if self.refusal else self._db.batch  # a read-only file has temporary tables
+            run("adopting versions", lambda: adopt_sources(self._db, self))
 
     @property
     def refusal(self) -> str:

@@ -23,7 +23,7 @@ from dds.protocol._references import (
 )
 from dds.protocol.tiering import Tier
 from dds.storage.client_state import _keeping_records as keeping_records
-from dds.storage.client_state.daemon_records import DaemonRecords
+from dds.storage.client_state.daemon_records import DaemonRecords, Private
 from dds.storage.client_state.post_index import PostIndex, PostRow
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords
 from dds.storage.client_state.tombstones import Tombstones
@@ -190,6 +190,12 @@ class ObjectRecords:
     def content(self, cid: CID) -> ContentNote | None:
         rows = self._contents("WHERE cid = ?", (cid,))
         return rows[0] if rows else None
+
+    def private_of(self, cid: CID) -> Private | None:
+        """Also for a removed object that can still be restored."""
+        if (listed := self.care.private(cid)) is not None:
+            return listed
+        return next((Private(*each.entry.private) for each in self.deleted.of(cid) if each.entry.private), None)
 
     def contents(self, *, after: ContentNote | None = None, limit: int = 1000, with_own: bool = False) -> list[ContentNote]:
         """List up to `limit` objects, newest first. For the next page, pass the last one as `after`. `with_own` includes the

@@ -4,7 +4,9 @@
     job_segments  the segments that it has stored or shares with another job, which are not released while it may be resumed
     job_reservations  its reservations on the ledger, of which a kill leaves some open
     used_salts    per private plaintext that was put from a path: its salt
-    kept_salts    per path whose versions share one key: its salt
+    job_samples   per unfinished put: a sample of its source, by which it is recognized after a move
+    kept_salts    per path whose unfinished put has chosen --keep-key: its salt; empty for --new-key
+    preserved     likewise, for its choice of dates and modes
     retired_salts the salts that no new plaintext gets, each with its removed objects. A revoked one is not kept either
 
 Part of the catalog (catalog.py), but not synchronized; older releases ignore these tables.
@@ -22,6 +24,7 @@ from typing import Any, Final, NamedTuple
 from dds.primitives.cid import CID
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
+from dds.storage.client_state._sources import path_digest
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
@@ -33,6 +36,8 @@ TABLES: Final = (
     "total_bytes INT, done_bytes INT, began_ms INT, active_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS job_segments(job BLOB, segment BLOB, PRIMARY KEY(job, segment)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS job_reservations(job BLOB, reservation BLOB, PRIMARY KEY(job, reservation)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS job_samples(job BLOB PRIMARY KEY, sample BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS preserved(path_hash BLOB PRIMARY KEY, what TEXT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS used_salts(fingerprint BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS kept_salts(path BLOB PRIMARY KEY, salt BLOB) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS retired_salts(salt BLOB, cid BLOB, is_revoked INT, PRIMARY KEY(salt, cid)) WITHOUT ROWID",
@@ -120,7 +125,42 @@ class PutJobs:
     def resumable_segments(self, now_ms: int) -> set[SegmentID]:
         return {segment for (segment,) in self._rows(RESUMABLE_SEGMENTS, now_ms - IDLE_MS_MAX)}
 
+    def sample(self, job: bytes) -> bytes:
+        return self._first("SELECT sample FROM job_samples WHERE job = ?", job)
+
+    def note_sample(self, job: bytes, sample: bytes) -> None:
+        self._write("REPLACE INTO job_samples SELECT job, ? FROM put_jobs WHERE job = ?", sample, job)
+
+    def move(self, note: JobNote, path: str) -> None:
+        """Give a job that is not running, and its choices, to the path that its source has now."""
+        job = job_id(path, is_private=bool(note.key.salt))
+        old = os.fsencode(note.path)
+        new = os.fsencode(path)
+
+        def move() -> None:
+            for table in ("put_jobs", "job_segments", "job_reservations", "job_samples", "drafts"):
+                self._write(f"UPDATE OR REPLACE {table} SET job = ? WHERE job = ?", job, note.id)  # noqa: S608 - our own names
+            self._write("UPDATE put_jobs SET path = ? WHERE job = ?", new, job)
+            self._write("UPDATE OR REPLACE kept_salts SET path = ? WHERE path = ?", new, old)
+            self._write("UPDATE OR REPLACE preserved SET path_hash = ? WHERE path_hash = ?", path_digest(new), path_digest(old))
+
+        self._db.batch("moving a put", move)
+
+    def preserved(self, path: str) -> set[str]:
+        """Which of "mode" and "mtime" an unfinished put of the path stores."""
+        rows = self._rows("SELECT what FROM preserved WHERE path_hash = ?", path_digest(os.fsencode(path)))
+        return {word for (what,) in rows for word in what.split()}
+
+    def note_preserved(self, path: str, what: set[str]) -> None:
+        self._write("REPLACE INTO preserved VALUES (?, ?)", path_digest(os.fsencode(path)), " ".join(sorted(what)))
+
+    def forget_choices(self, path: str) -> None:
+        """Call it when a version's note has them."""
+        self.drop_kept_salt(path)
+        self._write("DELETE FROM preserved WHERE path_hash = ?", path_digest(os.fsencode(path)))
+
     def forget(self, job: bytes) -> None:
+        self._write("DELETE FROM job_samples WHERE job = ?", job)
         self._write("DELETE FROM job_segments WHERE job = ?", job)
         self._write("DELETE FROM job_reservations WHERE job = ?", job)
         self._write("DELETE FROM put_jobs WHERE job = ?", job)
@@ -165,11 +205,14 @@ class PutJobs:
 
     def newest_salt(self, path: str) -> bytes:
         """That of the newest private version of this path, if any."""
-        query = "SELECT salt FROM sources JOIN privates USING(cid) JOIN contents USING(cid) WHERE path = ? ORDER BY put_ms DESC"
+        query = "SELECT salt FROM versions JOIN privates USING(cid) WHERE path = ? ORDER BY put_ms DESC"
         return self._first(query, os.fsencode(path))
 
     def kept_salt(self, path: str) -> bytes:
         return self._first("SELECT salt FROM kept_salts WHERE path = ?", os.fsencode(path))
+
+    def has_chosen_key(self, path: str) -> bool:
+        return bool(self._rows("SELECT 1 FROM kept_salts WHERE path = ?", os.fsencode(path)))
 
     def keep_salt(self, path: str, salt: bytes) -> None:
         self._write("REPLACE INTO kept_salts VALUES (?, ?)", os.fsencode(path), salt)

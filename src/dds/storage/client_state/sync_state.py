@@ -21,10 +21,20 @@ from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.protocol._erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol._references import Role
-from dds.protocol.catalog import descends, is_changed, is_stored_again, merge, merge_pins, merge_tombstones, references_of
+from dds.protocol.catalog import (
+    descends,
+    is_changed,
+    is_stored_again,
+    merge,
+    merge_pins,
+    merge_tombstones,
+    references_of,
+    with_notes,
+)
 from dds.protocol.restoring import as_erased, is_outdated, lost_names
 from dds.storage.client_state._keeping_records import KeepingRecords
 from dds.storage.client_state._removed import RemovedRecords
+from dds.storage.client_state.histories import Histories
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
@@ -77,8 +87,8 @@ _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM reti
 _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
-    {"segments", "chunks", "hooked", "indexed_rows", "sources", "guarded", "kept_salts", "retired_salts", "unattended"}
-    | {"removed", "erasures", "erased", "folded", "preserved"}
+    {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
+    | {"removed", "erasures", "erased", "folded", "preserved", "versions", "earlier_sources"}
 )
 
 
@@ -89,6 +99,7 @@ class SyncState:
         self._db, self._keeping = db, KeepingRecords(db)
         self._tombstones = Tombstones(db)
         self._removed = RemovedRecords(db)
+        self._histories = Histories(db)
 
     def root(self) -> Root | None:
         """Return None if this home has never read or written a root."""
@@ -169,7 +180,7 @@ class SyncState:
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
             pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
-            pins_first.sort(key=lambda each: each[0].startswith(TOMBSTONE_KEY))  # last, so a restored object keeps its sources
+            pins_first.sort(key=lambda each: each[0].startswith(TOMBSTONE_KEY))  # last, so a restored object keeps its notes
             overruled = dict[CID, Entry]()
             count = sum(self._receive(key, value, released, now_ms, overruled) for key, value in pins_first)
             for cid, entry in overruled.items():
@@ -438,6 +449,7 @@ class SyncState:
         run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
         run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
         self._keeping.set_several(cid, entry.references or (), entry.promises or ())
+        self._histories.replace(cid, entry.versions)
         if entry.former:
             self._removed.learn_former(cid, entry.former)
         if entry.promised_ms:
@@ -462,9 +474,11 @@ class SyncState:
 
     def _entry(self, cid: CID) -> Entry | None:
         entry = self._entries("WHERE c.cid = ?", cid).get(cid)
-        if entry is None or not (several := self._keeping.several(cid)):
-            return entry
-        return replace(entry, references=several, promises=self._keeping.promises(cid))
+        if entry is None:
+            return None
+        if several := self._keeping.several(cid):
+            entry = replace(entry, references=several, promises=self._keeping.promises(cid))
+        return with_notes(entry, self._histories.in_entry(cid))
 
     def _with_former(self, cid: CID, entry: Entry) -> Entry:
         return replace(entry, former=self._removed.former(cid))

@@ -65,13 +65,15 @@ class Tombstones:
     # Inside an operation
 
     def forget_sources(self, content: CID) -> None:
-        """An object keeps its paths while it can come back: they make it a version of its namesakes."""
-        statement = (
-            "DELETE FROM sources WHERE cid = ?1 AND NOT EXISTS (SELECT 1 FROM contents WHERE cid = ?1) "
+        """An object keeps its places in histories while it can come back."""
+        condition = (
+            "cid = ?1 AND NOT EXISTS (SELECT 1 FROM contents WHERE cid = ?1) "
             "AND NOT EXISTS (SELECT 1 FROM posts WHERE cid = ?1) "
             "AND NOT EXISTS (SELECT 1 FROM tombstones WHERE key >= ?2 AND key < ?3)"
         )
-        self._db.execute(statement, (content, TOMBSTONE_KEY + content, TOMBSTONE_KEY + content + b"\xff"))
+        values = content, TOMBSTONE_KEY + content, TOMBSTONE_KEY + content + b"\xff"
+        for table in ("versions", "earlier_sources"):
+            self._db.execute(f"DELETE FROM {table} WHERE {condition}", values)  # noqa: S608 - our own names
 
     def value(self, key: bytes) -> bytes | None:
         row = self._db.execute("SELECT value FROM tombstones WHERE key = ?", (key,)).fetchone()

@@ -14,7 +14,7 @@ from dds.wire.catalog import CONTENT_KEY, PINS_KEY, PRIVATE_NAME_KEY, SECRET_KEY
 _CONTENT, _NAME = f"x'{CONTENT_KEY.hex()}', {{row}}.cid", f"x'{PRIVATE_NAME_KEY.hex()}', {{row}}.name"
 _KEYS: Final = {  # for each table that an entry depends on, the kind and the rest of a row's key
     **dict.fromkeys(("contents", "tiers", "moves", "needs", "ends", "keeps", "privates", "partials"), _CONTENT),
-    **dict.fromkeys(("refs", "promises"), _CONTENT),
+    **dict.fromkeys(("refs", "promises", "versions"), _CONTENT),
     "pins": f"x'{PINS_KEY.hex()}', {{row}}.segment",
     "guarded": _NAME,
     "secrets": f"x'{SECRET_KEY.hex()}', {{row}}.name",
@@ -32,7 +32,7 @@ def touched_keys(db: Database) -> list[bytes]:
 
 
 def is_tracked(db: Database) -> bool:
-    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'secrets_delete'").fetchone() is not None
+    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'versions_delete'").fetchone() is not None
 
 
 def set_touched(db: Database, keys: list[bytes]) -> None:

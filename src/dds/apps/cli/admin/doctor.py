@@ -191,7 +191,7 @@ def check_contents(home: Home) -> Iterator[Check]:
             found = troubles(catalog, now_ms, is_paid=is_paid, of=own)
             rows = noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents
             paid = [row for row in rows if row.term == "paid"]
-            earlier = catalog.sources.of_earlier_releases()
+            earlier = catalog.histories.of_earlier_releases()
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
         return

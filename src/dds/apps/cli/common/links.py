@@ -74,7 +74,7 @@ def _own_link(session: Session, text: str) -> Link | None:
         named = with_client(replace(session, quiet=True), lambda client: site_contents(client, name))[:1]
     if len(named) > 1:
         with Catalog(session.open_home().catalog_file) as catalog:
-            sources = catalog.sources.of(named)
+            sources = catalog.histories.of(named)
         what = f"{len(named):,} objects are named {printable(name[:80])}"
         if not set.intersection(*(sources[each] for each in named)):
             raise InputError(what, hint=f"give a ContentID from 'dds list'; the newest is {cid_text(named[0])}")

@@ -7,11 +7,12 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.links import objects_named, refresh_catalog, resolved, split_content, whole_content
+from dds.apps.cli.common.links import refresh_catalog, resolved, split_content, whole_content
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
 from dds.apps.cli.content.cid import STDIN
 from dds.client.named_links import find_address
@@ -179,41 +180,45 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
     Raises:
         InputError: objects of that name have different keys, and are not known to be versions of each other.
     """
+    from dds.client.write.continuing import find_history
     from dds.storage.client_state._sources import Keyed, newest_version, source_of
+    from dds.storage.client_state.catalog import Catalog
 
     salts = dict(sorted(private_contents(session), key=lambda each: -each[0].put_ms))
-    sources, paths = _sources(session, salts), [source_of(path) for path in updated if path != STDIN]
-    own = paths[0] if len(paths) == 1 else ""
     named = [note for note in salts if note.name == valid_name(text).rstrip("/")]
-    if is_path := bool(text and not named):
-        own = source_of(text)
-        names = {note.name for note in salts if own in sources[note.cid]}
-        named = [note for note in salts if note.name in names]
+    with Catalog(session.open_home().catalog_file) as catalog:
+        ids = catalog.histories.of(note.cid for note in salts)
+        continued = [find_history(catalog, Path(path)).history for path in updated if path != STDIN]
+        own = continued[0] if len(continued) == 1 else None
+        if is_path := bool(text and not named):
+            own = next(iter(catalog.histories.named(text) or catalog.histories.from_path(source_of(text))), None)
+            named = [note for note in salts if own is not None and note.name == own.name]
     if not named:
         return any_contents(session, [text])[0]
-    chosen = newest_version([Keyed(note.cid, salts[note], sources[note.cid]) for note in named], own)
+    chosen = newest_version([Keyed(note.cid, salts[note], ids[note.cid]) for note in named], b"" if own is None else own.id)
     if chosen is None:
         raise _ambiguous(session, named)
-    if chosen.sources and not is_path and not chosen.sources.issuperset(paths):
-        session.say(f"note: using the key of {printable(min(chosen.sources))}; whoever has its link can read this too")
+    is_own = all(each is not None and each.id in chosen.histories for each in continued)
+    if not (is_path or is_own) and (paths := _sources(session, [note for note in named if note.cid == chosen.cid])[chosen.cid]):
+        session.say(f"note: using the key of {printable(min(paths))}; whoever has its link can read this too")
     return chosen.cid
 
 
-def has_private_version(session: Session, path: str) -> bool:
+def has_private_version(session: Session, path: str, name: str = "") -> bool:
     """Whether the path has one whose key its next version does not get."""
-    from dds.storage.client_state._sources import source_of
+    from dds.client.write.continuing import find_history, kept_key
     from dds.storage.client_state.catalog import Catalog
 
-    if path == STDIN or not (named := objects_named(session, valid_name(os.path.basename(os.path.abspath(path))))):
+    if path == STDIN or not (file := session.open_home().catalog_file).exists():
         return False
-    with Catalog(session.open_home().catalog_file) as catalog:
-        if catalog.jobs.kept_salt(source_of(path)):
-            return False
-        return any(source_of(path) in each for each in catalog.sources.of(catalog.care.privates(named)).values())
+    with Catalog(file) as catalog:
+        found = find_history(catalog, Path(path), name)
+        salt, is_kept = kept_key(catalog, found)
+        return bool(salt and found.listed) and not (is_kept or catalog.jobs.kept_salt(found.path))
 
 
 def older_versions(session: Session, content: CID, path: str | None = None) -> list[str]:
-    """Describe the other objects that this home has put from the same path, for the summary of a put."""
+    """Describe the other versions in the object's history, for the summary of a put from `path`."""
     from dds.runtime.dates import date_text
     from dds.storage.client_state._sources import source_of
     from dds.storage.client_state.catalog import Catalog
@@ -221,9 +226,12 @@ def older_versions(session: Session, content: CID, path: str | None = None) -> l
 
     with Catalog(session.open_home().catalog_file) as catalog:
         others = [note for note in catalog.namesakes(content) if note.name != STDIN]
-        sources = catalog.sources.of([content, *(note.cid for note in others)])
+        sources = catalog.histories.of([content, *(note.cid for note in others)])
+        own = sources[content]
+        if path is not None and len(own) > 1:
+            own = own & {each.id for each in catalog.histories.from_path(source_of(path))}
         ends = {cid: each.ends_ms for cid, each in catalog.terms.ends(sources).items()}
-    own, lines = sources[content] if path is None else {source_of(path)}, []
+    lines = []
     is_paid = bool(others and session.open_home().client_config().ledger)
     billed = "still stored and billed (shared data only once)" if is_paid else "still stored"
     # Not those that are another path's copy too.
@@ -248,7 +256,8 @@ def _sources(session: Session, notes: Iterable[ContentNote]) -> dict[CID, set[st
     from dds.storage.client_state.catalog import Catalog
 
     with Catalog(session.open_home().catalog_file) as catalog:
-        return catalog.sources.of(note.cid for note in notes)
+        found = catalog.histories.notes(note.cid for note in notes)
+    return {cid: {os.fsdecode(each.places[0].path) for each in own if each.places} for cid, own in found.items()}
 
 
 def _ambiguous(session: Session, found: Sequence[ContentNote]) -> InputError:

@@ -56,6 +56,17 @@ RereadOption = Annotated[
 IndexOption = Annotated[
     bool, typer.Option("--index", help="Let anyone fetch its files and chunks by their own CIDs, as 'dds index' does.")
 ]
+NameOption = Annotated[
+    str,
+    typer.Option(
+        "--name",
+        metavar="NAME",
+        help="Continue the history with this name, or start it. [default: the one that PATH belongs to, also after a move]",
+    ),
+]
+AllowEmptyOption = Annotated[
+    bool, typer.Option("--allow-empty", help="Store PATH even if it is empty and its last version was not.")
+]
 PRIVATE_NOTE: Final = "private: anyone with this link can read it, and that cannot be revoked; 'dds key list' shows it again"
 BACKUP_ADVICE: Final = ". One 'dds key backup' covers all links, even later ones"
 EXTENSION_ANSWER_S: Final = 60.0  # the upload stands still during a question, while its term runs out
@@ -148,6 +159,8 @@ def put(
             "give each a key of its own. Implies --private. [default: as chosen before, or --new-key]",
         ),
     ] = None,
+    name: NameOption = "",
+    allow_empty: AllowEmptyOption = False,
 ) -> None:
     """Store files or directories and print their ContentIDs.
 
@@ -160,6 +173,11 @@ def put(
     options = replace(options, preserve_mode=preserve_mode, preserve_mtime=preserve_mtime)
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
+    if name and (len(paths) > 1 or paths == [STDIN]):
+        raise InputError("--name needs one file or directory", hint="put each by itself")
+    if name and (ack not in (None, "all") or segment is False):
+        raise InputError("--name cannot be combined with --ack fast, --ack local or --append-log", hint="omit that option")
+    options = replace(options, name=name, allow_empty=allow_empty)
     if key_of is not None:
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
@@ -172,7 +190,7 @@ def put(
     asked = _with_log(options, paths, segment)
     usual = session.open_home().client_config().ack if ack is None and not index else options.ack
 
-    if private and key_of is None and keep_key is None and len(paths) == 1 and has_private_version(session, paths[0]):
+    if private and key_of is None and keep_key is None and len(paths) == 1 and has_private_version(session, paths[0], name):
         session.say(
             f"note: if {printable(paths[0])} has changed, it gets a new key and all of it is paid for again. To store only the "
             f"changes, add --key-of {printable(shlex.quote(paths[0]))}, or --keep-key for all later versions too; "

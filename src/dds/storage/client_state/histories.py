@@ -1,0 +1,166 @@
+"""The versions of the files and folders that the identity has put (protocol/histories.py).
+
+    versions         per object, history and date: its note. A row stays while the object can be restored
+    this_home        the id by which notes name this home
+    earlier_sources  per object that only a release before 0.3 has put: its path, for `dds doctor`
+
+Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/histories.md.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Sequence
+from enum import IntEnum
+from typing import Any, Final
+
+from dds.primitives.cid import CID
+from dds.protocol._references import decode_references, puts
+from dds.protocol.histories import LABEL_MARK, History, Version, histories_of, united_notes
+from dds.storage.client_state.post_index import PostIndex
+from dds.storage.disk.database import Database
+from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_several, encode
+from dds.wire.histories import VersionNote
+
+HOME_ID_BYTES: Final = 8
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS versions(cid BLOB, history BLOB, put_ms INT, name TEXT, path BLOB, is_backup INT, note BLOB, "
+    "PRIMARY KEY(cid, history, put_ms))",
+    "CREATE TABLE IF NOT EXISTS this_home(id BLOB)",
+    "CREATE TABLE IF NOT EXISTS earlier_sources(path BLOB, cid BLOB, PRIMARY KEY(cid, path)) WITHOUT ROWID",
+)
+INDEXES: Final = (
+    "CREATE INDEX IF NOT EXISTS versions_history ON versions(history)",
+    "CREATE INDEX IF NOT EXISTS versions_name ON versions(name)",
+    "CREATE INDEX IF NOT EXISTS versions_path ON versions(path)",
+    "CREATE INDEX IF NOT EXISTS earlier_sources_path ON earlier_sources(path)",
+    "CREATE INDEX IF NOT EXISTS versions_backups ON versions(name) WHERE is_backup",
+)
+_ADD: Final = "REPLACE INTO versions VALUES (?, ?, ?, ?, ?, ?, ?)"
+_VERSIONS: Final = """
+SELECT v.cid, v.name, v.note, c.name, c.size, (SELECT several FROM refs WHERE cid = v.cid)
+FROM versions v LEFT JOIN contents c USING(cid) WHERE
+"""
+
+
+class _State(IntEnum):
+    LISTED = 0
+    HELD = 1  # the daemon has yet to upload it
+    REMOVED = 2
+
+
+def _row(content: bytes, note: VersionNote) -> tuple[object, ...]:
+    path = note.places[0].path if note.places else b""
+    return content, note.history, note.put_ms, note.name, path, note.retention is not None, encode(note)
+
+
+def _home_id(db: Database) -> bytes:
+    """It starts as the writer's id, so that two copies of a disk adopt the same histories."""
+    if (row := db.execute("SELECT id FROM this_home").fetchone()) is None:
+        first = "coalesce((SELECT value FROM sync_state WHERE name = 'writer'), ?)"
+        statement = f"INSERT INTO this_home SELECT {first} WHERE NOT EXISTS (SELECT 1 FROM this_home)"  # noqa: S608 - a constant
+        db.execute(statement, (os.urandom(HOME_ID_BYTES),))
+        row = db.execute("SELECT id FROM this_home").fetchone()
+    return bytes(row[0])
+
+
+class Histories:
+    """Lists only the versions whose object still has their name."""
+
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self._posts = PostIndex(db)
+
+    def home_id(self) -> bytes:
+        return self._db.run("looking up this home's id", lambda: _home_id(self._db))
+
+    def all(self) -> list[History]:
+        return self._select("1")
+
+    def backups(self) -> list[History]:
+        """Those with retention. Unlike `all`, it is cheap in a home with many posts."""
+        found = self._select("v.name IN (SELECT name FROM versions WHERE is_backup)")
+        return [each for each in found if each.retention is not None]
+
+    def named(self, text: str) -> list[History]:
+        """Those with this name, or else the one with this label."""
+        if found := self._select("v.name = ?", text):
+            return found
+        name, mark, _ = text.rpartition(LABEL_MARK)
+        return [each for each in self._select("v.name = ?", name) if each.full_label == text] if mark else []
+
+    def get(self, history: bytes, *, with_held: bool = False) -> History | None:
+        """`with_held` includes the versions that the daemon has yet to upload."""
+        among = _State.HELD if with_held else _State.LISTED
+        found = self._select("v.name IN (SELECT name FROM versions WHERE history = ?)", history, among=among)
+        return next((each for each in found if each.id == history), None)
+
+    def from_path(self, path: str) -> list[History]:
+        """Those with a version that any home has put from this path, as `source_of` spells it. Unlike the other methods, this
+        includes held and removed versions, so that a put finds their key.
+        """
+        spelled = os.fsencode(path)
+        found = self._select("v.name IN (SELECT name FROM versions WHERE path = ?)", spelled, among=_State.REMOVED)
+        return [each for each in found if any(place.path == spelled for _, note in each.versions for place in note.places)]
+
+    def of(self, contents: Iterable[CID]) -> dict[CID, set[bytes]]:
+        """The ids of each object's histories, also if it was removed. Identical content can be in several."""
+        return {content: {each.history for each in notes} for content, notes in self.notes(contents).items()}
+
+    def notes(self, contents: Iterable[CID]) -> dict[CID, list[VersionNote]]:
+        """Each object's notes, also those of names that were removed."""
+        found = {content: list[VersionNote]() for content in contents}
+        query = "SELECT cid, note FROM versions"
+        for content, raw in self._db.run("looking up versions", lambda: self._db.rows_of(query, "cid", found)):
+            found[content].append(decode_note(raw))
+        return found
+
+    def write(self, content: CID, note: VersionNote) -> None:
+        """Add a note, or replace the one with its key."""
+        self._db.write("recording a version", lambda: self._db.execute(_ADD, _row(content, note)))
+
+    def drop(self, content: CID, note: VersionNote) -> None:
+        """For one of several notes of a name. The last one goes by removing the reference, and then returns with a restore."""
+        statement = "DELETE FROM versions WHERE cid = ? AND history = ? AND put_ms = ?"
+        self._db.write("deleting a version", lambda: self._db.execute(statement, (content, *note.key)))
+
+    def of_earlier_releases(self) -> dict[str, bool]:
+        """The paths of listed objects that only releases before 0.3 have put, largest first, and whether one is public."""
+        query = (
+            "SELECT path, max(cid NOT IN (SELECT cid FROM privates)) FROM earlier_sources JOIN contents USING(cid) "
+            "GROUP BY path ORDER BY max(size) DESC"
+        )
+        rows = self._db.run("looking up sources", lambda: self._db.execute(query).fetchall())
+        return {os.fsdecode(path): bool(is_public) for path, is_public in rows}
+
+    def note_put_again(self, path: str) -> None:
+        statement = "DELETE FROM earlier_sources WHERE path = ?"
+        self._db.run("recording a source", lambda: self._db.execute(statement, (os.fsencode(path),)))
+
+    # Inside an operation
+
+    def in_entry(self, content: CID) -> tuple[VersionNote, ...]:
+        rows = self._db.execute("SELECT note FROM versions WHERE cid = ?", (content,))
+        return united_notes(decode_note(raw) for (raw,) in rows)
+
+    def replace(self, content: CID, notes: Sequence[VersionNote]) -> None:
+        """Take an entry's notes. A name without any keeps its own: another home may have packed this home's post."""
+        self._db.executemany("DELETE FROM versions WHERE cid = ? AND name = ?", {(content, each.name) for each in notes})
+        self._db.executemany(_ADD, [_row(content, each) for each in notes])
+
+    def _select(self, where: str, *values: object, among: _State = _State.LISTED) -> list[History]:
+        def look() -> list[Version]:
+            rows = self._db.execute(_VERSIONS + where, values).fetchall()
+            return [Version(CID(row[0]), decode_note(row[2])) for row in rows if self._state(row) <= among]
+
+        return histories_of(self._db.run("looking up versions", look))
+
+    def _state(self, row: Any) -> _State:
+        content, name, _, listed_as, size_bytes, several = row
+        references = () if listed_as is None else decode_references(listed_as, size_bytes, decode_several(several))
+        if any(each.name == name for each in puts(references)):
+            return _State.LISTED
+        if (post := self._posts.get(content)) is not None and any(each.name == name for each in puts(post.references)):
+            return _State.LISTED
+        is_removed = self._db.execute("SELECT 1 FROM tombstones WHERE key = ?", (TOMBSTONE_KEY + content + name.encode(),))
+        return _State.REMOVED if is_removed.fetchone() else _State.HELD

@@ -1,0 +1,106 @@
+"""Takes a sample of a local file or folder, and compares one with it (protocol/samples.py). All of it blocks.
+
+It looks at a bounded number of entries, so its cost does not grow with the folder. What cannot be read counts as absent.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections import deque
+from collections.abc import Iterator
+from contextlib import suppress
+from functools import cached_property
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from dds import platforms
+from dds.protocol.samples import HEAD_BYTES, Likeness, chosen_paths, head_digest, likeness, path_digest
+
+CHOSEN_FROM_FILES: Final = 256  # a sample is drawn from the first of the walk
+SEARCHED_FILES_MAX: Final = 50_000  # and looked for among these, since newer files may have come before them
+DIRECTORIES_MAX: Final = 2_000
+FILES_PER_TURN: Final = 16  # so that one large directory does not supply the whole sample
+
+
+class SampledSource:
+    def __init__(self, path: str | bytes | Path) -> None:
+        self._root = os.fsencode(path)
+
+    @cached_property
+    def heads(self) -> dict[bytes, bytes]:
+        """The head digest of each sampled file, by its path in the folder. A single file has the empty path."""
+        paths = chosen_paths(islice(self._walk(), CHOSEN_FROM_FILES))
+        return {path: head for path in paths if (head := self._head(path))}
+
+    @property
+    def sample(self) -> bytes:
+        return b"".join(path_digest(path) + head for path, head in self.heads.items())
+
+    def likeness(self, sample: bytes) -> Likeness:
+        if not sample:
+            return Likeness.NONE
+        return likeness(sample, lambda digest: None if (path := self._paths.get(digest)) is None else self._head(path))
+
+    @cached_property
+    def _paths(self) -> dict[bytes, bytes]:
+        return {path_digest(path): path for path in islice(self._walk(), SEARCHED_FILES_MAX)}
+
+    def _walk(self) -> Iterator[bytes]:
+        """Yield regular files, a few from each directory in turn. Hidden ones, such as a desktop's, say nothing."""
+        if not os.path.isdir(self._root):
+            yield b""
+            return
+        turns = deque[bytes | Iterator[bytes]]([b""])
+        directories_left = DIRECTORIES_MAX
+        while turns:
+            files = turns.popleft()
+            if isinstance(files, bytes):
+                names, directories = self._list(files)
+                turns.extend(directories[:directories_left])
+                directories_left = max(0, directories_left - len(directories))
+                files = iter(names)
+            some = list(islice(files, FILES_PER_TURN))
+            yield from some
+            if some:
+                turns.append(files)
+
+    def _list(self, directory: bytes) -> tuple[list[bytes], list[bytes]]:
+        files = []
+        directories = []
+        with suppress(OSError), os.scandir(os.path.join(self._root, directory)) as entries:
+            for each in entries:
+                if each.name.startswith(b"."):
+                    continue
+                if each.is_file(follow_symlinks=False):
+                    files.append(directory + each.name)
+                elif each.is_dir(follow_symlinks=False):
+                    directories.append(directory + each.name + b"/")
+        return sorted(files), sorted(directories)
+
+    def _head(self, path: bytes) -> bytes | None:
+        """Empty files are all alike, so they count as absent."""
+        with suppress(OSError, ValueError):
+            whole = os.path.join(self._root, path) if path else self._root
+            descriptor = platforms.open(whole, os.O_RDONLY | platforms.O_NOWAIT)
+            try:
+                status = os.fstat(descriptor)
+                if stat.S_ISREG(status.st_mode) and status.st_size:
+                    return head_digest(status.st_size, os.read(descriptor, HEAD_BYTES))
+            finally:
+                os.close(descriptor)
+        return None
+
+
+def is_elsewhere(sample: bytes, former: str, path: str) -> bool:
+    """Whether the source that was sampled at `former` is still there, and `path` is not another way to it. Without a sample,
+    any data counts.
+    """
+    try:
+        if os.path.samefile(former, path):
+            return False
+    except OSError:
+        return False
+    there = SampledSource(former)
+    return there.likeness(sample) != Likeness.NONE if sample else bool(there.sample)
