@@ -35,6 +35,7 @@ if TYPE_CHECKING:
         Stat,
         Stored,
     )
+    from dds.api.shares import Shared
     from dds.api.sync import SyncClient, SyncFile
     from dds.api.undo import RemovedContent, Restored
     from dds.client.results import Progress, UnfinishedPut
@@ -70,14 +71,15 @@ __all__ = [
     "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError", "IntegrityError", "LedgerRefused",
     "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes",
     "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
-    "RemoteError", "RemovedContent", "Renewed", "Repaired", "Restored", "SourceChangedError", "Sponsorship", "Stat",
+    "RemoteError", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError", "Sponsorship", "Stat",
     "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion",
     "__version__", "get_all",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.
 _MODULES = (
-    "primitives.errors", "api.results", "api.undo", "client.results", "api.file", "api.client", "api.sync", "api.everything",
+    "primitives.errors", "api.results", "api.undo", "api.shares", "client.results", "api.file", "api.client", "api.sync",
+    "api.everything",
 )  # fmt: skip
 
 

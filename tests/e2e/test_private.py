@@ -27,6 +27,7 @@ pytestmark = [pytest.mark.e2e]
 WORDS = "we meet at the old lighthouse"
 MARKUP = "<img src=x onerror=alert(1)> 100% ü#.txt"
 OWNER_ROUTES = ("contents", "contents/x/remove", "sites", "sites/blog/renew", "changes", "changes/x/confirm")
+OWNER_ROUTES += ("entries/x", "contents/x/share", "contents/x/erase")
 POLICY = '[[rule]]\nclass = "custom"\nk = 4\nm = 2\n'
 
 
@@ -390,3 +391,81 @@ async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, po
     assert await page.evaluate("document.documentElement.scrollWidth") <= 360
     await page.screenshot(path=tmp_path / "phone.png", full_page=True)
     await renew_and_remove(dds, page, tmp_path)
+
+
+# -- shares -------------------------------------------------------------------------------------------------------------------
+
+
+async def shows_photo(page, url, original):
+    """Compares the decoded pixels with those of the original."""
+    pixels = """async source => {
+        const image = source.length ? new Blob([new Uint8Array(source)]) : document.querySelector("img");
+        const picture = await createImageBitmap(image);
+        const canvas = new OffscreenCanvas(picture.width, picture.height).getContext("2d");
+        canvas.drawImage(picture, 0, 0);
+        const { data } = canvas.getImageData(0, 0, picture.width, picture.height);
+        return [new Set(data).size, [...new Uint8Array(await crypto.subtle.digest("SHA-256", data))]];
+    }"""
+    await page.goto(url)
+    await expect(page.get_by_alt_text(original.name)).to_have_js_property("naturalWidth", 640)
+    shades, digest = await page.evaluate(pixels, [])
+    assert shades > 100 and digest == (await page.evaluate(pixels, [*original.read_bytes()]))[1]
+    await expect(page.locator("h1")).to_have_text(original.name)
+
+
+async def test_a_shared_link_shows_its_photo_and_its_key_opens_nothing_else(dds, link, album, port, page, stranger):
+    told = dds.run("share", f"{album.name}/2.jpg", "--term", "90d")
+    shared = told.stdout.decode().strip()
+    content, _, key = shared.partition("#")
+    assert f"rm --erase {content}" in told.stderr.decode()
+    await shows_photo(page, f"http://localhost:{port}/ipfs/{shared}", album / "2.jpg")
+    await page.goto(f"http://localhost:{port}/ipfs/{link[:59]}#{key}/2.jpg")
+    await expect(page.get_by_role("alert")).to_contain_text("does not open")
+    await page.goto(f"http://localhost:{port}/ipfs/{link}/2.jpg")
+    await expect(page.get_by_text("opens the whole folder")).to_be_visible()
+
+    assert f"{album.name}/2.jpg" in dds.text("share", "--list")
+    assert f"only a copy of {album.name}/2.jpg" in dds.run("key", "link", content).stderr.decode()
+    for words in (("key", "link", album.name),):
+        told = dds.run(*words)
+        assert f"dds share {album.name}/PATH" in told.stderr.decode() and b"dds share" not in told.stdout, words
+    for words in (("key", "list"),):
+        assert b"dds share NAME/PATH" in dds.run(*words).stderr, words
+
+    with SyncClient(dds.home) as client:
+        many = client.share(f"{link[:59]}/many")
+        assert (many.kind, many.size, many.stored.cost > 0) == ("directory", 8800, True)
+        assert [each.link for each in client.shares(album.name)] == [many.link, shared]
+        with pytest.raises(InputError, match="max_cost"):
+            client.share(f"{link}/negatives.raw", max_cost=1)
+        large = client.share(f"{link}/negatives.raw")
+        assert stranger.run("get", large.link, "-o", "-").stdout == (album / "negatives.raw").read_bytes()
+        client.remove(content, many.content, large.content, erase=True)
+    assert stranger.attempt("ls", shared) and MARKUP in stranger.text("ls", link)
+
+
+async def test_a_person_shares_a_photo_on_the_page_and_erases_it(dds, link, album, port, page, stranger, tmp_path):
+    await page.goto(f"http://localhost:{port}/#/mine")
+    await page.get_by_label("Token").fill(dds.text("gateway", "token"))
+    await page.keyboard.press("Enter")
+    await page.get_by_role("button", name=f"Link to {album.name}").click()
+    await expect(page.get_by_text("opens the whole folder")).to_be_visible()
+    await page.get_by_role("button", name=f"Share from {album.name}").click()
+    dialog = page.get_by_role("dialog")
+    await dialog.get_by_role("button", name="many/").click()
+    await expect(dialog).to_contain_text("has more entries")
+    await dialog.get_by_role("button", name="Back").click()
+    await expect(dialog.get_by_role("button", name=MARKUP)).to_be_visible()
+    await page.screenshot(path=tmp_path / "choice.png")
+    await dialog.get_by_role("button", name="3.jpg").click()
+    await dialog.get_by_role("button", name="Continue").click()
+    await expect(dialog).to_contain_text("costs at most")
+    assert dds.json("share", "--list")["shares"] == []
+    await dialog.get_by_role("button", name="Share").click()
+    url = await dialog.get_by_label("Link to share").input_value()
+    await page.screenshot(path=tmp_path / "shared.png")
+    await dialog.get_by_role("button", name="Close").click()
+    await shows_photo(page, url, album / "3.jpg")
+    await page.goto(f"http://localhost:{port}/#/mine")
+    await confirm(page, "Erase share", "The original and your other shares stay", "Erased.", tmp_path)
+    assert stranger.attempt("ls", url) and MARKUP in stranger.text("ls", link)

@@ -54,6 +54,7 @@ from dds.api.results import (
     stat_of,
     stored_of,
 )
+from dds.api.shares import Shared, shared_of
 from dds.api.shutdown import abandon
 from dds.api.undo import RemovedContent, Restored, removed_of, restored_of, time_ms_of
 from dds.client import session as core
@@ -206,6 +207,42 @@ class Client:
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
             )
         return published_of(done)
+
+    async def share(
+        self,
+        content: str,
+        *,
+        term: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = _silent,
+    ) -> Shared:
+        """Return a link that opens only one file or folder of private content: a copy under a new key, read from the network.
+        `remove(shared.content, erase=True)` takes it offline. Public content is not copied, and gets its plain link.
+
+        Args:
+            content: NAME/PATH, CONTENTID/PATH or LINK/PATH. Without a key in it, this home's keys are used.
+            max_cost: as in `put`; it also covers reading beyond the free allowance.
+
+        Raises:
+            As `get` and `put`.
+        """
+        from dds.client.sharing import share
+
+        (client, _), term = self._opened(), checked_term(term)
+        cid, path, key = await self._find(content)
+        async with self._paying(max_cost, "sharing") as confirm:
+            consent = read_consent(max_cost)
+            made = await share(client, cid, path, key=key, term=term, confirm=confirm, consent=consent, progress=progress)
+        return shared_of(made)
+
+    async def shares(self, source: str = "") -> list[Shared]:
+        """List this identity's shares, newest first: all, or those made from this NAME or NAME/PATH."""
+        from dds.client.sharing import list_shares
+
+        found, notes = await list_shares(self._opened()[0], source)
+        for note in notes:
+            logging.getLogger(TOLD).warning("%s", note)
+        return [*map(shared_of, found)]
 
     async def quote(self, source: Source, *, name: str = "", **options: Unpack[Options]) -> Quote:
         """Return the size and the maximum cost of a `put`. Stores nothing; the same stream can then be put.
@@ -597,7 +634,8 @@ class Client:
         )
 
     async def link(self, content: str) -> str:
-        """The link, including the key, of private content stored with this home's identity."""
+        """The link, including the key, of private content stored with this home's identity. It opens the whole object, and
+        its key every version with the same key, later ones too. For one file or folder, use `share`."""
         client, _ = self._opened()
         return await client.link(content_id(content))
 

@@ -38,6 +38,7 @@ from dds.api.results import (
     Stat,
     Stored,
 )
+from dds.api.shares import Shared
 from dds.api.shutdown import abandon, at_end
 from dds.api.undo import RemovedContent, Restored
 from dds.client.results import UnfinishedPut
@@ -241,6 +242,21 @@ class SyncClient:
                 source, name, keep=keep, ttl_s=ttl_s, allow_empty=allow_empty, max_cost=max_cost, progress=progress, **options
             )
         )
+
+    def share(
+        self,
+        content: str,
+        *,
+        term: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda _: None,
+    ) -> Shared:
+        """As `Client.share`; `progress` is called in another thread."""
+        return self._run(self._client.share(content, term=term, max_cost=max_cost, progress=progress))
+
+    def shares(self, source: str = "") -> list[Shared]:
+        """As `Client.shares`."""
+        return self._run(self._client.shares(source))
 
     def quote(self, source: Source, *, name: str = "", **options: Unpack[Options]) -> Quote:
         """As `Client.quote`."""

@@ -33,7 +33,7 @@ _EPILOG: Final = "\n\n".join(
 )
 DAILY: Final = ("put", "publish", "get", "list", "stat", "renew", "rm", "doctor")
 SECTIONS: Final = {  # the headings of `dds --help`
-    "Transfer": ("put", "publish", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
+    "Transfer": ("put", "publish", "share", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
     "Your content": ("list", "stat", "renew", "rm", "restore", "compact", "job", "index", "site", "catalog", "daemon", "key"),
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
@@ -46,6 +46,7 @@ COMMANDS: Final = {
     "cid": "content.cid",
     "put": "content.put",
     "publish": "content.publish",
+    "share": "content.share",
     "get": "content.get",
     "import": "content.car",
     "export": "content.car",

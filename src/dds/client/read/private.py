@@ -76,12 +76,12 @@ class PlainBlocks:
 
     def __init__(self, table: Table, file: Ref, fetch: Fetch) -> None:
         self.root, self.kind, self.content_bytes = table.root, "", table.root.tsize
-        self._table, self._file, self._fetch = table, file, fetch
+        self.table, self._file, self._fetch = table, file, fetch
         self._room = asyncio.Semaphore(RANGES_AT_ONCE)
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Return the verified blocks, in order."""
-        spans = {ref: self._table.span(ref) for ref in refs if ref.cid != EMPTY_BLOCK}
+        spans = {ref: self.table.span(ref) for ref in refs if ref.cid != EMPTY_BLOCK}
         runs: list[list[Ref]] = []
         for ref in sorted(spans, key=spans.__getitem__):
             if not runs or spans[ref][0] - spans[runs[-1][-1]][1] > GAP_BYTES_MAX:
@@ -100,7 +100,7 @@ class PlainBlocks:
                     fresh = {}
                     while waiting and spans[waiting[0]][1] <= first + len(data):
                         start, stop = spans[ref := waiting.popleft()]
-                        fresh[ref.cid] = self._table.block(ref, data[start - first : stop - first])
+                        fresh[ref.cid] = self.table.block(ref, data[start - first : stop - first])
                     blocks.update(fresh)
                     if fresh and (receiver := early_receiver.get()) is not None:
                         receiver(fresh)
@@ -166,7 +166,11 @@ async def plain_source(source: BlockSource, key: Key) -> BlockSource:
     envelope = envelope_of(source.root.cid, block)
     if envelope is None:
         return _WithRoot(source, block)
-    fetch = _SharedChunks(source.fetch).fetch
+    return await open_envelope(envelope, _SharedChunks(source.fetch).fetch, key)
+
+
+async def open_envelope(envelope: Envelope, fetch: Fetch, key: Key) -> PlainBlocks:
+    """Raises as `plain_source`."""
     return PlainBlocks(await _read_table(envelope, fetch, _key_for(envelope, key)), envelope.file, fetch)
 
 

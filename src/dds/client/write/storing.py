@@ -16,6 +16,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
+from dds.client.objects.shares import is_share
 from dds.client.payment._space import SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
@@ -47,6 +48,7 @@ from dds.content.private import Keys
 from dds.erasure.geometry import (
     SMALL_CLASS,
     STANDARD,
+    Geometry,
     class_geometry,
 )
 from dds.ledger_client.outage import surviving_outages
@@ -194,6 +196,23 @@ class Storing(Fitting):
 
         return await self._fitted(partial(self.choose, Facts(name, "file", "application/octet-stream", size), options), store)
 
+    async def put_kept(
+        self,
+        facts: Facts,
+        source_in: Callable[[Geometry], KeptSource],
+        options: PutOptions,
+        progress: Callable[[Progress], None],
+        confirm: Confirm,
+    ) -> PutResult:
+        """Like `put`, for blocks that are built elsewhere. Their size in segments depends on the geometry."""
+
+        async def store(choice: Choice) -> PutResult:
+            source = source_in(class_geometry(choice.options.class_name, choice.options.k, choice.options.m))
+            result = await self.store(source, choice.options, progress, facts.size_bytes, choice.warning(confirm))
+            return replace(result, notes=choice.notes_before(result.notes))
+
+        return await self._fitted(partial(self.choose, facts, options), store)
+
     async def put_anchor(self, name: str, room: Room, options: PutOptions, confirm: Confirm = accept) -> PutResult:
         """Like `put_bytes`, for the anchor of a head or log. From rules 8 on, nothing is uploaded."""
         self._catalog.check_writable()
@@ -220,7 +239,7 @@ class Storing(Fitting):
         """Encrypt the source if the put is private.
 
         Raises:
-            InputError: this name was private before, and the options do not say what it is now.
+            InputError: this name was private before, and the options do not say what it is now; or `key_of` is a share.
         """
         options, name, care = choice.options, name_of(source), self._catalog.care
         if (job := job_of(source)) is not None:
@@ -235,6 +254,11 @@ class Storing(Fitting):
                 )
             yield PreparedPut(source, options, choice)
             return
+        if options.key_of is not None and await asyncio.to_thread(is_share, self._catalog, options.key_of):
+            raise InputError(
+                "that object is a share, whose readers must not get anything else under its key",
+                hint="omit --key-of (in Python: key_of), or name the original",
+            )
         await asyncio.to_thread(care.guard, name)
         keys = Keys(self.network.key.seed, self._catalog.secrets.get)
         private = PrivateSource(source, options, keys, salt, progress, None if job is None else job.keys)

@@ -42,6 +42,7 @@ class Consent:
 
     def __init__(self, confirmed: Proposal | None, progress: Callable[[Progress], None]) -> None:
         self._confirmed, self.progress = confirmed, progress
+        self.link = ""  # an action may set it, to have it shown with the outcome
 
     def require(self, proposal: Proposal) -> bool:
         """Abort the action unless the user has confirmed this proposal. Returns True, to serve as a client's `confirm`."""
@@ -70,13 +71,14 @@ class Change:
 
     async def attempt(self) -> None:
         """Run the action once, and pass on its errors."""
+        consent = Consent(self._proposal, self._report)
         try:
-            lines = await self._action(Consent(self._proposal, self._report))
+            lines = await self._action(consent)
         except _Unconfirmed as stopped:
             self._proposal, self._proposals = stopped.proposal, self._proposals + 1
             self._set("proposed", proposal=self._proposals, effects=self._proposal.effects, lines=self._proposal.details)
         else:
-            self._set("done", lines=lines)
+            self._set("done", lines=lines, link=consent.link)
 
     def confirm(self, proposal: int | None) -> None:
         """Start the change. `proposal`: the number of the proposal that the user saw. A repeated request never pays twice."""

@@ -12,6 +12,7 @@ from dataclasses import asdict
 from typing import Final
 
 from dds.client.objects.listing import ContentRow
+from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import until_text
 from dds.client.overview import NodeRow, Observer
 from dds.client.results import SegmentStat
@@ -141,4 +142,4 @@ def _segment(segment: SegmentStat) -> Json:
 
 def _row(row: ContentRow, now_ms: int, unit_of: int) -> Json:
     texts = {"rent_month": _about(row.rent_month, unit_of), "stored_text": until_text(row, now_ms)}
-    return {**asdict(row), "content": cid_text(row.content), **texts}
+    return {**asdict(row), "content": cid_text(row.content), "is_share": bool(origin_of(row.name)), **texts}

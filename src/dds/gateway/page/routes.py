@@ -11,7 +11,7 @@ The home's list needs the token, because a ContentID is enough to read the conte
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -28,7 +28,7 @@ from dds.gateway.address import names_of
 from dds.gateway.bodies import invite_body
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Contents, Refused, RouteHandler
-from dds.gateway.page import actions, assets
+from dds.gateway.page import actions, assets, shares
 from dds.gateway.page._moderation import Moderation
 from dds.gateway.page._my_node import my_node
 from dds.gateway.page.changes import Action, Changes
@@ -134,7 +134,10 @@ class _PageRoutes:
             case "GET", ["node"] if self._home.node.config_file.exists():
                 return await my_node(self._home.node)
             case "GET", ["links", content]:
-                return {"link": await self._client.link(read_spelled_cid(content)[0])}
+                return await shares.own_link(self._client, read_spelled_cid(content)[0])
+            case "GET", ["entries", content]:
+                async with asyncio.timeout(PATIENCE_S):
+                    return await shares.entries(self._client, self._served(content), request.query.get("path", ""))
             case "GET", ["sites"]:
                 async with asyncio.timeout(PATIENCE_S):
                     return {"sites": [site_json(each) for each in await own_sites(self._client, SITES_SHOWN_MAX)]}
@@ -144,19 +147,24 @@ class _PageRoutes:
             case "GET", ["blobs"] if self.moderation is not None:
                 return await self.moderation.listing(request.query.get("q", ""))
             case "POST", ["contents" | "sites" | "blobs" | "keys" | "times", *_]:
-                action, title = self._action(names, request.query.get("term", "")), request.query.get("title", "")
+                action, title = self._action(names, request.query), request.query.get("title", "")
                 async with asyncio.timeout(PATIENCE_S):
                     return (await self._changes.propose(title[:TITLE_CHARS_MAX], action)).status
             case _, ["changes", *rest]:
                 return self._change(request, rest)
         return await self._upload(request, names)
 
-    def _action(self, names: Sequence[str], term: str) -> Action:
+    def _action(self, names: Sequence[str], query: Mapping[str, str]) -> Action:
+        term = query.get("term", "")
         match names:
             case ["contents", content, "renew"]:
                 return partial(actions.renew, self._client, [read_spelled_cid(content)[0]], term)
             case ["contents", content, "remove"]:
                 return partial(actions.remove, self._client, read_spelled_cid(content)[0])
+            case ["contents", content, "share"]:
+                return partial(shares.share, self._client, self._served(content), query.get("path", ""), term)
+            case ["contents", content, "erase"]:
+                return partial(shares.erase, self._client, read_spelled_cid(content)[0])
             case ["contents", content, "restore" | "restore-erased" as how]:
                 return partial(actions.restore, self._client, [content], erased=how != "restore")
             case ["times", time, "restore"] if (at_ms := _decimal(time)) is not None:

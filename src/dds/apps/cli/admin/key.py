@@ -13,6 +13,7 @@ from dds.apps.cli.admin import working_keys
 from dds.apps.cli.common import passphrases
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_text import table
+from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.passphrases import is_weak, new_passphrase
 from dds.apps.cli.common.root_key import PassphraseOption, read_backup
 from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
@@ -61,6 +62,8 @@ def list_links(session: Session) -> None:
         if rows
         else "this home has no private objects on record; after a restore, run: dds key link CONTENTID",
     )
+    if rows:
+        tell_scope(session)
 
 
 def link(
@@ -71,13 +74,15 @@ def link(
 ) -> None:
     """Print the link of a private object.
 
-    After 'dds key restore', the ContentID is enough to recover the link.
+    It opens all of the object; 'dds share' makes a link to one file or folder. After 'dds key restore', the ContentID is
+    enough to recover the link.
     """
     with suppress(DDSError):  # a ContentID needs no catalog
         refresh_catalog(session)
     cid = newest_private(session, content)
     text = with_client(session, lambda client: client.link(cid))
     session.result({"content": cid, "link": text}, text)
+    tell_scope(session, cid, is_private=True)
 
 
 def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOption = None) -> None:

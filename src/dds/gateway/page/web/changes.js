@@ -6,11 +6,11 @@ class Change {
   cancel = button("Cancel", () => this.dialog.close());
   close = button("Close", () => this.dialog.close());
 
-  // `path`: where to ask for a proposal. `verb`: on the button that confirms it.
-  constructor(title, path, verb = "Confirm") {
-    Object.assign(this, { title, path, verb });
-    this.term = verb === "Renew" ? termChoice(() => this.propose()) : null;
-    this.choices = el("div", { class: "row", hidden: !this.term && "" }, el("label", null, "Add ", this.term));
+  // `path`: where to ask for a proposal. `verb`: on the button that confirms it. `query`: sent with the path.
+  constructor(title, path, verb = "Confirm", query = {}) {
+    Object.assign(this, { title, path, verb, query });
+    this.term = ["Renew", "Share"].includes(verb) ? termChoice(() => this.propose()) : null;
+    this.choices = el("div", { class: "row", hidden: !this.term && "" }, el("label", null, verb === "Renew" ? "Add " : "Paid for ", this.term));
     this.dialog = el("dialog", { "aria-label": title, onclose: () => this.closed() }, el("h2", { class: "n" }, title), this.choices, this.status, this.body);
     document.body.append(this.dialog);
     this.dialog.showModal();
@@ -30,7 +30,7 @@ class Change {
   async propose() {
     this.forget();
     this.show(quiet("Checking…"), el("progress", { "aria-label": "Checking" }), el("div", { class: "row" }, this.cancel));
-    const query = new URLSearchParams({ title: this.title, term: this.term?.value ?? "" });
+    const query = new URLSearchParams({ ...this.query, title: this.title, term: this.term?.value ?? "" });
     const asked = (this.asked = askHome(`${this.path}?${query}`, "POST").catch((error) => ({ state: "failed", error })));
     const told = await asked;
     if (asked === this.asked && this.dialog.open) this.follow(told); // only the last answer matches the choice
@@ -64,10 +64,10 @@ class Change {
     this.choices.hidden = !this.term || told.state === "done";
     const row = (...buttons) => el("div", { class: "row" }, buttons);
     if (told.state === "failed") return this.show("", problem(told.error), row(this.path && button("Try again", () => this.propose()), this.close));
-    if (told.state === "done") return this.show(sentences(told.lines), row(this.close));
+    if (told.state === "done") return this.show(sentences(told.lines), told.link && shareRow(`/ipfs/${told.link}`), row(this.close));
     const changed = told.proposal > 1 && el("p", { class: "warn" }, "The price or the effects have changed, so nothing was done. Check them again.");
     this.show([changed, sentences(told.effects), sentences(told.lines)],
-      row(button(this.verb, () => this.confirm(), /^(Remove|Take down|Block)/.test(this.verb) ? "danger" : "main"), this.cancel));
+      row(button(this.verb, () => this.confirm(), /^(Remove|Erase|Take down|Block)/.test(this.verb) ? "danger" : "main"), this.cancel));
   }
 
   forget() {

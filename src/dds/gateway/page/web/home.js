@@ -82,8 +82,8 @@ const healthText = ({ health, live, fragments }) => {
 function contentRow(row, shared) {
   const name = shown(row.name);
   const share = async () => {
-    const link = row.private ? (await askHome(`links/${row.content}`)).link : row.content;
-    fill(shared, el("div", { class: "card" }, el("b", { class: "n" }, name), shareRow(`/ipfs/${link}`))).querySelector("input").focus();
+    const { link, opens } = row.private ? await askHome(`links/${row.content}`) : { link: row.content };
+    fill(shared, el("div", { class: "card" }, el("b", { class: "n" }, name), shareRow(`/ipfs/${link}`), opens && quiet(shown(opens)))).querySelector("input").focus();
   };
   return [
     [el("a", { href: `#/content/${row.content}` }, name), el("div", { class: "q" }, bytesText(row.size_bytes), row.private && ", private"),
@@ -94,6 +94,7 @@ function contentRow(row, shared) {
     row.rent_month ?? "",
     el("div", { class: "actions" },
       el("button", { "aria-label": `Link to ${name}`, onclick: () => share().catch((error) => fill(shared, problem(error))) }, "Link"),
+      shareButton(row, name),
       ["paid", "unknown"].includes(row.term) && changeButton("Renew", name, `contents/${row.content}/renew`),
       changeButton("Remove", name, `contents/${row.content}/remove`)),
   ];

@@ -191,6 +191,9 @@ async function drawReader(place) {
   const step = (name, at) => (at === names.length ? shown(name) : [el("a", { href: addressOf(names.slice(0, at)) }, shown(name)), " / "]);
   fill(place, el("h1", null, trail.map(step)),
     el("p", { class: "good" }, tree.isPrivate ? "Private: verified and decrypted in this browser." : "Verified in this browser against its ContentID."));
+  if (tree.isPrivate && (names.length || node.kind === "directory")) {
+    place.append(quiet("This page's address opens the whole folder, and its key any version with the same key. For a link to one file or folder, use ", el("code", null, "dds share"), "."));
+  }
   if (names.length && isPicture(names.at(-1), node)) place.append(await neighbours(tree, names, addressOf));
   if (node.kind === "directory" && !node.links.length) place.append(quiet("This folder is empty."));
   else if (node.kind === "directory") await drawDirectory(place, tree, sortedEntries(tree, node), (name) => addressOf([...names, name]));

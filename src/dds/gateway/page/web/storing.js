@@ -172,7 +172,7 @@ class Upload {
   stored(told, words = "") {
     this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`,
       told.address ? [sentences(told.lines), shareRow(`${told.address}/`)] : shareRow(`/ipfs/${told.link}`),
-      told.private && quiet("Anyone with this link can read the content. Access cannot be revoked."));
+      told.private && quiet("Anyone with this link can read all of it, and that cannot be revoked. For a link to one file or folder, use Share… in its row, or dds share."));
     const dismiss = button("Dismiss", () => (this.card.remove(), main.focus({ preventScroll: true })));
     this.card.prepend(el("div", { class: "row top" }, this.card.firstChild, el("div", { class: "actions" }, dismiss)));
     dispatchEvent(new Event("stored"));

@@ -1,0 +1,127 @@
+"""`dds share`: make a link that opens one file or folder; the link alone goes to standard output."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Annotated
+
+import typer
+
+from dds.apps.cli.common._read_prompt import read_prompt
+from dds.apps.cli.common.links import find_link, objects_named
+from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
+from dds.apps.cli.content.put import (
+    BACKUP_ADVICE,
+    MaxPriceOption,
+    TermOption,
+    parse_price_max,
+    puts_until,
+    quote_prompt,
+    summary,
+)
+from dds.primitives.cid import cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.units import human_bytes
+
+if TYPE_CHECKING:
+    from dds.client.session import ClientSession
+    from dds.client.sharing import Share
+
+
+def register(app: typer.Typer) -> None:
+    command(app, transfers=True)(share)
+
+
+def share(
+    session: Session,
+    content: Annotated[
+        str | None,
+        typer.Argument(metavar="NAME[/PATH]", help="A file or folder, below a name from 'dds list', a ContentID or a link."),
+    ] = None,
+    term: TermOption = "",
+    max_price: MaxPriceOption = "",
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quotes without asking.")] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the link and errors.")] = False,
+    listing: Annotated[
+        bool, typer.Option("--list", help="List your shares with their links: all, or those of NAME[/PATH].")
+    ] = False,
+) -> None:
+    """Print a link that opens only one file or folder of private content.
+
+    It reads that part from the network and stores a copy under a new key, with its own term and cost. Each run makes another
+    copy, which 'dds rm --erase' takes offline. Changing or erasing the original does not affect it.
+    """
+    session = replace(session, quiet=quiet)
+    if listing:
+        if session.given & {"term", "max_price", "at"}:
+            raise InputError("--list takes none of the options for a new share", hint="dds share --list [NAME]")
+        _list(session, content or "")
+        return
+    if not content:
+        raise InputError("nothing to share was given", hint="dds share NAME/PATH; to see your shares: dds share --list")
+    price_max = parse_price_max(max_price)
+    link = find_link(session, content)
+    name = content.removeprefix("./").partition("/")[0]
+    name = name if link.cid in objects_named(session, name) else ""
+    confirm = quote_prompt(session, accept=yes, question="Share it?")
+
+    async def work(client: ClientSession) -> None:
+        from dds.client import sharing
+
+        with progress_on(session) as report:
+            made = await sharing.share(
+                client,
+                link.cid,
+                link.path,
+                key=link.key,
+                name=name,
+                term=term,
+                price_max=price_max,
+                confirm=confirm,
+                consent=read_prompt(session, yes=yes),
+                progress=report,
+            )
+        session.result(_json(session, made), [made.link], exact=made.link)
+        if made.stored is None:
+            session.say(sharing.PUBLIC_NOTE)
+        else:
+            until = await puts_until(session, client, [made.stored])
+            for line in summary(made.stored, verbose=session.verbose, until=until):
+                session.say(line)
+            advice = "" if client.home.is_backed_up() else BACKUP_ADVICE
+            session.say(
+                f"anyone with this link can read {made.source}, and nothing else; 'dds share --list' shows it again{advice}"
+            )
+        if made.url is not None:
+            session.say(f"link for a browser: {made.url}")
+        if made.private:
+            session.say(f"to take it offline, run: {_erase_command(session, made)}")
+
+    with_client(session, work)
+
+
+def _erase_command(session: Session, made: Share) -> str:
+    return command_hint(f"rm --erase {cid_text(made.content)}", session)
+
+
+def _json(session: Session, made: Share) -> dict[str, object]:
+    return {**fields(made), "erase": _erase_command(session, made) if made.private else None}
+
+
+def _list(session: Session, origin: str) -> None:
+    from dds.apps.cli.common.ledger_text import table
+    from dds.client.sharing import list_shares
+    from dds.runtime.dates import date_text
+
+    found, notes = with_client(session, lambda client: list_shares(client, origin))
+    rows = [
+        (each.source, human_bytes(each.size_bytes), date_text(each.shared_ms or 0), each.link or cid_text(each.content))
+        for each in found
+    ]
+    empty = f"there are no shares of {origin}" if origin else "there are no shares"
+    data = {"shares": [_json(session, each) for each in found], "notes": notes}
+    session.result(data, table(("from", "size", "shared", "link"), rows) if rows else [empty])
+    for note in notes:
+        session.say(f"note: {note}")
+    if found:
+        session.say(f"to take one offline, run: {command_hint('rm --erase LINK', session)}")

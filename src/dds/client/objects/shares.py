@@ -1,0 +1,84 @@
+"""What the catalog says about shares, and about what a private link opens. sharing.py makes shares. All functions block.
+
+A share is an ordinary private object, put under the name `share/NAME/PATH`. No file has a slash in its name, so no put, history
+or retention ever takes a share for a version. Source: docs/spec/private.md, "Shares".
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Collection
+from typing import Final
+
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.text import and_more, counted, printable
+from dds.protocol._references import foremost
+from dds.storage.client_state.catalog import Catalog, ContentNote
+
+SHARE_PREFIX: Final = "share/"
+LINKS_NOTE: Final = (
+    "a private link opens the whole object, and its key opens every version with the same key, later ones too; "
+    "to share only a file or folder, run: dds share NAME/PATH"
+)
+
+
+def origin_of(name: str) -> str:
+    """The NAME/PATH that a share was made from; empty if `name` is not a share's."""
+    return name.removeprefix(SHARE_PREFIX) if name.startswith(SHARE_PREFIX) else ""
+
+
+def name_of(catalog: Catalog, content: CID) -> str:
+    """What an object is called in the names of its shares."""
+    references = catalog.references(content)
+    name = foremost(references).name if references else ""
+    return origin_of(name) or (name if name not in ("", "-") else cid_text(content))
+
+
+def is_share(catalog: Catalog, content: CID) -> bool:
+    """Also if it has been removed."""
+    names = [*(each.name for each in catalog.references(content)), *(each.entry.name for each in catalog.deleted.of(content))]
+    return any(map(origin_of, names))
+
+
+def shares_of(catalog: Catalog, origins: Collection[str] | None = None) -> list[ContentNote]:
+    """The listed shares, newest first. `origins`: only those made from these names or paths, or from below them."""
+    notes = catalog.named(f"{SHARE_PREFIX}*")
+    if origins is None:
+        return notes
+    starts = tuple(f"{SHARE_PREFIX}{each.rstrip('/')}/" for each in origins)
+    return [note for note in notes if f"{note.name}/".startswith(starts)]
+
+
+def staying_shares(catalog: Catalog, going: Collection[CID]) -> list[str]:
+    """A warning for a removal of these objects, if shares of their names stay."""
+    names = {each.name for cid in going for each in catalog.references(cid)}
+    names |= {each.entry.name for cid in going for each in catalog.deleted.of(cid)}
+    origins = {origin_of(name) or name for name in names} | {*map(cid_text, going)}
+    if all(is_share(catalog, cid) for cid in going):
+        return []
+    if not (staying := [note for note in shares_of(catalog, origins) if note.cid not in going]):
+        return []
+    return [
+        f"shares are separate copies, and stay readable until you erase them too: "
+        f"{and_more(origin_of(staying[0].name), len(staying))}; see: dds share --list"
+    ]
+
+
+def link_scope(catalog: Catalog, content: CID) -> str:
+    """What the link of one of this home's private objects opens, as a sentence without a full stop; empty for any other."""
+    private = catalog.care.private(content)
+    if private is None:
+        return ""
+    name = name_of(catalog, content)
+    if is_share(catalog, content):
+        return f"this link opens only a copy of {printable(name)}"
+    is_folder = private.kind == "directory"
+    text = "this link opens the whole folder, even with a path added" if is_folder else "this link opens this file"
+    others = len(catalog.jobs.objects_of(private.salt) - {content})
+    if others:
+        text += f", and its key opens all {counted(others + 1, 'version')} that share it, and later ones that get it"
+    elif not is_folder:
+        return text
+    word = name if name == printable(name) and not name.startswith("-") else cid_text(content)
+    part = "one file or folder" if is_folder else "this version"
+    return f"{text}; to share only {part}, run: dds share {shlex.quote(word + '/PATH' * is_folder)}"

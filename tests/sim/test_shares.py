@@ -1,0 +1,137 @@
+"""A share opens one part of a private archive, and lives and ends by itself. The real programs, in virtual time."""
+
+import json
+import os
+import shutil
+
+from dds.apps.cli.common import exits
+from dds.harness.sim.tester.world import DAY_S
+from tests.sim.test_carrying_over import begin
+from tests.sim.test_restore import data
+from tests.sim.test_working_keys import protect
+from tests.support.virtual_time import play
+
+FILES = {"trip/a.jpg": data(1), "trip/notes/day 1.txt": b"rain", "will.txt": b"all goes to the cat"}
+DATE_S = 1_600_000_000
+
+
+def key_of(made):
+    return made["link"].partition("#")[2]
+
+
+async def archived(it, *options):
+    (folder := it.users.write(FILES, "disk")).rename(photos := folder.with_name("photos"))
+    (photos / "trip" / "outward").symlink_to("../will.txt")
+    (photos / "trip" / "a.jpg").chmod(0o640)
+    os.utime(photos / "trip" / "a.jpg", (DATE_S, DATE_S))
+    how = "--keep-key", "--preserve-mode", "--preserve-mtime", "--term", "1y", "--yes"
+    return photos, await it.dds(it.home, "put", photos, *how, *options)
+
+
+def stranger(world, name="friend"):
+    world.connect(host := world.new_host(name))
+    return host
+
+
+async def a_part_is_shared_and_erased(world):
+    it, me = await begin(world)
+    photos, archive = await archived(it)
+    shutil.rmtree(photos / "trip" / "notes")
+    friend = stranger(world)
+    declined = await world.dds(it.home, "share photos/trip")
+    assert declined.status == exits.BAD_INPUT and "--yes" in declined.stderr
+    for wrong, why in (("photos/no", "no"), ("photos/trip/outward", "symbolic link"), ("photos/../x", "'..'")):
+        refused = await world.dds(it.home, "share", wrong, "--yes")
+        assert refused.status == exits.BAD_INPUT and why in refused.error, refused
+    assert await me.names() == ["photos"]
+
+    trip = await it.dds(it.home, "share photos/trip --term 90d --yes")
+    assert (trip["source"], trip["kind"], trip["stored"]["files"]) == ("photos/trip", "directory", 2)
+    assert any("1 symbolic link" in note for note in trip["stored"]["notes"])
+    await it.dds(friend, "get", trip["link"], "-o", out := it.users.write({}, "out"))
+    assert sorted(each.name for each in out.rglob("*")) == ["a.jpg", "day 1.txt", "notes", "outward"]
+    assert (out / "a.jpg").read_bytes() == data(1) and not (out / "outward").exists()
+    assert ((out / "a.jpg").stat().st_mode & 0o777, (out / "a.jpg").stat().st_mtime) == (0o640, DATE_S)
+    assert "does not open" in (await world.dds(friend, "ls", f"{archive['content']}#{key_of(trip)}")).error
+
+    one = await it.dds(it.home, "share", f"{archive['link']}/trip/a.jpg", "--yes")
+    whole = await it.dds(it.home, "share photos --yes")
+    assert await me.get(one["link"], friend) == data(1) and await me.get("photos/will.txt") == FILES["will.txt"]
+    assert await me.get(f"{whole['link']}/will.txt", friend) == FILES["will.txt"]
+    listed = (await it.dds(it.home, "share --list photos/trip"))["shares"]
+    assert [(each["source"], each["link"]) for each in listed] == [
+        ("photos/trip/a.jpg", one["link"]),
+        ("photos/trip", trip["link"]),
+    ]
+
+    again = await it.dds(it.home, "put", photos, "--private", "--preserve-mode", "--preserve-mtime", "--yes")
+    alone = await it.dds(
+        it.home, "put", photos / "trip" / "a.jpg", "--keep-key", "--preserve-mode", "--preserve-mtime", "--yes"
+    )
+    assert "is a share" in (await world.dds(it.home, "put", photos, "--key-of", one["content"], "--yes")).error
+    assert key_of(again) == key_of(archive)
+
+    await me.rm(one["content"])
+    assert "is a share" in (await world.dds(it.home, "put", photos, "--key-of", one["content"], "--yes")).error
+    assert (await it.dds(it.home, *one["erase"].split()[1:4], "--yes"))["erased"] == [one["content"]]
+    second = await it.dds(it.home, "share photos/trip/a.jpg --yes")
+    assert len({*map(key_of, (archive, alone, trip, one, whole, second))}) == 6
+    assert not (await world.dds(stranger(world, "late"), "ls", one["link"])).ok
+    assert await me.get(f"{archive['link']}/trip/a.jpg", friend) == data(1)
+
+    erased = await me.rm("--erase", archive["content"], again["content"])
+    assert len(erased["erased"]) == 2
+    await world.leap(20 * DAY_S)
+    assert await me.get(f"{trip['link']}/notes/day 1.txt", stranger(world, "later")) == b"rain"
+
+
+def test_a_share_opens_only_its_part_and_is_erased_by_itself(tmp_path):
+    play(a_part_is_shared_and_erased, tmp_path)
+
+
+async def public_content_is_shared(world):
+    it, me = await begin(world)
+    site = await it.dds(it.home, "put", folder := it.users.write(FILES, "site"), "--yes")
+    made = await it.dds(it.home, "share", f"{folder.name}/trip/a.jpg")
+    assert (made["link"], made["private"], made["erase"]) == (f"{site['content']}/trip/a.jpg", False, None)
+    assert not (await world.dds(it.home, "share", f"{folder.name}/no")).ok
+    assert await me.names() == [folder.name]
+
+
+def test_public_content_gets_its_plain_link_and_no_copy(tmp_path):
+    play(public_content_is_shared, tmp_path)
+
+
+async def the_home_is_lost_and_its_key_revoked(world):
+    it, me = await begin(world)
+    await archived(it)
+    first = await it.dds(it.home, "share photos/trip/a.jpg --term 1y --yes")
+    backup = await protect(it)
+    world.network.distance_s = 0.05
+    for kill_after_s in (0.5, 1, 1.5, 2, 3):
+        await world.dds(it.home, "share photos/will.txt --yes", kill_after_s=kill_after_s)
+        kept = [path.read_bytes() for path in it.home.home.root.rglob("*") if path.is_file()]
+        assert not any(FILES["will.txt"] in each for each in kept)
+    world.network.distance_s = 0.001
+    second = await it.dds(it.home, "share photos/trip --term 1y --yes")
+    await world.pass_epochs(2)
+    world.power_off(it.home)
+    it.home = me.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key revoke laptop --unused --yes", *backup)
+    third = await it.dds(it.home, "share photos/trip/notes --term 1y --yes")
+    await world.leap(60 * DAY_S)
+    listed = (await it.dds(it.home, "share --list photos/trip"))["shares"]
+    assert [each["link"] for each in listed] == [each["link"] for each in (third, second, first)]
+    assert (await it.dds(it.home, "key link", first["content"]))["link"] == first["link"]
+    assert await me.get(first["link"], stranger(world)) == data(1)
+
+    await it.dds(it.home, "get --all", everything := it.users.write({}, "all"))
+    paths = {each["name"]: each["path"] for each in json.loads((everything / "index.json").read_text())["files"]}
+    assert (everything / paths["share/photos/trip/a.jpg"]).read_bytes() == data(1)
+    await me.rm("--erase", first["link"])
+    assert not (await world.dds(stranger(world, "late"), "ls", first["link"])).ok
+    assert await me.get("photos/trip/a.jpg") == data(1)
+
+
+def test_shares_outlive_a_lost_home_and_a_revocation(tmp_path):
+    play(the_home_is_lost_and_its_key_revoked, tmp_path)
