@@ -15,6 +15,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.content import put as put_command
 from dds.client.payment.put_payment import PutPayment
 from dds.client.write.job_keys import JobKeys
+from dds.client.write.private import PrivateSource
 from dds.client.write.put_segments import SEGMENTS_IN_FLIGHT_MAX
 from dds.content.private import Encrypting
 from dds.harness.sim.tester import run
@@ -165,6 +166,18 @@ async def versions_share_a_key_after_one_choice(world):
         owner.add_photo(0)
         keys.append(await owner.key(*options))
     assert [keys.index(each) for each in keys] == [0, 1, 1, 1, 4, 5]
+
+
+async def a_kept_key_needs_no_first_reading_even_if_the_source_outgrows_its_measurements(world):
+    owner = await Owner.create(world, 2)
+    key = await owner.key("--keep-key")
+    choose_shared = JobKeys.choose_shared
+    growth = [lambda: [owner.add_photo(0) for _ in range(3)]]
+    patch(JobKeys, choose_shared=lambda *given: (growth and growth.pop()(), choose_shared(*given))[1])
+    patch(PrivateSource, _count=None)
+    result = await owner.put("--private")
+    assert result["link"].endswith(key) and result["files"] == 5
+    await owner.read_back(result)
 
 
 async def files_come_change_and_vanish_while_they_are_encrypted(world):
@@ -330,6 +343,7 @@ def test_every_kind_of_put_outlasts_a_short_term(words, rules, tmp_path):
         a_job_is_listed_and_abandoned,
         abandoning_a_former_path_keeps_what_the_new_one_reuses,
         versions_share_a_key_after_one_choice,
+        a_kept_key_needs_no_first_reading_even_if_the_source_outgrows_its_measurements,
         files_come_change_and_vanish_while_they_are_encrypted,
         the_backup_opens_a_changed_job_and_no_home_uses_its_key_again,
         a_disclosed_key_encrypts_no_changed_file,

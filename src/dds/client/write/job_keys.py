@@ -56,18 +56,26 @@ class JobKeys:
 
     def choose(self, fingerprint: bytes, given: bytes, content_with: Callable[[bytes], CID]) -> bytes:
         """Return the salt. `given`: the one that the options name. `content_with`: the source's ContentID under a salt."""
-        records = self._records
         self._fingerprint = fingerprint
+        if self._share(given):
+            return self.key.salt
+        if self.key.selection != self._selection or self._is_barred(self.key.salt) or not self.covers(fingerprint):
+            self.key = JobKey(self._own_salt(content_with), fingerprint, self._selection)  # excluded files stay unreadable
+        return self.key.salt
+
+    def choose_shared(self, given: bytes) -> bytes:
+        """Like `choose`, without a reading, if a finished version's key is to encrypt whatever the source has. Else nothing."""
+        return self.key.salt if self._share(given) and self._records.is_disclosed(self.key.salt) else b""
+
+    def _share(self, given: bytes) -> bool:
         kept = b"" if given or self._keep is False else self.kept_salt()
         self._is_kept = bool(kept or self._keep)
         shared = given or kept or (self._last_salt if self._keep else b"")
-        self.is_shared = bool(given or (shared and self._keys.is_safe(shared) and not records.is_revoked(shared)))
+        self.is_shared = bool(given or (shared and self._keys.is_safe(shared) and not self._records.is_revoked(shared)))
         self._is_replacing |= bool(shared) and not self.is_shared
         if self.is_shared:
             self.key = self.key if self.key.salt == shared else JobKey(shared)
-        elif self.key.selection != self._selection or self._is_barred(self.key.salt) or not self.covers(fingerprint):
-            self.key = JobKey(self._own_salt(content_with), fingerprint, self._selection)  # excluded files stay unreadable
-        return self.key.salt
+        return self.is_shared
 
     def kept_salt(self) -> bytes:
         """That of the next private version, if it shares a key. The choice of a put that has begun overrides the history's."""

@@ -1,8 +1,8 @@
 """Encrypts a source for an ordinary put. No code behind this module sees plaintext or the names inside it.
 
 A path is walked twice. The first pass derives the key from the content, so that repeating the put gives the same link and
-costs nothing more. The second pass encrypts what it finds during the upload. Streams, and puts that the daemon uploads, are
-encrypted into the spool first. Format: content/private.py.
+costs nothing more. The second pass encrypts what it finds during the upload; a version that shares a key needs only that one.
+Streams, and puts that the daemon uploads, are encrypted into the spool first. Format: content/private.py.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block, Leaves
 from dds.content.builder import LeavesSink, PostOrder, Sink, build_directory
 from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN
-from dds.content.private import ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
+from dds.content.private import BLOCKS_MAX, ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
 from dds.erasure.geometry import class_geometry
 from dds.primitives.cid import CID
 from dds.primitives.cid_set import CIDSet
@@ -39,7 +39,7 @@ from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees._file_cache import FileCache, Unread
-from dds.storage.trees.source import BuiltTree, build_dag, build_stream
+from dds.storage.trees.source import BuiltTree, MeasuredTree, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
 
@@ -94,19 +94,22 @@ class PrivateSource:
         return self._source if isinstance(self._source, Path) else None
 
     @asynccontextmanager
-    async def prepared(self, spool: Path) -> AsyncIterator[Path | KeptSource]:
-        """
+    async def prepared(self, spool: Path, measured: MeasuredTree | None = None) -> AsyncIterator[Path | KeptSource]:
+        """`measured`: the sizes of the plaintext, if they are known.
+
         Raises:
             InputError, SourceChangedError, LimitError: from the source. DiskFullError, StorageError: from the spool.
         """
         scratch, self._cache = None, partial(file_cache, spool, self._source, self.options, self.unread)
         try:
             fingerprint = self._keys.salt_for(secrets.token_bytes(32))
-            if isinstance(self._source, Path):
+            has_salt = measured is not None and await asyncio.to_thread(self._share_key, measured)
+            if isinstance(self._source, Path) and not has_salt:
                 self.plain = await asyncio.to_thread(self._build, self._count, self._count_leaves, "reading")
                 fingerprint = self._fingerprint(self.plain)
             if self._job_keys is not None:
-                self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt, self._content_with)
+                if not has_salt:
+                    self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt, self._content_with)
                 self._has_key = True
                 fingerprint = self._job_keys.key.fingerprint or self._keys.salt_for(os.fsencode(self.path or ""))
             self.salt = self.salt or fingerprint
@@ -143,6 +146,14 @@ class PrivateSource:
             self._encrypt(Encrypting(key, file.write, file.defer), "")
             built = file.finish()
         return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
+
+    def _share_key(self, measured: MeasuredTree) -> bool:
+        """Take another version's key, if that is the choice. Then the measurements stand in for a first reading."""
+        if self._job_keys is None or measured.blocks > BLOCKS_MAX:  # an upper bound: only a reading tells if there are too many
+            return False
+        if salt := self._job_keys.choose_shared(self.salt):
+            self.salt, self.plain, self._blocks, self._allowed = salt, measured, measured.blocks, None
+        return bool(salt)
 
     def _content_with(self, salt: bytes) -> CID:
         self.salt = salt

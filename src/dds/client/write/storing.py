@@ -262,7 +262,7 @@ class Storing(Fitting):
         await asyncio.to_thread(care.guard, name)
         keys = Keys(self.network.key.seed, self._catalog.secrets.get)
         private = PrivateSource(source, options, keys, salt, progress, None if job is None else job.keys)
-        async with private.prepared(self._home.spool_dir) as encrypted:
+        async with private.prepared(self._home.spool_dir, choice.measured) as encrypted:
             yield PreparedPut(encrypted, private.options, choice, private)
 
     async def finish(self, put: PreparedPut, result: PutResult) -> PutResult:
