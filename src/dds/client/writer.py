@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import aclosing, nullcontext, suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, TypeVar
 
@@ -31,7 +31,7 @@ from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
-from dds.storage.trees.named_path import readable
+from dds.storage.trees.named_path import is_stream, readable
 
 if TYPE_CHECKING:
     from dds.client.maintenance.tiering.consent import AutoTiering
@@ -279,12 +279,18 @@ class ContentWriter(Reader):
 
         return attempt, bool(size)
 
+    def _has_history(self, path: Path, options: PutOptions) -> bool:
+        """A site and a store keep their own versions, and a temporary file has none."""
+        is_users = options.role is None and not options.version_name
+        return is_users and not path.is_relative_to(self._home.spool_dir) and not is_stream(path)
+
     async def history_for(self, path: Path, name: str = "", *, is_backup: bool = False) -> Continuing:
         """Find the history that a put of this path would continue. `name`: as in `PutOptions`.
 
         Raises:
             InputError: as `find_history`. DDSError: for a backup, a restored home cannot read its catalog.
         """
+        from dds.client.write.adopting import adopt_versions
         from dds.client.write.continuing import find_history
         from dds.client.write.preview import is_small_file
 
@@ -293,6 +299,8 @@ class ContentWriter(Reader):
             notes = await self.refresh_catalog(to_list=is_backup and catalog_mode(self._home) == CatalogMode.RESTORING)
         found = await asyncio.to_thread(find_history, self._catalog, path, name, is_backup=is_backup)
         found.notes += notes
+        if found.listed:
+            await adopt_versions(self._catalog, found, partial(self.open, key=self.keys.key_of), is_backup=is_backup)
         return found
 
     async def _put_path(
@@ -307,14 +315,16 @@ class ContentWriter(Reader):
         """Put a file or folder as a job. Unless it belongs to a site or a store, it becomes a version in its history."""
         from dds.client.write.continuing import begin_version, kept_key, record_version
         from dds.client.write.job import Job
+        from dds.client.write.preserving import note_preserved
         from dds.storage.client_state._sources import source_of
 
         catalog = self._catalog
         found = None
         last_key = b"", False
-        if options.role is None and not options.version_name:
+        if self._has_history(path, options):
             found = await self.history_for(path, options.name, is_backup=options.retention is not None)
             options = await asyncio.to_thread(begin_version, catalog, found, path, options)
+            await asyncio.to_thread(note_preserved, catalog, path, options)
             last_key = await asyncio.to_thread(kept_key, catalog, found)
         attempt, is_grouped = await self._route(path, options, progress, total_bytes, salt)
         job = Job(catalog.jobs, path, options, last_key)
@@ -429,12 +439,13 @@ class ContentWriter(Reader):
             ConfigError: the home's class policy file is invalid.
         """
         from dds.client.write.class_choice import check_exclusions
-        from dds.client.write.preserving import warn_of_dropped
+        from dds.client.write.continuing import begin_version
 
         options = _with_key_choice(options or PutOptions())
         await check_exclusions(source, options)
-        if isinstance(source, Path):
-            warn_of_dropped(self._catalog, source, options)
+        if isinstance(source, Path) and self._has_history(source, options):
+            found = await self.history_for(source, options.name, is_backup=options.retention is not None)
+            options = await asyncio.to_thread(begin_version, self._catalog, found, source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:
             return await self.posting.explain(source, options, may_pay=may_pay)

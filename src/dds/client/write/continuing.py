@@ -18,7 +18,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.results import PutOptions, PutResult
-from dds.client.write.preserving import note_preserved, warn_of_dropped
+from dds.client.write.preserving import warn_of_dropped
 from dds.client.write.put_source import listed_name
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
@@ -49,6 +49,7 @@ class Continuing:
     history: History | None = None  # may consist of removed versions; None: it starts one
     doubted: Sequence[History] = ()  # without `history`: those that it might be
     adopted: list[ContentNote] = field(default_factory=list)  # objects without a history that become its earlier versions
+    joined: list[History] = field(default_factory=list)  # histories without samples that become part of it
     notes: list[str] = field(default_factory=list)
     listed: set[CID] = field(default_factory=set)  # the objects that had the name before the put
     by_hand: set[CID] = field(default_factory=set)  # those of them that no version accounts for
@@ -90,7 +91,8 @@ def find_history(catalog: Catalog, path: Path, name: str = "", *, is_backup: boo
         if _path_in(found.history, home) != found.path and found.history.path:
             where = _place_text(found.history, home)
             found.notes.append(f"continued the history of {printable(found.name)}, last put from {where}")
-    named = catalog.called(found.name) if is_backup or here or namesakes else []  # a first put of a post stays cheap
+    is_known = is_backup or bool(here or namesakes) or os.path.isdir(path)  # the first put of a post stays cheap
+    named = catalog.called(found.name) if is_known else []
     notes = catalog.histories.notes(each.cid for each in named)
     found.listed = {each.cid for each in named}
     found.by_hand = {each.cid for each in named if all(note.name != found.name for note in notes[each.cid])}
@@ -186,12 +188,8 @@ def begin_version(catalog: Catalog, found: Continuing, path: Path, options: PutO
         )
     last = None if found.history is None else found.history.newest
     warn_of_dropped(catalog, path, options, None if last is None else last.note.settings)
-    note_preserved(catalog, path, options)
-    earlier = [
-        *(each.content for each in (found.history.versions if found.history else ())),
-        *(each.cid for each in found.adopted),
-    ]
-    options = dataclasses.replace(options, name="", follows=next((each for each in earlier if each in found.listed), None))
+    follows = next((each for each in _earlier(found) if each in found.listed), None)
+    options = dataclasses.replace(options, name="", follows=follows)
     if found.name == listed_name(path):
         return options
     return dataclasses.replace(options, name=found.name, ack="all", log=False)  # the daemon and the log take the file's name
@@ -223,12 +221,39 @@ def without_history(catalog: Catalog, name: str) -> list[ContentNote]:
     return [each for each in named if all(note.name != name for note in notes[each.cid]) and is_folder(each)]
 
 
+def unsampled(catalog: Catalog, found: Continuing) -> list[History | ContentNote]:
+    """The namesakes that may be earlier versions of this folder, but have no sample to say so; the newest first.
+
+    Only a history's first put looks for them, so that unrelated ones are not read every night.
+    """
+    if not os.path.isdir(found.path) or (found.history is not None and found.history.newest.note.sample):
+        return []
+    home = catalog.histories.home_id()
+    histories = [
+        each
+        for each in catalog.histories.named(found.name)
+        if each.newest.note.is_folder and not each.newest.note.sample and not _is_still_there(each, home, found.path)
+        if found.history is None or each.id != found.history.id
+    ]
+    return sorted(
+        [*histories, *without_history(catalog, found.name)],
+        key=lambda each: -(each.newest.note if isinstance(each, History) else each).put_ms,
+    )
+
+
+def _earlier(found: Continuing) -> list[CID]:
+    """The objects that are, or will become, its earlier versions; the newest first."""
+    histories = [*filter(None, [found.history]), *found.joined]
+    dated = [(note.order_ms, content) for each in histories for content, note in each.versions]
+    dated += [(each.put_ms, each.cid) for each in found.adopted]
+    return [content for _, content in sorted(dated, reverse=True)]
+
+
 def kept_key(catalog: Catalog, found: Continuing) -> tuple[bytes, bool]:
     """The salt that the history keeps, or else that of its newest private version; and whether it is kept."""
-    versions = () if found.history is None else found.history.versions
-    if versions and versions[0].note.kept_salt:
-        return versions[0].note.kept_salt, True
-    for content in [*(each.content for each in versions), *(each.cid for each in found.adopted)]:
+    if found.history is not None and found.history.newest.note.kept_salt:
+        return found.history.newest.note.kept_salt, True
+    for content in _earlier(found):
         if (private := catalog.private_of(content)) is not None:
             return private.salt, False
     return b"", False
@@ -250,7 +275,13 @@ def record_version(
                 catalog.histories.write(
                     each.cid, adopted_note(catalog, each.cid, reference._replace(put_ms=each.put_ms), history)
                 )
+        for content, note in (version for each in found.joined for version in each.versions):
+            catalog.histories.drop(content, note)
+            catalog.histories.write(content, replace(note, history=history))
         before = catalog.histories.get(history, with_held=True)
+        for content, note in () if before is None else before.versions:
+            if note.kept_salt not in (b"", kept_salt):  # or removing this version would bring the former key back
+                catalog.histories.write(content, replace(note, kept_salt=b""))
         reference = _reference(catalog, result.content, found.name)
         # A listing shows the reference's time, which must select this version. Not every repeated put renews it.
         last_ms = 0 if before is None else before.newest.note.last_run_ms

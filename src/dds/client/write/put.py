@@ -26,7 +26,7 @@ from typing import Any, Final, TypeVar
 
 from dds.client.discovery.fingerprints import Hooks
 from dds.client.discovery.network import Network
-from dds.client.objects._settling import relying
+from dds.client.objects._settling import relying, shares_catalog
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment._holds import holding
 from dds.client.payment.put_payment import PutPayment
@@ -258,6 +258,17 @@ class Put:
     async def _finish_drafts(self) -> None:
         if self.desk is not None:
             await (self.desk.keep_drafts() if self.options.is_part else self.desk.finish_drafts())
+
+    async def learn_history(self, source: Source) -> None:
+        """Call before a survey. In a new home, the quote then leaves out what the history's newest version has stored."""
+        is_listed = self.options.follows is not None and await asyncio.to_thread(shares_catalog, self.catalog)
+        if is_listed and (previous := await asyncio.to_thread(self._unknown_version, source)):
+            stored = StoredSegments(self.network, None)  # no claim: the other homes read in the catalog what this one needs
+            reuse = Reuse(self.network, self.catalog, self._geometry(), NETWORK, [], stored, is_default=True)
+            try:
+                await reuse.learn_version(previous)
+            finally:
+                await reuse.close()
 
     def _unknown_version(self, source: Source | KeptPack) -> ContentNote | None:
         """Return the previous version of this source, if this home does not know its segments."""

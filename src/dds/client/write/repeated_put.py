@@ -63,6 +63,7 @@ async def offer_missing(put: Put, source: Source, packed_bytes: int) -> Offer:
 async def _survey(put: Put, source: Source, packed_bytes: int | None) -> Survey | None:
     if not await _is_worth_a_survey(put, source, packed_bytes or 0):
         return None
+    await put.learn_history(source)
     stopped = threading.Event()
     is_related = put.job is not None and (put.job.has_segments or put.job.keys.is_shared)
 
