@@ -426,7 +426,7 @@ async def test_a_shared_link_shows_its_photo_and_its_key_opens_nothing_else(dds,
 
     assert f"{album.name}/2.jpg" in dds.text("share", "--list")
     assert f"only a copy of {album.name}/2.jpg" in dds.run("key", "link", content).stderr.decode()
-    for words in (("key", "link", album.name),):
+    for words in (("key", "link", album.name), ("put", "--private", album)):
         told = dds.run(*words)
         assert f"dds share {album.name}/PATH" in told.stderr.decode() and b"dds share" not in told.stdout, words
     for words in (("key", "list"),):

@@ -11,7 +11,7 @@ from collections.abc import Collection
 from typing import Final
 
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.text import and_more, counted, printable
+from dds.primitives.text import and_more, printable
 from dds.protocol._references import foremost
 from dds.storage.client_state.catalog import Catalog, ContentNote
 
@@ -36,8 +36,11 @@ def name_of(catalog: Catalog, content: CID) -> str:
 
 def is_share(catalog: Catalog, content: CID) -> bool:
     """Also if it has been removed."""
-    names = [*(each.name for each in catalog.references(content)), *(each.entry.name for each in catalog.deleted.of(content))]
-    return any(map(origin_of, names))
+    return any(map(origin_of, _names(catalog, content)))
+
+
+def _names(catalog: Catalog, content: CID) -> list[str]:
+    return [*(each.name for each in catalog.references(content)), *(each.entry.name for each in catalog.deleted.of(content))]
 
 
 def shares_of(catalog: Catalog, origins: Collection[str] | None = None) -> list[ContentNote]:
@@ -49,17 +52,14 @@ def shares_of(catalog: Catalog, origins: Collection[str] | None = None) -> list[
     return [note for note in notes if f"{note.name}/".startswith(starts)]
 
 
-def staying_shares(catalog: Catalog, going: Collection[CID]) -> list[str]:
-    """A warning for a removal of these objects, if shares of their names stay."""
-    names = {each.name for cid in going for each in catalog.references(cid)}
-    names |= {each.entry.name for cid in going for each in catalog.deleted.of(cid)}
-    origins = {origin_of(name) or name for name in names} | {*map(cid_text, going)}
-    if all(is_share(catalog, cid) for cid in going):
-        return []
-    if not (staying := [note for note in shares_of(catalog, origins) if note.cid not in going]):
+def staying_shares(catalog: Catalog, erased: Collection[CID]) -> list[str]:
+    """A warning if shares were made from these objects, or from others of their names, and are not erased with them."""
+    originals = [cid for cid in erased if not is_share(catalog, cid)]
+    origins = {name for cid in originals for name in (cid_text(cid), *_names(catalog, cid))}
+    if not (staying := [note for note in shares_of(catalog, origins) if note.cid not in erased]):
         return []
     return [
-        f"shares are separate copies, and stay readable until you erase them too: "
+        "shares are separate copies, and stay readable until you erase them too: "
         f"{and_more(origin_of(staying[0].name), len(staying))}; see: dds share --list"
     ]
 
@@ -71,14 +71,14 @@ def link_scope(catalog: Catalog, content: CID) -> str:
         return ""
     name = name_of(catalog, content)
     if is_share(catalog, content):
-        return f"this link opens only a copy of {printable(name)}"
+        return f"its link opens only a copy of {printable(name)}"
     is_folder = private.kind == "directory"
-    text = "this link opens the whole folder, even with a path added" if is_folder else "this link opens this file"
-    others = len(catalog.jobs.objects_of(private.salt) - {content})
-    if others:
-        text += f", and its key opens all {counted(others + 1, 'version')} that share it, and later ones that get it"
+    text = "its link opens the whole folder, even with a path added" if is_folder else "its link opens the whole file"
+    is_kept = any(note.kept_salt == private.salt for note in catalog.histories.notes([content])[content])
+    if is_kept or catalog.jobs.objects_of(private.salt) - {content}:
+        text += ", and the key in it opens all versions with the same key, later ones too"
     elif not is_folder:
         return text
     word = name if name == printable(name) and not name.startswith("-") else cid_text(content)
-    part = "one file or folder" if is_folder else "this version"
+    part = "one file or folder" if is_folder else "one version"
     return f"{text}; to share only {part}, run: dds share {shlex.quote(word + '/PATH' * is_folder)}"

@@ -12,6 +12,7 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import (
@@ -229,6 +230,7 @@ def put(
             session.say(line)
         if options.private:
             session.say(PRIVATE_NOTE + ("" if client.home.is_backed_up() else BACKUP_ADVICE))
+            tell_scope(session, result.content, is_private=True)
         for line in result.warnings:
             replace(session, quiet=False).say(f"warning: {line}")
         return 0 if result.payment is None else result.payment.total
