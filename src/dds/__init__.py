@@ -17,6 +17,7 @@ if TYPE_CHECKING:
     from dds.api.client import Client
     from dds.api.everything import GetAllResult, get_all
     from dds.api.file import File
+    from dds.api.names import Change, Version
     from dds.api.results import (
         Audited,
         AuditProblem,
@@ -67,19 +68,19 @@ if TYPE_CHECKING:
 __version__ = "0.3.0"
 
 __all__ = [
-    "AuditProblem", "Audited", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError", "Endowed",
-    "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError", "IntegrityError", "LedgerRefused",
-    "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes",
+    "AuditProblem", "Audited", "Change", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError",
+    "Endowed", "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError", "IntegrityError",
+    "LedgerRefused", "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes",
     "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
     "RemoteError", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError", "Sponsorship", "Stat",
     "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion",
-    "__version__", "get_all",
+    "Version", "__version__", "get_all",
 ]  # fmt: skip
 
 # Searched in this order, the cheapest import first.
 _MODULES = (
     "primitives.errors", "api.results", "api.undo", "api.shares", "client.results", "api.file", "api.client", "api.sync",
-    "api.everything",
+    "api.names", "api.everything",
 )  # fmt: skip
 
 

@@ -6,7 +6,8 @@
             print(await file.read())
 
 A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site may
-replace the ContentID. This module is a thin layer over client/session.py; sync.py wraps it for programs without asyncio.
+replace the ContentID. So may a name of this home's, whose version `at` selects (names.py).
+This module is a thin layer over client/session.py; sync.py wraps it for programs without asyncio.
 """
 
 from __future__ import annotations
@@ -21,12 +22,13 @@ from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Self, Unpack
 
-from dds.api import patrons
+from dds.api import names, patrons
 from dds.api.arguments import Options as Options
-from dds.api.arguments import checked_term, content_id, put_options, site_or_content
+from dds.api.arguments import checked_term, content_id, put_options
 from dds.api.costs import accepting, read_consent
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, file_name, local_path
+from dds.api.names import Version
 from dds.api.results import (
     Audited,
     Compacted,
@@ -58,15 +60,17 @@ from dds.api.shares import Shared, shared_of
 from dds.api.shutdown import abandon
 from dds.api.undo import RemovedContent, Restored, removed_of, restored_of, time_ms_of
 from dds.client import session as core
-from dds.client.links import link_text, parse_path
+from dds.client.links import Link, link_text, parse_path
 from dds.client.named_links import find_name
 from dds.client.read.opened import OpenedContent
+from dds.client.read.tree_changes import Change
 from dds.client.results import Progress, UnfinishedPut
 from dds.content.names import default_name
 from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
 from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError, InsufficientBalance, PrivateError, UnavailableError
+from dds.primitives.moments import When
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
 from dds.runtime.logs import TOLD
@@ -229,10 +233,12 @@ class Client:
         from dds.client.sharing import share
 
         (client, _), term = self._opened(), checked_term(term)
-        cid, path, key = await self._find(content)
+        link = await self._find(content, "now" if names.is_name(content) else None)
         async with self._paying(max_cost, "sharing") as confirm:
             consent = read_consent(max_cost)
-            made = await share(client, cid, path, key=key, term=term, confirm=confirm, consent=consent, progress=progress)
+            made = await share(
+                client, link.cid, link.path, key=link.key, term=term, confirm=confirm, consent=consent, progress=progress
+            )
         return shared_of(made)
 
     async def shares(self, source: str = "") -> list[Shared]:
@@ -280,7 +286,8 @@ class Client:
         """
         client, _ = self._opened()
         async with self._paying(max_cost, "renewing") as confirm:
-            result = await patrons.renew(client, [*map(site_or_content, contents)], checked_term(term), confirm)
+            targets = [each for text in contents for each in await names.payable(client, text)]
+            result = await patrons.renew(client, [*dict.fromkeys(targets)], checked_term(term), confirm)
         if result.shortens_others:
             logging.getLogger(TOLD).warning("%s", result.shortens_others)
         return [renewed_of(row) for row in result.contents]
@@ -292,24 +299,29 @@ class Client:
         max_cost: str | int | None = None,
         erase: bool = False,
         name: str | None = None,
+        at: When | None = None,
+        all_versions: bool = False,
     ) -> Erased | None:
         """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
         unless it shares a segment with other objects: see `compact`. Content that is also a version of a site or a user's
         upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
         and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
         says by when its bytes leave their disks. Content that was put under several names loses all, or only `name`.
-        An erasure also takes names, sites and links, and covers their removed versions.
+        An erasure also takes names, sites and links, and covers their removed versions. The name of a history with several
+        versions needs `at` for one of them, or `all_versions`.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
             UnavailableError: the erasure is not finished. The home's daemon goes on with it; or repeat the call.
         """
         from dds.client._removing import remove
-        from dds.client.takedowns import Erasable, Targets
+        from dds.client.own_names import Which
+        from dds.client.takedowns import Targets
         from dds.protocol._references import Role
 
         client, _ = self._opened()
-        found = await Targets(client).to_erase(contents) if erase else Erasable([content_id(text) for text in contents])
+        which = Which(names.span_of(client, at), all_versions)
+        found = await (Targets(client).to_erase(contents, which) if erase else names.removable(client, contents, which))
         async with self._paying(AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
             plan = await remove(
                 client,
@@ -321,6 +333,7 @@ class Client:
                 sites=found.sites,
                 names=found.names if name is None else {each: {valid_name(name)} for each in found.contents},
                 earlier=found.earlier,
+                repeats=found.repeats,
             )
         if plan.erasure is not None and plan.erasure.problems:
             raise UnavailableError(
@@ -444,20 +457,21 @@ class Client:
             InputError: the network is unpaid, or an argument is invalid. LedgerRefused: the account cannot pay.
         """
         return await patrons.sponsor(
-            self._opened()[0], content_id(content), amount, checked_term(over), max_price, edges, edge_share
+            self._opened()[0], await self._content(content), amount, checked_term(over), max_price, edges, edge_share
         )
 
     async def sponsorship(self, content: str) -> Sponsorship:
         """Return the state of this account's sponsorship. Raises NotFoundError if there is none."""
-        return await patrons.sponsorship(self._opened()[0], content_id(content))
+        return await patrons.sponsorship(self._opened()[0], await self._content(content))
 
     async def stop_sponsoring(self, content: str) -> Sponsorship:
         """Stop paying for reads. Call it again from `refund_epoch` on to refund the rest; the state is then "closed"."""
-        return await patrons.stop_sponsoring(self._opened()[0], content_id(content))
+        return await patrons.stop_sponsoring(self._opened()[0], await self._content(content))
 
     async def endow(self, content: str, amount: str | int) -> Endowed:
         """Give non-refundable money for the rent of an object or a site, and of its dependencies. Raises as `sponsor`."""
-        return await patrons.endow(self._opened()[0], site_or_content(content), amount)
+        client, _ = self._opened()
+        return await patrons.endow(client, (await names.payable(client, content))[0], amount)
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
 
@@ -466,6 +480,7 @@ class Client:
         content: str,
         *,
         read: bool = False,
+        at: When | None = None,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
     ) -> Audited:
@@ -477,7 +492,8 @@ class Client:
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        return audited_of(await client.audit(content_id(content), read=read, progress=progress, consent=read_consent(max_cost)))
+        cid = await self._content(content, at)
+        return audited_of(await client.audit(cid, read=read, progress=progress, consent=read_consent(max_cost)))
 
     async def repair(
         self, *contents: str, max_cost: str | int | None = None, progress: Callable[[Progress], None] = _silent
@@ -489,7 +505,7 @@ class Client:
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        result = await client.repair([content_id(text) for text in contents], progress, consent=read_consent(max_cost))
+        result = await client.repair(await names.all_contents(client, contents), progress, consent=read_consent(max_cost))
         return [repaired_of(row) for row in result.contents]
 
     async def move(
@@ -510,33 +526,63 @@ class Client:
             InputError: this home did not store it, others also pay for it, or the price is not accepted.
             UnavailableError: nodes or the ledger failed. The content is intact; repeat the move to resume it.
         """
-        (client, _), cid, term = self._opened(), content_id(content), checked_term(term)
+        client, _ = self._opened()
+        term = checked_term(term)
+        cid, *older = await names.all_contents(client, [content])
+        if older:
+            raise InputError(f"{content} has several versions", hint="move each one's `content` from client.versions(name)")
         reading = client.read_quoter([cid], read_consent(max_cost, is_open_ended=True), all_shares=True)
         async with self._paying(max_cost, "moving") as confirm, reading.paying():
             return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 
-    async def resolve(self, content: str) -> str:
-        """The present ContentID of a site, given by its address or by its name in this home; CONTENTID/PATH if the address
-        has a path. Use it to read several files of one version. A ContentID is returned as it is. The reading methods resolve
-        addresses by themselves, and cache the result for the site's TTL.
+    async def resolve(self, content: str, *, at: When | None = None) -> str:
+        """The present ContentID of a site or a history, or that of the time `at`; CONTENTID/PATH if `content` has a path.
+        Use it to read several files of one version. A ContentID is returned as it is. The reading methods resolve
+        addresses by themselves, and cache the result for the site's TTL. Private content needs `at`, and gives a link.
 
         Raises:
-            InputError: neither a site nor a ContentID.
+            InputError: neither a site, a history nor a ContentID.
             NotFoundError: nothing is published there. UnavailableError: too few holders of the name answer.
         """
         from dds.client.sites.site_head import site_address
         from dds.client.sites.sites import site_names
 
         client, _ = self._opened()
-        if "/" not in content and content in await site_names(client):
+        if at is None and "/" not in content and content in await site_names(client):
             content = (await site_address(client, content)).name
+        if own := await names.link_of(client, content, at):
+            return link_text(own.cid, own.key) + (f"/{own.path}" if own.path else "")
         text, named = await self._follow(content), find_name(content)
         link = parse_path(text)
         if named is None or not (named.before or named.host):
             return text
         return link_text(link.cid, link.key) + (f"/{link.path}" if link.path else "")
+
+    async def versions(self, name: str, *, limit: int | None = None) -> Sequence[Version]:
+        """The versions of a history or a site, the newest first, with what each changed. For NAME/PATH, those that added,
+        changed or removed that path. A version that cannot be read has a `problem`.
+
+        Raises:
+            InputError: the name is unknown or ambiguous. NoEntryError: no version has the path.
+        """
+        from dds.client.versions import list_versions
+
+        client, _ = self._opened()
+        named, _, path = await names.find(client, name)
+        return [*map(names.version_of, (await list_versions(client, named, path, limit=limit)).versions)]
+
+    async def changes(self, name: str, *, at: When | None = None, since: When | None = None) -> Sequence[Change]:
+        """The paths in NAME or NAME/PATH that the newest version changed, or that of the time `at`. With `since`, all that
+        differ from the version of that time. Raises as `versions`, and UnavailableError if one of the two cannot be read.
+        """
+        from dds.client.versions import changes_between
+
+        client, _ = self._opened()
+        named, _, path = await names.find(client, name)
+        old, new = named.to_compare(names.span_of(client, at), names.span_of(client, since))
+        return await changes_between(client, old.content if old else None, new.content, path.strip("/"))
 
     async def _follow(self, content: str) -> str:
         """Replace a site's address in the link with its current ContentID."""
@@ -544,7 +590,9 @@ class Client:
         named = find_name(content)
         return content if named is None else await client.heads.names.follow(named)
 
-    def open(self, content: str, *, follow_symlinks: bool = True, max_cost: str | int | None = None) -> Opening:
+    def open(
+        self, content: str, *, at: When | None = None, follow_symlinks: bool = True, max_cost: str | int | None = None
+    ) -> Opening:
         """Open a file for random access: `async with client.open(...) as file`, or `await` it. `max_cost`: the most to
         pay for all its reads beyond the free allowance.
 
@@ -552,15 +600,23 @@ class Client:
             InputError: not a ContentID. NoEntryError: the path does not exist.
             UnavailableError: the content cannot be fetched now; NotFoundError if no node has it.
         """
-        return Opening(self, content, follow_symlinks=follow_symlinks, max_cost=max_cost)
+        return Opening(self, content, at=at, follow_symlinks=follow_symlinks, max_cost=max_cost)
 
-    async def read(self, content: str, start: int = 0, stop: int | None = None, *, max_cost: str | int | None = None) -> bytes:
+    async def read(
+        self,
+        content: str,
+        start: int = 0,
+        stop: int | None = None,
+        *,
+        at: When | None = None,
+        max_cost: str | int | None = None,
+    ) -> bytes:
         """A file's bytes, or the range [start, stop). `start=-500` gives the last 500. Pays and raises as `get`."""
         client, _ = self._opened()
-        cid, path, key = await self._find(content)
-        quoter = client.read_quoter([cid], read_consent(max_cost))
+        link = await self._find(content, at)
+        quoter = client.read_quoter([link.cid], read_consent(max_cost))
         async with quoter.paying():
-            opened = await client.open(cid, path, key, follow_symlinks=True)
+            opened = await client.open(link.cid, link.path, link.key, follow_symlinks=True)
             if opened.kind == "file":
                 await quoter.expect(len(range(opened.size)[start:stop]))
             return await opened.read(start, stop)
@@ -570,6 +626,7 @@ class Client:
         content: str,
         out: str | Path | None = None,
         *,
+        at: When | None = None,
         overwrite: bool = False,
         follow_symlinks: bool = False,
         keep_going: bool = False,
@@ -588,10 +645,11 @@ class Client:
             PaymentRequired: it is not free, and `max_cost` is missing or the account cannot pay. Otherwise as `open`.
         """
         client, _ = self._opened()
-        cid, path, key = await self._find(content)
+        link = await self._find(content, at)
+        cid, path, key = link.cid, link.path, link.key
         quoter = client.read_quoter([cid], read_consent(max_cost))
         async with quoter.paying(settle=False):
-            name = (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
+            name = link.filename or (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
             if follow_symlinks:
                 path = (await client.open(cid, path, key, follow_symlinks=True)).path
         target = Path(name) if out is None else local_path(out)
@@ -610,9 +668,9 @@ class Client:
         result.require_complete()
         return target / name if is_into and result.kind != "directory" else target
 
-    async def ls(self, content: str) -> AsyncGenerator[Entry, None]:
+    async def ls(self, content: str, *, at: When | None = None) -> AsyncGenerator[Entry, None]:
         """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself."""
-        async with aclosing(File(await self._open(content, follow_symlinks=False)).entries()) as entries:
+        async with aclosing(File(await self._open(content, at, follow_symlinks=False)).entries()) as entries:
             async for entry in entries:
                 yield entry
 
@@ -622,22 +680,21 @@ class Client:
         client, _ = self._opened()
         return await client.block(content_id(cid), within=None if within is None else content_id(within))
 
-    async def stat(self, content: str, *, measure: bool = False) -> Stat:
+    async def stat(self, content: str, *, at: When | None = None, measure: bool = False) -> Stat:
         """Size and redundancy of the content, and until when it is stored.
 
         For large content that another home stored, `stored_bytes` counts whole segments unless `measure` is set.
         """
         client, _ = self._opened()
         address = named.name if (named := find_name(content)) else ""
-        return stat_of(
-            await client.stat(content_id(await self._follow(content)), as_listed=True, address=address, measure=measure)
-        )
+        cid = await self._content(await self._follow(content) if at is None else content, at)
+        return stat_of(await client.stat(cid, as_listed=True, address=address, measure=measure))
 
-    async def link(self, content: str) -> str:
+    async def link(self, content: str, *, at: When | None = None) -> str:
         """The link, including the key, of private content stored with this home's identity. It opens the whole object, and
         its key every version with the same key, later ones too. For one file or folder, use `share`."""
         client, _ = self._opened()
-        return await client.link(content_id(content))
+        return await client.link(await self._content(content, at))
 
     async def list(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[HomeContent]:
         """Everything stored from this home, earliest expiry first.
@@ -667,13 +724,19 @@ class Client:
             await client.explain_empty_account(error)
             raise
 
-    async def _open(self, content: str, *, follow_symlinks: bool) -> OpenedContent:
-        client, _ = self._opened()
-        return await client.open(*await self._find(content), follow_symlinks=follow_symlinks)
+    async def _content(self, text: str, at: When | None = None) -> CID:
+        return await names.one_content(self._opened()[0], text, at)
 
-    async def _find(self, text: str) -> tuple[CID, str, bytes]:
-        """Parse a link into its ContentID, path and key."""
+    async def _open(self, content: str, at: When | None, *, follow_symlinks: bool) -> OpenedContent:
         client, _ = self._opened()
+        link = await self._find(content, at)
+        return await client.open(link.cid, link.path, link.key, follow_symlinks=follow_symlinks)
+
+    async def _find(self, text: str, at: When | None = None) -> Link:
+        """Resolve a link or a name to its ContentID, path and key. Only a name gives a file name."""
+        client, _ = self._opened()
+        if own := await names.link_of(client, text, at):
+            return own
         text = await self._follow(text)
         link = parse_path(text)
         if link.key and link != (
@@ -682,27 +745,33 @@ class Client:
             with suppress(PrivateError):
                 await client.open(link.cid)
                 link = public
-        if link.other_path is None:
-            return link.cid, link.path, link.key
-        return link.cid, await client.first_path(link.cid, link.paths, link.key), link.key
+        path = link.path if link.other_path is None else await client.first_path(link.cid, link.paths, link.key)
+        return Link(link.cid, path, key=link.key)
 
 
 class Opening:
     """The result of `Client.open`: await it, or use it with `async with`."""
 
     def __init__(
-        self, client: Client, content: str, *, follow_symlinks: bool = True, max_cost: str | int | None = None
+        self,
+        client: Client,
+        content: str,
+        *,
+        at: When | None = None,
+        follow_symlinks: bool = True,
+        max_cost: str | int | None = None,
     ) -> None:
         self._consent = read_consent(max_cost, is_open_ended=True)
         self._client, self._content, self._follow_symlinks = client, content, follow_symlinks
+        self._at = at
         self._file: File | None = None
 
     async def _open(self) -> File:
         client, _ = self._client._opened()
-        cid, path, key = await self._client._find(self._content)
-        quoter = client.read_quoter([cid], self._consent)
+        link = await self._client._find(self._content, self._at)
+        quoter = client.read_quoter([link.cid], self._consent)
         async with quoter.paying(settle=False):
-            opened = await client.open(cid, path, key, follow_symlinks=self._follow_symlinks)
+            opened = await client.open(link.cid, link.path, link.key, follow_symlinks=self._follow_symlinks)
         await quoter.expect(opened.size)
         return File(opened, quoter)
 

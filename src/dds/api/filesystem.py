@@ -3,7 +3,7 @@
     pandas.read_csv("dds://CONTENTID/table.csv")
     fsspec.filesystem("dds", home="...")
 
-The address of a site, `k51...`, may replace the ContentID.
+The address of a site, `k51...`, may replace the ContentID, and so may a name of the home's, whose version `at` selects.
 Paths are exact, and symbolic links inside the content are followed. A missing path raises FileNotFoundError. A network failure
 raises a DDSError instead, because zarr treats a missing file as data that was never written.
 
@@ -27,10 +27,12 @@ from fsspec.spec import AbstractBufferedFile
 
 from dds.api.client import Client
 from dds.api.file import File
+from dds.api.names import is_name
 from dds.api.shutdown import at_end
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
 from dds.primitives.errors import NoEntryError
+from dds.primitives.moments import When
 from dds.primitives.units import CHUNK_BYTES
 
 T = TypeVar("T")
@@ -44,7 +46,8 @@ TYPES: Final = {"file": "file", "directory": "directory", "symlink": "link"}
 class _Session:
     """One client, connected on first use. Every method runs on `loop`."""
 
-    def __init__(self, client: Client, max_cost: str | int | None) -> None:
+    def __init__(self, client: Client, max_cost: str | int | None, at: When | None) -> None:
+        self._at = at
         self._max_cost = max_cost
         self.loop: asyncio.AbstractEventLoop = get_loop()
         self._client = client
@@ -73,12 +76,12 @@ class _Session:
         if not path:
             raise FileNotFoundError(errno.ENOENT, "a path must start with a ContentID", path)
         try:
-            return await (await self._connect()).open(path, max_cost=self._max_cost)
+            return await (await self._connect()).open(await self._resolve(path), max_cost=self._max_cost)
         except NoEntryError as error:
             raise FileNotFoundError(errno.ENOENT, error.message, path) from error
 
     async def _resolve(self, path: str) -> str:
-        return path if find_name(path) is None else await (await self._connect()).resolve(path)
+        return await (await self._connect()).resolve(path, at=self._at) if _may_change(path) else path
 
     async def lookup(self, path: str) -> File:
         path = await self._resolve(path)
@@ -129,7 +132,7 @@ class _Session:
             callback.absolute_update(file.size)
         else:
             await self._client.get(
-                path,
+                await self._resolve(path),
                 out,
                 overwrite=True,
                 follow_symlinks=True,
@@ -139,7 +142,9 @@ class _Session:
 
 
 class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no types
-    """Takes the options of `Client`, and connects on first use. `max_cost` applies to each file, as in `Client.open`."""
+    """Takes the options of `Client`, and connects on first use. `max_cost` applies to each file, as in `Client.open`.
+    `at` selects the version of every name and site.
+    """
 
     protocol = "dds"
     root_marker = ""
@@ -152,11 +157,12 @@ class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no typ
         grant: bytes = b"",
         limit_rate: str | float = 0,
         max_cost: str | int | None = None,
+        at: When | None = None,
         **options: Any,
     ) -> None:
         super().__init__(**options)
         self._process = os.getpid()
-        self._session = _Session(Client(home, region=region, grant=grant, limit_rate=limit_rate), max_cost)
+        self._session = _Session(Client(home, region=region, grant=grant, limit_rate=limit_rate), max_cost, at)
 
     async def _run(self, work: Coroutine[Any, Any, T]) -> T:
         """Await `work` on the session's loop, from any loop."""
@@ -184,8 +190,8 @@ class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no typ
             return False
 
     def modified(self, path: str) -> datetime:
-        """duckdb uses it to validate its cache: constant for content, which never changes, and now for a site, which may."""
-        return NEVER if find_name(path) is None else datetime.now(UTC)
+        """duckdb uses it to validate its cache: constant for content, which never changes, and now for a name, which may."""
+        return datetime.now(UTC) if _may_change(path) else NEVER
 
     created = modified
 
@@ -235,6 +241,10 @@ class OpenFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
     async def _close(self) -> None:
         async with self._turn:
             await self._file.close()
+
+
+def _may_change(path: str) -> bool:
+    return find_name(path) is not None or (bool(path) and is_name(path))
 
 
 def _row(path: str, kind: str, size: int, content: str) -> dict[str, Any]:

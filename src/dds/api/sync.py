@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
 from dds import platforms
 from dds.api.client import Client, Options
+from dds.api.names import Version
 from dds.api.results import (
     Audited,
     Compacted,
@@ -41,8 +42,10 @@ from dds.api.results import (
 from dds.api.shares import Shared
 from dds.api.shutdown import abandon, at_end
 from dds.api.undo import RemovedContent, Restored
+from dds.client.read.tree_changes import Change
 from dds.client.results import UnfinishedPut
 from dds.primitives.errors import InputError
+from dds.primitives.moments import When
 from dds.primitives.units import KIB
 from dds.storage.homes.home import home_path
 
@@ -281,9 +284,15 @@ class SyncClient:
         max_cost: str | int | None = None,
         erase: bool = False,
         name: str | None = None,
+        at: When | None = None,
+        all_versions: bool = False,
     ) -> Erased | None:
         """As `Client.remove`."""
-        return self._run(self._client.remove(*contents, force=force, max_cost=max_cost, erase=erase, name=name))
+        return self._run(
+            self._client.remove(
+                *contents, force=force, max_cost=max_cost, erase=erase, name=name, at=at, all_versions=all_versions
+            )
+        )
 
     def removed(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[RemovedContent]:
         """As `Client.removed`."""
@@ -355,11 +364,12 @@ class SyncClient:
         content: str,
         *,
         read: bool = False,
+        at: When | None = None,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda _: None,
     ) -> Audited:
         """As `Client.audit`; `progress` is called in another thread."""
-        return self._run(self._client.audit(content, read=read, max_cost=max_cost, progress=progress))
+        return self._run(self._client.audit(content, read=read, at=at, max_cost=max_cost, progress=progress))
 
     def repair(
         self, *contents: str, max_cost: str | int | None = None, progress: Callable[[Progress], None] = lambda _: None
@@ -383,30 +393,47 @@ class SyncClient:
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 
-    def resolve(self, content: str) -> str:
+    def resolve(self, content: str, *, at: When | None = None) -> str:
         """As `Client.resolve`."""
-        return self._run(self._client.resolve(content))
+        return self._run(self._client.resolve(content, at=at))
 
-    def open(self, content: str, *, max_cost: str | int | None = None) -> SyncFile:
+    def versions(self, name: str, *, limit: int | None = None) -> Sequence[Version]:
+        """As `Client.versions`."""
+        return self._run(self._client.versions(name, limit=limit))
+
+    def changes(self, name: str, *, at: When | None = None, since: When | None = None) -> Sequence[Change]:
+        """As `Client.changes`."""
+        return self._run(self._client.changes(name, at=at, since=since))
+
+    def open(self, content: str, *, at: When | None = None, max_cost: str | int | None = None) -> SyncFile:
         """A buffered binary file, like the one from Python's `open(path, "rb")`. Symbolic links are followed.
 
         Raises:
             InputError: it is not a file. Otherwise as `Client.open`.
         """
-        file = self._run(_opened(self._client, content, max_cost))
+        file = self._run(_opened(self._client, content, at, max_cost))
         if file.kind != "file":
             raise InputError(f"{file.path or file.content} is a {file.kind}, not a file", hint="use ls() to list a directory")
         return SyncFile(RawFile(file, self._thread))
 
-    def read(self, content: str, start: int = 0, stop: int | None = None, *, max_cost: str | int | None = None) -> bytes:
+    def read(
+        self,
+        content: str,
+        start: int = 0,
+        stop: int | None = None,
+        *,
+        at: When | None = None,
+        max_cost: str | int | None = None,
+    ) -> bytes:
         """As `Client.read`."""
-        return self._run(self._client.read(content, start, stop, max_cost=max_cost))
+        return self._run(self._client.read(content, start, stop, at=at, max_cost=max_cost))
 
     def get(
         self,
         content: str,
         out: str | Path | None = None,
         *,
+        at: When | None = None,
         overwrite: bool = False,
         follow_symlinks: bool = False,
         keep_going: bool = False,
@@ -417,6 +444,7 @@ class SyncClient:
         work = self._client.get(
             content,
             out,
+            at=at,
             overwrite=overwrite,
             follow_symlinks=follow_symlinks,
             keep_going=keep_going,
@@ -425,9 +453,9 @@ class SyncClient:
         )
         return self._run(work)
 
-    def ls(self, content: str) -> Iterator[Entry]:
+    def ls(self, content: str, *, at: When | None = None) -> Iterator[Entry]:
         """As `Client.ls`."""
-        entries = self._client.ls(content)
+        entries = self._client.ls(content, at=at)
         try:
             while (entry := self._run(_next(entries))) is not None:
                 yield entry
@@ -438,13 +466,13 @@ class SyncClient:
         """As `Client.block`."""
         return self._run(self._client.block(cid, within=within))
 
-    def stat(self, content: str, *, measure: bool = False) -> Stat:
+    def stat(self, content: str, *, at: When | None = None, measure: bool = False) -> Stat:
         """As `Client.stat`."""
-        return self._run(self._client.stat(content, measure=measure))
+        return self._run(self._client.stat(content, at=at, measure=measure))
 
-    def link(self, content: str) -> str:
+    def link(self, content: str, *, at: When | None = None) -> str:
         """As `Client.link`."""
-        return self._run(self._client.link(content))
+        return self._run(self._client.link(content, at=at))
 
     def list(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[HomeContent]:
         """As `Client.list`."""
@@ -492,8 +520,8 @@ class SyncFile(io.BufferedReader):
         self.size, self.content = raw.file.size, raw.file.content
 
 
-async def _opened(client: Client, content: str, max_cost: str | int | None) -> File:
-    return await client.open(content, max_cost=max_cost)
+async def _opened(client: Client, content: str, at: When | None, max_cost: str | int | None) -> File:
+    return await client.open(content, at=at, max_cost=max_cost)
 
 
 async def _next(entries: AsyncGenerator[Entry, None]) -> Entry | None:

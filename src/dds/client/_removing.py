@@ -34,6 +34,7 @@ from dds.primitives.text import counted, valid_name
 from dds.protocol._erasure import gone_by_ms
 from dds.protocol._references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.histories import Version
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.working_key import working_key_of
@@ -54,10 +55,12 @@ async def remove(
     progress: Callable[[Progress], None] = silent,
     erase: bool = False,
     earlier: Earlier | None = None,
+    repeats: Sequence[Version] = (),
 ) -> RemovalPlan:
     """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
     only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier. `names`: these
-    objects keep their other names. `earlier`: erased with them, unless something refers to them.
+    objects keep their other names. `earlier`: erased with them, unless something refers to them. `repeats`: versions to drop
+    from their histories, whose objects stay.
 
     Raises:
         InputError: an object has no reference that may be removed, or the key has an heir. As `ClientSession.remove`.
@@ -99,6 +102,11 @@ async def remove(
     warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
     if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
         warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
+    warnings += [
+        f"the version of {note.name} from {date_text(note.put_ms)} only leaves its history, for good: "
+        "its content stays stored as another version"
+        for _, note in repeats
+    ]
 
     refunds_root = working_key_of(client.home) is not None
 
@@ -111,7 +119,7 @@ async def remove(
         RemovalPlan([], 0, 0, 0, 0, None, [], []),
     )
     async with recording(client, [*contents, *unlisted], erase=erase, wait_ms=0), on_purpose(client, going):
-        if listed or not erase:
+        if listed or not (erase or repeats):
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
             plan = await client.remove(
                 listed,
@@ -122,7 +130,10 @@ async def remove(
                 is_undoable=True,
             )
         elif not confirm(explained(plan)):
-            raise InputError("nothing was erased", hint="pass --yes to confirm")
+            raise InputError(f"nothing was {'erased' if erase else 'removed'}", hint="pass --yes to confirm")
+        for version in repeats:
+            await asyncio.to_thread(catalog.histories.drop, *version)
+            client.batching.changed()
         if lost := [each for each in earlier.tombstones if not catalog.deleted.of(CID(each.content))]:
             await asyncio.to_thread(catalog.deleted.add, lost)  # only a restore point knew their segments
     plan = explained(plan)
@@ -247,7 +258,7 @@ def _last_versions(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], g
         kept = {path for content in sources.keys() - losing for path in sources[content]}
         lost = {path for content in losing.intersection(gone) for path in sources[content]} - kept
         if losing == sources.keys():
-            yield f"this is the last stored version of {name}"
+            yield f"this is the last stored version of {name}" if len(losing) == 1 else f"this removes every version of {name}"
         elif all(sources.values()):  # an object of unknown source may be a version of any path
             paths = sorted(valid_name(each.path) for each in catalog.histories.named(name) if each.id in lost)
             yield from (f"this is the last stored version of {path}" for path in paths)

@@ -251,6 +251,7 @@ class ClientSession(ContentWriter):
         last recorded terms if the ledger is unreachable. Without a selection, `summed` gives one row for the posts of a pack.
         """
         from dds.client.maintenance.compaction.usage import with_sizes
+        from dds.client.objects.history_rows import with_histories
         from dds.client.objects.listing import narrowed
         from dds.client.stores.posts.listing import with_posts
 
@@ -266,6 +267,7 @@ class ClientSession(ContentWriter):
         if only is None and not seen.terms.alike:  # it reads the manifest of every object
             found = await with_sizes(self.network, self._catalog, seen.terms, found)
         found = narrowed(await asyncio.to_thread(with_posts, found, self._catalog, self.network.now_ms()), only, selection)
+        found = await asyncio.to_thread(with_histories, found, self._catalog)
         return replace(found, notes=[*notes, *await self.listing_notes(seen), *found.notes])
 
     async def listing_notes(self, seen: Seen) -> list[str]:

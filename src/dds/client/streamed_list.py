@@ -16,6 +16,7 @@ from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction.usage import SegmentSizes, segment_sizes, total_sizes
 from dds.client.objects.health import Seen
+from dds.client.objects.history_rows import with_histories
 from dds.client.objects.listing import ContentRow, HomeList, end_order, renew_command
 from dds.client.session import ClientSession
 from dds.client.stores.posts.listing import with_posts
@@ -71,7 +72,8 @@ class StreamedList:
             else:
                 rows.append(row)
         summary = replace(self.summary, contents=rows)
-        self.summary = await asyncio.to_thread(with_posts, summary, catalog, self._client.network.now_ms())
+        summary = await asyncio.to_thread(with_posts, summary, catalog, self._client.network.now_ms())
+        self.summary = await asyncio.to_thread(with_histories, summary, catalog)
 
     async def expand(
         self, rows: Iterable[ContentRow], stays: Callable[[ContentRow], object] = lambda row: False

@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from dds.client.links import parse_link
+from dds.client.own_names import SOLE_VERSION, Named, Which, look_up, of_history, removal_of
 from dds.client.read.by_digest import listed_upload, search_file
 from dds.client.replicated.heads.names import STEPS_MAX
 from dds.client.session import ClientSession
@@ -24,7 +25,9 @@ from dds.primitives.errors import FormatError, InputError, NotFoundError, Remote
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.text import counted, printable
 from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
+from dds.protocol.histories import Version
 from dds.protocol.restoring import site_of
+from dds.storage.client_state.catalog import Catalog
 from dds.wire.catalog import Tombstone
 from dds.wire.heads import anchor_of
 from dds.wire.site_history import decode_history
@@ -49,6 +52,17 @@ class Erasable:
     sites: list[str] = field(default_factory=list)
     names: dict[CID, set[str]] = field(default_factory=dict)
     earlier: Earlier = field(default_factory=Earlier)
+    repeats: list[Version] = field(default_factory=list)  # they go, but their objects stay as other versions
+
+
+def with_versions(found: Erasable, catalog: Catalog, histories: Iterable[Named], which: Which) -> Erasable:
+    """Add the chosen versions of histories to a removal. Raises as `removal_of`."""
+    by_content = set(found.contents) - found.names.keys()
+    names = {content: {*each} for content, each in found.names.items()}
+    contents, repeats = removal_of(catalog, [*histories], which)
+    for content in contents.keys() - by_content:
+        names.setdefault(content, set()).update(contents[content])
+    return replace(found, contents=_united([found.contents, contents]), names=names, repeats=repeats)
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,6 +72,7 @@ class _Target:
     anchors: list[CID] = field(default_factory=list)  # of a site, the one of its address first
     site: str = ""  # if it is this key's
     name: str = ""  # if an object was given by it
+    named: Named | None = None  # its history, if the text selects one
     paths: Sequence[str] = ("",)
     is_by_dns: bool = False  # whoever has the domain chose it
 
@@ -71,7 +86,7 @@ class Targets:
         self._dns_link = dns_link
         self._removed: Removed | None = None
 
-    async def to_erase(self, texts: Iterable[str]) -> Erasable:
+    async def to_erase(self, texts: Iterable[str], which: Which = SOLE_VERSION) -> Erasable:
         """Raises InputError if one is unknown, ambiguous, a path, or another publisher's site."""
         found = []
         for text in texts:
@@ -87,15 +102,25 @@ class Targets:
                 whole = target.site or target.name or cid_text(target.contents[0])
                 hint = f"erase {_shown(whole)}; or store a version without it, and erase the earlier ones by their ContentIDs"
                 raise InputError("a path cannot be erased by itself", hint=hint)
-            found.append(await asyncio.to_thread(self._one_object, target) if target.name else target)
-        result = Erasable(_united(each.contents for each in found), [each.site for each in found if each.site])
+            if target.named is None:
+                which.require_no_time(text)
+            found.append(await asyncio.to_thread(self._one_history, target, which) if target.name else target)
+        plain = [each for each in found if each.named is None]
+        result = Erasable(_united(each.contents for each in plain), [each.site for each in found if each.site])
         for note in await asyncio.to_thread(self._client.catalog.contents_of, result.contents):
             if note.holds_catalog:
                 raise InputError(f"{cid_text(note.cid)} holds this home's catalog", hint="list your objects with: dds list")
         by_content = {cid for each in found if not (each.name or each.site) for cid in each.contents}
-        for each in found:
+        for each in plain:
             for cid in set(each.contents) - by_content if each.name else ():
                 result.names.setdefault(cid, set()).add(each.name)
+        histories = [each.named for each in found if each.named is not None]
+        result = await asyncio.to_thread(with_versions, result, self._client.catalog, histories, which)
+        for content, version in result.repeats:
+            hint = f"to erase every version with this content, give {cid_text(content)}"
+            raise InputError(
+                f"another version named {_shown(version.name)} has the same content; nothing was erased", hint=hint
+            )
         earlier = [cid for cid in _united(each.earlier for each in found) if cid not in result.contents]
         tombstones = [each for each in await self._tombstones() if each.content in earlier] if earlier else []
         # The same bytes may be the only way back for another site or name.
@@ -209,14 +234,31 @@ class Targets:
                 raise InputError(f"{site} is the name of a site and of an object", hint=hint)
             if not listed:
                 return await self._site(site)
-        return _Target(listed, [cid for cid in removed if cid not in listed], name=name) if listed or removed else None
+        histories = await asyncio.to_thread(catalog.histories.named, name)
+        if histories and not listed:  # a label
+            named = replace(of_history(histories[0]), label=name)
+            tombstones = [each for each in await self._tombstones() if each.entry.name == named.name]
+            ids = await asyncio.to_thread(catalog.histories.of, [CID(each.content) for each in tombstones])
+            earlier = [cid for cid, own in ids.items() if histories[0].id in own and cid not in named.contents]
+            return _Target(named.contents, earlier, name=named.name, named=named)
+        is_one = len(histories) == 1 and {each.content for each in histories[0].versions} == set(listed)
+        earlier = [cid for cid in removed if cid not in listed]
+        return (
+            _Target(listed, earlier, name=name, named=of_history(histories[0]) if is_one else None)
+            if listed or removed
+            else None
+        )
 
-    def _one_object(self, target: _Target) -> _Target:
-        """A removed namesake counts as a version only if it was put from the same path."""
+    def _one_history(self, target: _Target, which: Which) -> _Target:
+        """A removed namesake counts as a version only if it was in the same history."""
+        if which.at is not None:
+            return replace(target, earlier=[])
+        if target.contents and target.named is None:
+            look_up(self._client.catalog, target.name)  # its error names the labels
         sources = self._client.catalog.histories.of([*target.contents, *target.earlier])
         newest = [*target.contents, *target.earlier][0]
         others = [cid for cid in target.earlier if cid != newest and not sources[cid] & sources[newest]]
-        if len(rivals := target.contents or [newest, *others]) > 1:
+        if target.named is None and len(rivals := target.contents or [newest, *others]) > 1:
             hint = f"select them by their ContentIDs: {' '.join(map(cid_text, rivals))}"
             raise InputError(f"{len(rivals)} objects are named {_shown(target.name)}", hint=hint)
         deleted = self._client.catalog.deleted

@@ -95,6 +95,30 @@ class ContentRow:
 
 
 @dataclass(frozen=True, slots=True)
+class ListedVersion:
+    content: CID
+    put_ms: int
+    time: str  # selects it with --at
+    doubt: str  # why it is suspicious, until the owner accepts it
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryRow:
+    """A history whose versions are among the rows."""
+
+    id: bytes
+    name: str
+    label: str
+    path: str
+    versions: list[ListedVersion]  # the newest first
+    summary: ContentRow  # stands for them in a table
+
+    @property
+    def is_suspicious(self) -> bool:
+        return any(each.doubt for each in self.versions)
+
+
+@dataclass(frozen=True, slots=True)
 class HomeList:
     """The listing, earliest end first. `rent_month` is the sum over the rows."""
 
@@ -105,6 +129,7 @@ class HomeList:
     live_bytes: int | None = None  # the part of `paid_bytes` that is in use; both as stored, without parity
     paid_bytes: int | None = None
     renew_limit: int | None = None  # the renewal budget's limit; None if there is none or the ledger was not queried
+    histories: list[HistoryRow] = field(default_factory=list)  # see history_rows.py
 
 
 def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool = False) -> HomeTerms:

@@ -302,6 +302,8 @@ def record_version(
             is_retained=options.retention is not None and result.content not in found.by_hand,
         )
         catalog.histories.write(result.content, next_note(before, result.content, note))
+        for setting in catalog.care.kept([before.newest.content] if before else []).values():  # `dds renew --keep`
+            catalog.care.keep([result.content], setting.term)
         catalog.jobs.forget_choices(found.path)
 
     catalog.database.batch("recording a version", record)

@@ -11,7 +11,7 @@ import glob
 import re
 from collections.abc import Collection, Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fnmatch import fnmatchcase
 from typing import Final
 
@@ -21,6 +21,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES, MIB
 from dds.protocol._references import Role
+from dds.protocol.histories import LABEL_MARK
 from dds.storage.client_state._needs_index import IS_CURRENT
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, unpack_needs
@@ -36,7 +37,8 @@ _IS_POST: Final = f"""
 length(segments) = {NEED.size} AND contents.size <= {PACKED_BYTES_MAX}
 AND NOT instr(name, '/') AND contents.cid NOT IN (SELECT cid FROM refs)
 AND contents.cid NOT IN (SELECT cid FROM unfindable UNION ALL SELECT cid FROM partials WHERE put_ms IS NOT NULL)
-"""  # the parts of sites and buckets have other dependencies
+AND contents.cid NOT IN (SELECT cid FROM versions WHERE is_backup)
+"""  # the parts of sites and buckets have other dependencies, and a backup has a row of its own
 _ALIKE: Final = f"""
 SELECT contents.cid, max(contents.put_ms), sum(coalesce(p.size, contents.size)), group_concat(hex(contents.cid), ''),
     CASE WHEN {_IS_POST} THEN segments ELSE needs.cid END AS pack
@@ -52,7 +54,7 @@ GROUP BY pack, class, name GLOB 'upload.{"[0-9a-f]" * 16}.*',
 class Selection:
     """Which objects to list; all conditions must hold. Raises InputError for an invalid one."""
 
-    name: str | None = None  # every version with this name, or of this site; or the object with this ContentID
+    name: str | None = None  # every version with this name or label, or of this site; or the object with this ContentID
     pattern: str | None = None  # for the whole name, as in a shell: *, ?, [a-z] and [!a-z]
     limit: int | None = None  # only the newest
 
@@ -92,7 +94,7 @@ def select(catalog: Catalog, selection: Selection) -> list[CID] | None:
     """Return the matching objects, newest first, including posts that are still in the log. None stands for all."""
     if selection == EVERYTHING:
         return None
-    others = _by_other_names(catalog, selection)
+    others = _by_other_names(catalog, selection) | _by_label(catalog, selection)
     where = f"name NOT GLOB '{OWN_PREFIX}*'"
     values = dict[str, object](limit=min(selection.limit + len(others), _ROWS_MAX) if selection.limit else -1)
     if selection.name is not None:
@@ -124,6 +126,14 @@ def _by_other_names(catalog: Catalog, selection: Selection) -> dict[CID, int]:
     notes = sorted(catalog.other_names(valid_name(selection.name or "").rstrip("/")), key=lambda note: note.put_ms)
     privates = catalog.care.privates([note.cid for note in notes])
     return {note.cid: note.put_ms for note in notes if selection.matches(note.name, (privates.get(note.cid) or note).kind)}
+
+
+def _by_label(catalog: Catalog, selection: Selection) -> dict[CID, int]:
+    label = valid_name(selection.name or "").rstrip("/")
+    histories = catalog.histories.named(label) if LABEL_MARK in label else []
+    versions = [each for history in histories for each in reversed(history.versions)]
+    named = replace(selection, name=None)
+    return {cid: note.put_ms for cid, note in versions if named.matches(note.name, "directory" if note.is_folder else "file")}
 
 
 def sum_up(catalog: Catalog) -> tuple[list[CID], dict[CID, Alike]]:

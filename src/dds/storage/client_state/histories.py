@@ -89,6 +89,11 @@ class Histories:
         name, mark, _ = text.rpartition(LABEL_MARK)
         return [each for each in self._select("v.name = ?", name) if each.full_label == text] if mark else []
 
+    def repeated_names(self) -> set[str]:
+        """At least the names that have several versions, or a backup. It reads no note."""
+        query = "SELECT name FROM versions GROUP BY name HAVING count(*) > 1 UNION SELECT name FROM versions WHERE is_backup"
+        return self._db.run("looking up versions", lambda: {name for (name,) in self._db.execute(query)})
+
     def get(self, history: bytes, *, with_held: bool = False) -> History | None:
         """`with_held` includes the versions that the daemon has yet to upload."""
         among = _State.HELD if with_held else _State.LISTED

@@ -14,11 +14,12 @@ from dds.apps.cli.common import passphrases
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.link_scope import tell_scope
+from dds.apps.cli.common.links import AT_HELP
 from dds.apps.cli.common.passphrases import is_weak, new_passphrase
 from dds.apps.cli.common.root_key import PassphraseOption, read_backup
 from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore, refresh_catalog
-from dds.apps.cli.content.own_contents import newest_private, private_contents
+from dds.apps.cli.content.own_contents import newest_private, private_contents, version_at
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import id_text
 
@@ -71,6 +72,7 @@ def link(
     content: Annotated[
         str, typer.Argument(metavar="CONTENTID|NAME", help="A private object stored with this home's identity.")
     ],
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
     """Print the link of a private object.
 
@@ -79,7 +81,7 @@ def link(
     """
     with suppress(DDSError):  # a ContentID needs no catalog
         refresh_catalog(session)
-    cid = newest_private(session, content)
+    cid = newest_private(session, content) if at is None else version_at(session, content, at)
     text = with_client(session, lambda client: client.link(cid))
     session.result({"content": cid, "link": text}, text)
     tell_scope(session, cid, is_private=True)

@@ -2,35 +2,43 @@
 
 from __future__ import annotations
 
-import os
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.session import Session, command_hint, printable, run_async, with_client
-from dds.client.links import Link, is_plain_name, parse_link
+from dds.client.links import Link, parse_link
 from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, NoEntryError
+from dds.primitives.text import valid_name
 
 if TYPE_CHECKING:
+    from dds.client.own_names import Named, NamedVersion
     from dds.client.session import ClientSession
+    from dds.primitives.moments import Span
+    from dds.storage.client_state.catalog import Catalog
+
+AT_HELP: Final = "Use a name's version of that time: a date from 'dds versions', 'yesterday 18:00' or '3 days ago'."
 
 
-def find_link(session: Session, text: str, below: str = "") -> Link:
+def find_link(session: Session, text: str, below: str = "", *, at: str | None = None) -> Link:
     """Resolve a link or a name of this home's, or the path `below` it. If the path is ambiguous, the first reading that exists
-    is used, and the user is told if that is not the most literal one.
+    is used, and the user is told if that is not the most literal one. `at`: the time of a name's version.
 
     Raises:
         InputError: it names no content, or there is nothing at the path.
     """
-    try:
-        link = parse_link(resolved(session, text))
-    except InputError:
-        if (own := _own_link(session, text)) is None:
-            _require_not_removed(session, text)
-            raise
-        link = own
+    link, when, not_a_link = None, span_of(at), None
+    if when is None:
+        try:
+            link = parse_link(resolved(session, text))
+        except InputError as error:
+            not_a_link = error
+    if link is None:
+        named, path = find_named(session, text, not_a_link)
+        link = Link(chosen_version(session, named, when).content, path, filename=named.file_name(path))
     paths = [join_path(path, below) for path in link.paths]
     path = paths[0] if len(paths) == 1 else run_async(_first_path(session, link, paths), verbose=session.verbose)
     if path != paths[0]:
@@ -55,47 +63,107 @@ def refresh_catalog(session: Session) -> None:
         session.say(f"note: {note}")
 
 
-def _own_link(session: Session, text: str) -> Link | None:
-    """Read NAME/PATH. The name means the newest of the objects that were put from one path, or else a site's live version."""
+def span_of(text: str | None) -> Span | None:
+    """Parse the value of an option that takes a time."""
+    if text is None:
+        return None
+    from dds.primitives.moments import parse_span
+    from dds.storage.disk.clock import wall_clock_ms
+
+    return parse_span(text, wall_clock_ms())
+
+
+def find_named(session: Session, text: str, unknown: InputError | None = None) -> tuple[Named, str]:
+    """Resolve NAME/PATH to the versions of a history or a site, and the path. Only a site needs the network.
+
+    Raises:
+        InputError: it is a ContentID, or the name is ambiguous. If it is unknown, that is `unknown`.
+    """
+    from dds.client.own_names import look_up_path, site_in, split_name, without_versions
+
+    is_site = find_name(text) is not None
+    if not (is_site or is_link(text)) and split_name(text)[0]:
+        with suppress(DDSError):
+            refresh_catalog(session)
+        with _local_catalog(session) as catalog:
+            if catalog is not None and (own := look_up_path(catalog, text)):
+                return own
+            is_site = catalog is not None and site_in(catalog, text) is not None
+    if is_site:
+        from dds.client.versions import find_version
+
+        if found := with_client(replace(session, quiet=True), lambda client: find_version(client, text)):
+            return found.named, found.path
+    _require_not_removed(session, text)
+    raise unknown or without_versions(text)
+
+
+def is_link(text: str) -> bool:
+    with suppress(InputError):
+        parse_link(text)
+        return True
+    return False
+
+
+def local_named(session: Session, name: str) -> Named | None:
+    """Look a name up without the network. Raises InputError if it is ambiguous."""
+    from dds.client.own_names import look_up
+
+    with _local_catalog(session) as catalog:
+        return None if catalog is None else look_up(catalog, valid_name(name).rstrip("/"))
+
+
+def chosen_version(session: Session, named: Named, when: Span | None) -> NamedVersion:
+    """Select a version, and tell the user which, and whether it is suspicious."""
+    version = named.at(when)
+    if when is not None or (len(named.versions) > 1 and not named.is_site):
+        which = "newest" if version is named.versions[0] else "earlier"
+        session.say(f"using the {which} version of {named.label}, from {named.time_text(version)}: {cid_text(version.content)}")
+    if warning := named.warning(version):
+        replace(session, quiet=False).say(f"warning: {warning}")
+    return version
+
+
+@contextmanager
+def pointing_to_versions(session: Session, text: str, below: str = "") -> Iterator[None]:
+    """If the block does not find the path of NAME/PATH, say how to search the other versions."""
+    try:
+        yield
+    except NoEntryError as error:
+        from dds.client.own_names import split_name
+
+        name, path = split_name(text)
+        if (named := local_named(session, name)) is None or len(named.versions) == 1:
+            raise
+        search = command_hint(named.command("versions", join_path(path, below)).removeprefix("dds "), session)
+        raise NoEntryError(error.message, hint=f"if it was deleted, this finds the versions that have it: {search}") from None
+
+
+@contextmanager
+def _local_catalog(session: Session) -> Iterator[Catalog | None]:
+    """None if the home has none that can be opened; the caller's own error then says more."""
     from dds.storage.client_state.catalog import Catalog
 
-    name, _, path = text.replace(os.sep, "/").removeprefix("./").partition("/")
-    if not name or "://" in text:
-        return None
-    with suppress(DDSError):
-        refresh_catalog(session)
-    if not (named := objects_named(session, name)):
-        if name == "site" and not _is_site(session, name):  # as a listing shows it
-            name, _, path = path.partition("/")
-        if not _is_site(session, name):
-            return None
-        from dds.client.sites.sites import site_contents
-
-        named = with_client(replace(session, quiet=True), lambda client: site_contents(client, name))[:1]
-    if len(named) > 1:
-        with Catalog(session.open_home().catalog_file) as catalog:
-            sources = catalog.histories.of(named)
-        what = f"{len(named):,} objects are named {printable(name[:80])}"
-        if not set.intersection(*(sources[each] for each in named)):
-            raise InputError(what, hint=f"give a ContentID from 'dds list'; the newest is {cid_text(named[0])}")
-        session.say(f"{what}; using the newest, {cid_text(named[0])}")
-    return Link(named[0], path, filename=name if is_plain_name(name) and not join_path(path, "") else "")
+    with ExitStack() as stack:
+        catalog = None
+        with suppress(DDSError):
+            if (path := session.open_home().catalog_file).exists():
+                catalog = stack.enter_context(Catalog(path))
+        yield catalog
 
 
 def _require_not_removed(session: Session, text: str) -> None:
     """Raise an InputError that names the way back, if NAME or NAME/PATH has a tombstone."""
     import shlex
 
+    from dds.client.own_names import split_name
     from dds.protocol.restoring import site_of
     from dds.runtime.dates import date_text
-    from dds.storage.client_state.catalog import Catalog
 
-    name = text.replace(os.sep, "/").removeprefix("./").partition("/")[0]
-    last = None
-    with suppress(DDSError):
-        if name and (path := session.open_home().catalog_file).exists():
-            with Catalog(path) as catalog:
-                last = next((each for each in catalog.deleted.since() if name in (each.entry.name, site_of(each))), None)
+    name = split_name(text)[0]
+    with _local_catalog(session) as catalog:
+        tombstones = catalog.deleted.since() if catalog is not None and name else []
+    last = next((each for each in tombstones if name in (each.entry.name, site_of(each))), None)
     if last is not None:
         word = name if name == printable(name) and not name.startswith("-") else cid_text(CID(last.content))
         undo = command_hint(shlex.join(["restore", word, *["--erased"] * last.is_erased]), session)
@@ -103,29 +171,11 @@ def _require_not_removed(session: Session, text: str) -> None:
         raise InputError(message, hint=f"while nodes still have it, this brings it back: {undo}") from None
 
 
-def _is_site(session: Session, name: str) -> bool:
-    from dds.protocol._references import Role
-    from dds.storage.client_state.catalog import Catalog
-
-    with suppress(DDSError):
-        path = session.open_home().catalog_file
-        if name.isprintable() and path.exists():
-            with Catalog(path) as catalog:
-                return any(note.references[0].owner == name for note in catalog.referred(Role.ADDRESS))
-    return False
-
-
 def objects_named(session: Session, text: str) -> list[CID]:
     """List the objects with this name in the home's catalog, newest first, without using the network."""
-    from dds.storage.client_state.catalog import Catalog
-
     name = text.rstrip("/")
-    with suppress(DDSError):
-        path = session.open_home().catalog_file
-        if name and name.isprintable() and path.exists():
-            with Catalog(path) as catalog:
-                return [note.cid for note in catalog.called(name)]
-    return []
+    with _local_catalog(session) as catalog:
+        return [note.cid for note in catalog.called(name)] if catalog is not None and name and name.isprintable() else []
 
 
 def resolved(session: Session, text: str) -> str:

@@ -8,8 +8,9 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common._read_prompt import read_prompt
+from dds.apps.cli.common.links import AT_HELP
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
-from dds.apps.cli.content.own_contents import any_contents
+from dds.apps.cli.content.own_contents import any_contents, version_at
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
@@ -33,12 +34,13 @@ def audit(
         bool, typer.Option("--read", help="Download and verify all fragments instead of relying on proofs.")
     ] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Pay for reads beyond the free allowance without asking.")] = False,
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
     """Make the nodes prove that they hold every byte of an object.
 
-    Exits with status 4 if a share is not proven, or with status 5 if a share is corrupt.
+    A name stands for all its versions. Exits with status 4 if a share is not proven, or with status 5 if a share is corrupt.
     """
-    chosen = any_contents(session, [content], sites=True)
+    chosen = any_contents(session, [content], sites=True) if at is None else [version_at(session, content, at)]
 
     async def work(client: ClientSession) -> list[AuditResult]:
         with progress_on(session) as report:

@@ -12,7 +12,7 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common._read_prompt import read_prompt
-from dds.apps.cli.common.links import find_link
+from dds.apps.cli.common.links import AT_HELP, find_link
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
 from dds.apps.cli.content.get import STDOUT
@@ -108,12 +108,13 @@ def export(
     force: Annotated[bool, typer.Option("--force", "-f", help="Overwrite the output file if it exists.")] = False,
     partial: Annotated[bool, typer.Option("--partial", help="Leave out blocks that were never stored.")] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Pay for reads beyond the free allowance without asking.")] = False,
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
     """Write content to an IPFS CAR file.
 
     Every block is verified. Read the file with 'dds import' or 'ipfs dag import'.
     """
-    link = find_link(session, content)
+    link = find_link(session, content, at=at)
     target = None
     if out != STDOUT:
         from dds.storage.trees.named_path import is_standard_output, suggested_path

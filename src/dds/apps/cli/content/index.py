@@ -27,7 +27,7 @@ def index(
     Without this, other homes reach a file in a directory only as CONTENTID/PATH. It lasts as long as the content is stored,
     and cannot be undone. Safe to interrupt and repeat.
     """
-    (cid,) = own_contents(session, [content])
+    cid = own_contents(session, [content])[0]  # of a history, the newest
 
     async def work(client: ClientSession) -> int:
         return await client.index(cid, again=True)

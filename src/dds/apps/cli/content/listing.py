@@ -15,17 +15,18 @@ from dds.apps.cli.common.session import Session, command, command_hint, fields, 
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.content.own_contents import BUCKETS_NAME
 from dds.apps.cli.content.restore_bucket import BucketOption, list_removed_keys
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import largest, short_tokens
+from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
     from pathlib import Path
 
-    from dds.client.objects.listing import ContentRow, HomeList
+    from dds.client.objects.listing import ContentRow, HistoryRow, HomeList
     from dds.client.results import UnfinishedPut
     from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
 PAGE_ROWS: Final = 500  # of a streamed table; a later page may widen a column
 SHARERS_SHOWN_MAX: Final = 3
+SUSPICIOUS: Final = "SUSPICIOUS"
 HEALTH: Final = {
     "healthy": "healthy",
     "expired": "expired",
@@ -70,6 +72,9 @@ def list_contents(
 
     "Stored until" includes the renewals that there is money for. The object that ends first is listed first; with a name,
     pattern or limit, the newest. Without those, a terminal shows many posts as one row. Pipes and --json get every post.
+
+    The versions of a file or folder share one row, with their total cost, worst health and first end. Give its name for a
+    row each; 'dds versions NAME' shows what they changed.
     """
     from dds.storage.client_state._selection import EVERYTHING, Selection
     from dds.storage.disk.database import damaged_copies
@@ -127,7 +132,10 @@ def list_contents(
     empty = "no put has finished yet" if jobs else "this home has no objects"
     empty = "the catalog lists no objects" if damaged else empty
     empty = empty if name is None and pattern is None else "no object matches"
-    lines = [] if is_streamed else [describe(found, parts, summed=summed)] if found.contents else [] if held else [empty]
+    lines = [] if is_streamed else [] if held else [empty]
+    is_opened = selection.name is not None or limit is not None
+    if found.contents and not is_streamed:
+        lines = [describe(found, parts, summed=summed, is_opened=is_opened)]
     if lines or held:
         session.result(None, "\n".join([*lines, *held_lines(held, session)]))
     for job in jobs:
@@ -136,7 +144,8 @@ def list_contents(
         session.say(f"unfinished put of {printable(job.path)}: {done}; {todo}")
     if lines == [empty] and _has_removed(session):
         session.say(f"to see what was removed, run: {command_hint('list --removed', session)}")
-    _explain_sharing(session, found)
+    _explain_sharing(session, found, is_opened=is_opened)
+    _point_to_versions(session, found, is_opened=is_opened)
     _advise(session, found, damaged)
 
 
@@ -155,8 +164,23 @@ def _has_removed(session: Session) -> bool:
         return any(not each.is_erased for each in catalog.deleted.since())
 
 
-def _explain_sharing(session: Session, found: HomeList) -> None:
+def _point_to_versions(session: Session, found: HomeList, *, is_opened: bool) -> None:
+    import shlex
+
+    for history in found.histories:
+        see = command_hint(f"versions {shlex.quote(history.label)}", session)
+        if doubted := next((each for each in history.versions if each.doubt), None):
+            session.say(
+                f"warning: the version of {history.label} from {doubted.time} is suspicious: {doubted.doubt}; see: {see}"
+            )
+        elif is_opened and len(found.histories) == 1:
+            session.say(f"to see what each version changed, run: {see}")
+
+
+def _explain_sharing(session: Session, found: HomeList, *, is_opened: bool) -> None:
+    hidden = set() if is_opened else {each.content for history in found.histories for each in history.versions}
     rows = [row for row in found.contents if row.rent_month and row.unshared_rent_month is not None and not _group_name(row)]
+    rows = [row for row in rows if row.content not in hidden]
     if rows:
         session.say(
             "note: shared data is billed once, and its cost is split among the rows. Removing just one saves per month:"
@@ -183,12 +207,12 @@ async def _stream_table(listing: StreamedList, parts: Sequence[SitePart]) -> Hom
 
     shown = _without_addresses(listing.summary, parts)
     table = _Table(shown, parts)
-    groups = {group[0].content: group for group in _grouped(shown.contents, summed=False)}
+    groups = {id(group[0]): group for group in _grouped(table.fold(shown), summed=False)}
     unfindable = []
     async for row in listing.expand((group[0] for group in groups.values()), _group_name):
         if len(table.rows) >= PAGE_ROWS:
             print(table.take(), flush=True)
-        table.add(groups.get(row.content, [row]) if _group_name(row) else [row])
+        table.add(groups.get(id(row), [row]) if _group_name(row) else [row])
         if row.health == "no-manifest":
             unfindable = [row]
     print(table.take(), flush=True)
@@ -227,6 +251,7 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
     """List from the home's own records, for when the network does not answer."""
     from dataclasses import replace
 
+    from dds.client.objects.history_rows import with_histories
     from dds.client.objects.listing import narrowed, scope
     from dds.client.stores.posts.listing import noted_list
     from dds.storage.client_state._selection import select
@@ -238,17 +263,20 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
     with Catalog(home.catalog_file) as catalog:
         only, is_paid = select(catalog, selection), bool(home.client_config().ledger)
         noted = noted_list(catalog, wall_clock_ms(), is_paid=is_paid, of=scope(catalog, only, summed=summed))
-        found = narrowed(noted, only, selection)
+        found = with_histories(narrowed(noted, only, selection), catalog)
     if not found.contents and catalog_mode(home) == CatalogMode.RESTORING:  # an empty list would mislead
         raise error
     return replace(found, notes=[f"showing the last known terms: {error.message}", *found.notes])
 
 
-def describe(found: HomeList, parts: Sequence[SitePart] = (), *, summed: bool = False) -> str:
-    """The table, and the totals below it. `summed` merges the rows of posts, if there are many."""
+def describe(found: HomeList, parts: Sequence[SitePart] = (), *, summed: bool = False, is_opened: bool = False) -> str:
+    """The table, and the totals below it. `summed` merges the rows of posts, if there are many. `is_opened`: each version
+    of a history has a row.
+    """
     found = _without_addresses(found, parts)
     table = _Table(found, parts)
-    for group in _grouped(found.contents, summed=summed):
+    rows = table.open(found) if is_opened else table.fold(found)
+    for group in _grouped(rows, summed=summed, apart=table.is_history):
         table.add(group)
     return "\n".join([table.take(), "", totals(found)])
 
@@ -261,12 +289,45 @@ class _Table:
         self._unit_of = largest([found.rent_month, *(row.rent_month for row in found.contents)])
         self.rows: list[Sequence[object]] = [["name", "size", "class", "health", *terms, "stored on", "ContentID"]]
         self._widths = [0] * len(self.rows[0])
-        self._marks: dict[bytes, str] = {}
+        self._marks: dict[CID, str] = {}
+        self._histories: dict[tuple[CID, str], HistoryRow] = {}  # by the rows that stand for them
+        self._times: dict[CID, str] = {}  # of single versions
         for part in parts:
             self._marks[part.content] = self._marks.get(part.content, "") + _site_mark(part)
 
+    def fold(self, found: HomeList) -> list[ContentRow]:
+        """Return the rows to add, with one for each history."""
+        from dds.client.objects.history_rows import folded
+
+        rows = folded(found, keep=self._marks)
+        self._histories = {(row.content, row.name): history for row, history in rows if history is not None}
+        return [row for row, _ in rows]
+
+    def open(self, found: HomeList) -> list[ContentRow]:
+        """Return the rows to add, with one for each version."""
+        from dataclasses import replace
+
+        labels: dict[tuple[CID, str], str] = {}
+        for history in found.histories:
+            for each in reversed(history.versions):
+                self._times[each.content] = each.time
+                labels[each.content, history.name] = history.label
+            for content in {each.content for each in history.versions if each.doubt}:
+                self._marks[content] = self._marks.get(content, "") + f" ({SUSPICIOUS})"
+        return [
+            replace(row, name=label, names=tuple(name for name in row.names if name != row.name))
+            if (label := labels.get((row.content, row.name)))
+            else row
+            for row in found.contents
+        ]
+
+    def is_history(self, row: ContentRow) -> bool:
+        return (row.content, row.name) in self._histories
+
     def add(self, group: Sequence[ContentRow]) -> None:
-        cells = _cells(_merged(group), self._marks.get(group[0].content, ""), is_paid=self._is_paid)
+        row = _merged(group)
+        mark = self._marks.get(row.content, "") + _history_mark(self._histories.get((row.content, row.name)))
+        cells = _cells(row, mark, self._times.get(row.content) or date_text(row.put_ms), is_paid=self._is_paid)
         if _count(group) > 1:
             see = "--json" if _group_name(group[0]) else "--limit, --pattern"
             self.rows.append([*cells[:-1], f"{_count(group):,} objects, see {see}"])
@@ -291,14 +352,16 @@ def _is_post(row: ContentRow) -> bool:
     return row.posts > 0 or row.class_name == "log"
 
 
-def _grouped(rows: Sequence[ContentRow], *, summed: bool) -> list[list[ContentRow]]:
-    """Merge what a server stores, and with `summed` the posts, into one row per state."""
+def _grouped(
+    rows: Sequence[ContentRow], *, summed: bool, apart: Callable[[ContentRow], bool] = lambda row: False
+) -> list[list[ContentRow]]:
+    """Merge what a server stores, and with `summed` the posts that are not `apart`, into one row per state."""
     from dds.storage.client_state._selection import POSTS_SHOWN_MAX
 
     summed = summed and _count(filter(_is_post, rows)) > POSTS_SHOWN_MAX
     groups: dict[object, list[ContentRow]] = {}
     for number, row in enumerate(rows):
-        name = _group_name(row) or (summed and _is_post(row))
+        name = _group_name(row) or (summed and _is_post(row) and not apart(row))
         groups.setdefault((name, row.health, row.term, row.in_grace) if name else number, []).append(row)
     return list(groups.values())
 
@@ -357,7 +420,14 @@ def _site_mark(part: SitePart) -> str:
     return "" if part.version is None else f" ({part.site} v{part.version}{', live' if part.role == 'live' else ''})"
 
 
-def _cells(row: ContentRow, mark: str, *, is_paid: bool) -> list[object]:
+def _history_mark(history: HistoryRow | None) -> str:
+    if history is None:
+        return ""
+    marks = [counted(len(history.versions), "version")] * (len(history.versions) > 1) + [SUSPICIOUS] * history.is_suspicious
+    return f" ({', '.join(marks)})" if marks else ""
+
+
+def _cells(row: ContentRow, mark: str, stored_on: str, *, is_paid: bool) -> list[object]:
     from dds.apps.cli.common.ledger_text import Tokens
 
     live = "" if row.live is None else f" {row.live}/{row.fragments}"
@@ -369,7 +439,7 @@ def _cells(row: ContentRow, mark: str, *, is_paid: bool) -> list[object]:
         row.class_name,
         HEALTH[row.health] + live,
         *([_until(row), cost] if is_paid else []),
-        date_text(row.put_ms),
+        stored_on,
         cid_text(row.content),
     ]
 

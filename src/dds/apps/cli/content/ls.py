@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.links import find_link
+from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
 from dds.apps.cli.common.session import Session, command, command_hint, printable, with_client
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.units import human_bytes
@@ -28,20 +28,24 @@ def register(app: typer.Typer) -> None:
 
 def ls(
     session: Session,
-    content: Annotated[str, typer.Argument(metavar="CONTENTID[/PATH]", help="A stored directory or file.")],
+    content: Annotated[
+        str, typer.Argument(metavar="CONTENTID[/PATH]", help="A stored directory or file. A name from 'dds list' works too.")
+    ],
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
     """List the entries of a stored directory.
 
     Each line shows kind, size, ContentID and name. Download an entry by its path: dds get CONTENTID/NAME. Control characters in
     names are escaped on a terminal; in a pipe, only line breaks are.
     """
-    link = find_link(session, content)
+    link = find_link(session, content, at=at)
     root, path = link.cid, link.path
 
     async def work(client: ClientSession) -> list[Entry]:
         return await client.ls(root, path, link.key or client.keys.key_of)
 
-    entries = with_client(session, work)
+    with pointing_to_versions(session, content):
+        entries = with_client(session, work)
     if session.json or entries:
         shown = [row(entry, exact=session.verbose) for entry in entries]
         piped = [row(entry, exact=session.verbose, name_of=one_line) for entry in entries]

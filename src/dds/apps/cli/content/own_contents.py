@@ -12,7 +12,16 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.links import refresh_catalog, resolved, split_content, whole_content
+from dds.apps.cli.common.links import (
+    chosen_version,
+    find_link,
+    is_link,
+    local_named,
+    refresh_catalog,
+    resolved,
+    split_content,
+    whole_content,
+)
 from dds.apps.cli.common.session import Session, command_hint, printable, with_client
 from dds.apps.cli.content.cid import STDIN
 from dds.client.named_links import find_address
@@ -21,9 +30,9 @@ from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted, valid_name
 
 if TYPE_CHECKING:
-    from dds.storage.client_state.catalog import ContentNote
+    from dds.client.own_names import Named
+    from dds.storage.client_state.catalog import Catalog, ContentNote
 
-SAME_NAME_SHOWN_MAX: Final = 5
 BUCKETS_NAME: Final = "S3 buckets"  # a listing shows their packs and log as one row
 
 ContentsArgument = Annotated[
@@ -32,20 +41,22 @@ ContentsArgument = Annotated[
 ]
 
 
-def own_contents(session: Session, named: Sequence[str], *, everything: bool = False, with_catalog: bool = False) -> list[CID]:
+def own_contents(
+    session: Session, named: Sequence[str], *, everything: bool = False, with_catalog: bool = False, refresh: bool = True
+) -> list[CID]:
     """Resolve ContentIDs and names of this home's objects, without duplicates and in order; or list all objects. `with_catalog`
-    includes the objects that store the catalog on the network.
+    includes the objects that store the catalog on the network. A name stands for all its versions, the newest first.
 
     Raises:
         InputError: an object is not this home's, or a name is ambiguous.
     """
-    if named or everything:
+    if refresh and (named or everything):
         refresh_catalog(session)  # another home may have added an object, or given its name to a second one
     found = _notes(session, with_held=not everything, among=None if everything else named)
     notes = [note for note in found if with_catalog or not note.holds_catalog]
     if everything:
         return list(dict.fromkeys(note.cid for note in notes))
-    return list(dict.fromkeys(_find(notes, valid_name(text), session) for text in named))
+    return _find_all(session, notes, named)
 
 
 def with_sites(session: Session, named: Sequence[str], *, old_versions: bool = False) -> list[str]:
@@ -145,11 +156,13 @@ def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = N
     return list(found.values())
 
 
-def given_names(session: Session, named: Sequence[str]) -> dict[CID, set[str]]:
-    """Return the objects that `named` means only by name, with those names."""
+def given_names(session: Session, given: Sequence[str]) -> dict[CID, set[str]]:
+    """Return the objects that `given` means only by name, with those names."""
+    from dds.protocol.histories import LABEL_MARK
+
     whole = set[CID]()
     texts = set[str]()
-    for text in map(valid_name, named):
+    for text in map(valid_name, given):
         try:
             whole.add(whole_content(text))
         except InputError:
@@ -158,6 +171,9 @@ def given_names(session: Session, named: Sequence[str]) -> dict[CID, set[str]]:
     for note in _notes(session, with_held=True, among=sorted(texts)):
         if note.name in texts and note.cid not in whole:
             found.setdefault(note.cid, set()).add(note.name)
+    for named in histories_among(session, [text for text in texts if LABEL_MARK in text]).values():
+        for content in set(named.contents) - whole:
+            found.setdefault(content, set()).add(named.name)
     return found
 
 
@@ -261,15 +277,13 @@ def _sources(session: Session, notes: Iterable[ContentNote]) -> dict[CID, set[st
 
 
 def _ambiguous(session: Session, found: Sequence[ContentNote]) -> InputError:
-    from dds.runtime.dates import date_text
+    from dds.client.own_names import ambiguous
+    from dds.storage.client_state.catalog import Catalog
 
-    shown = sorted(found, key=lambda note: -note.put_ms)[:SAME_NAME_SHOWN_MAX]
-    paths = {cid: f" from {' and '.join(sorted(each))}" if each else "" for cid, each in _sources(session, shown).items()}
-    some = ", ".join(f"{cid_text(note.cid)} (put {date_text(note.put_ms)}{printable(paths[note.cid])})" for note in shown)
-    more = f" and {len(found) - len(shown)} more" if len(found) > len(shown) else ""
-    return InputError(
-        f"{len(found)} objects are named {printable(shown[0].name[:80])}", hint=f"select one by its ContentID: {some}{more}"
-    )
+    with Catalog(session.open_home().catalog_file) as catalog:
+        histories = catalog.histories.named(found[0].name)
+    versions = {each.content for history in histories for each in history.versions}
+    return ambiguous(found[0].name, histories, [note for note in found if note.cid not in versions])
 
 
 def any_contents(session: Session, texts: Sequence[str], *, sites: bool = False) -> list[CID]:
@@ -288,14 +302,34 @@ def any_contents(session: Session, texts: Sequence[str], *, sites: bool = False)
     return list(dict.fromkeys(found))
 
 
-def content_and_path(session: Session, text: str) -> tuple[CID, str]:
-    """Resolve any link, or a name of this home's. A site resolves to its live version."""
+def contents_and_path(session: Session, text: str) -> tuple[list[CID], str]:
+    """Resolve any link, or a name of this home's to all its versions, the newest first. A site gives its live version."""
     try:
-        return split_content(resolved(session, text))
+        content, path = split_content(resolved(session, text))
     except InputError:
-        if "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
+        if "/" in text.rstrip("/") and local_named(session, text) is None:  # it was meant as a link
             raise
-    return any_contents(session, with_sites(session, [text]))[0], ""
+        return any_contents(session, with_sites(session, [text])[:1]), ""
+    return [content], path
+
+
+def content_and_path(session: Session, text: str, at: str | None = None) -> tuple[CID, str]:
+    """As `contents_and_path`, for the newest version or the one of that time."""
+    if at is not None:
+        link = find_link(session, text, at=at)
+        return link.cid, link.path
+    contents, path = contents_and_path(session, text)
+    if len(contents) > 1 and (named := local_named(session, text)):
+        return chosen_version(session, named, None).content, path
+    return contents[0], path
+
+
+def version_at(session: Session, text: str, at: str) -> CID:
+    """The version that a name had at that time. Raises InputError if the text has a path."""
+    content, path = content_and_path(session, text, at)
+    if path:
+        raise InputError("this command takes a name without a path", hint=f"leave out /{printable(path)}")
+    return content
 
 
 def foreign_contents(session: Session, named: Sequence[str]) -> dict[str, CID]:
@@ -320,28 +354,48 @@ def own_and_foreign(session: Session, named: Sequence[str]) -> tuple[list[CID], 
     others = foreign_contents(session, named)
     own = [text for text in named if text not in others]
     notes = [note for note in _notes(session, with_held=True, among=own) if not note.holds_catalog] if own else []
-    return list(dict.fromkeys(_find(notes, valid_name(text), session) for text in own)), [*others.values()]
+    return _find_all(session, notes, own), [*others.values()]
 
 
-def _find(notes: Sequence[ContentNote], text: str, session: Session) -> CID:
+def histories_among(session: Session, texts: Sequence[str]) -> dict[str, Named]:
+    """Return the texts that name a history. Raises InputError if one is ambiguous."""
+    from dds.client.own_names import look_up
+    from dds.storage.client_state.catalog import Catalog
+
+    notes = _notes(session, with_held=True, among=texts)
+    with Catalog(session.open_home().catalog_file) as catalog:
+        names = {text: valid_name(text).rstrip("/") for text in texts if not is_link(text)}
+        found = {text: look_up(catalog, name, [note for note in notes if note.name == name]) for text, name in names.items()}
+    return {text: named for text, named in found.items() if named is not None and named.history is not None}
+
+
+def _find_all(session: Session, notes: Sequence[ContentNote], texts: Sequence[str]) -> list[CID]:
+    from dds.storage.client_state.catalog import Catalog
+
+    with Catalog(session.open_home().catalog_file) as catalog:
+        return list(dict.fromkeys(each for text in texts for each in _find(catalog, notes, valid_name(text), session)))
+
+
+def _find(catalog: Catalog, notes: Sequence[ContentNote], text: str, session: Session) -> list[CID]:
+    from dds.client.own_names import look_up
+
     wanted, not_a_link = None, None
     try:
         wanted = whole_content(resolved(session, text))
     except InputError as error:
         not_a_link = error
-    found = [note for note in notes if note.cid == wanted][:1] or [note for note in notes if note.name == text.rstrip("/")]
-    if not found and not_a_link is not None and "/" in text.rstrip("/"):  # no object has this name, so it was meant as a link
+    if wanted is not None and any(note.cid == wanted for note in notes):
+        return [wanted]
+    name = text.rstrip("/")
+    if named := look_up(catalog, name, [note for note in notes if note.name == name]):
+        return named.contents
+    if not_a_link is not None and "/" in name:  # no object has this name, so it was meant as a link
         raise not_a_link
-    if not found and _site_notes(notes, text):
+    if _site_notes(notes, text):
         raise InputError(
             f"{text} is a site, and this command takes one object",
             hint=f"its versions and their ContentIDs: {command_hint(f'site history {text}', session)}",
         )
-    if not found:
-        raise InputError(
-            f"{printable(text[:80])} was not stored from this home",
-            hint=f"list your objects with: {command_hint('list', session)}",
-        )
-    if len(found) > 1:
-        raise _ambiguous(session, found)
-    return found[0].cid
+    raise InputError(
+        f"{printable(text[:80])} was not stored from this home", hint=f"list your objects with: {command_hint('list', session)}"
+    )

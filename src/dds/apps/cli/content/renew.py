@@ -67,7 +67,8 @@ def renew(
     """Extend the paid term of objects.
 
     The time is added to each object's current end date. You can also renew another publisher's object by its ContentID, or
-    site by its address; it is then listed in this home. A site stands for its address and its live version.
+    site by its address; it is then listed in this home. A site stands for its address and its live version, and
+    another name for all its versions.
     """
     if auto is not None:
         if contents or term or keep is not None:
@@ -157,7 +158,7 @@ def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> 
     what = f"automatic renewal is on, {term or TERM} at a time" if keep else "automatic renewal is off"
     if is_budgeted:
         what = "automatic renewal is on" if keep else "no longer marked"
-    session.result({"contents": rows}, "\n".join(f"{printable(note.name)}: {what}" for note in notes))
+    session.result({"contents": rows}, "\n".join(dict.fromkeys(f"{printable(note.name)}: {what}" for note in notes)))
     if keep and not is_budgeted and not processes.find([home.node.root]):
         session.say(
             f"automatic renewal needs the daemon, which is not running; start it with: {command_hint('daemon start', session)}"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Annotated
 
@@ -9,11 +10,13 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.links import refresh_catalog, span_of
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.compact import compaction_json, show_quote, summary
 from dds.apps.cli.content.own_contents import (
     ContentsArgument,
     given_names,
+    histories_among,
     named_sites,
     own_contents,
     with_sites,
@@ -24,7 +27,9 @@ from dds.primitives.text import counted, valid_name
 
 if TYPE_CHECKING:
     from dds.client.objects.removal import Erasure, RemovalPlan
+    from dds.client.own_names import Which
     from dds.client.session import ClientSession
+    from dds.client.takedowns import Erasable
 
 
 def register(app: typer.Typer) -> None:
@@ -44,6 +49,10 @@ def rm(
     name: Annotated[
         str | None, typer.Option("--name", metavar="NAME", help="Remove only this name of the given ContentIDs.")
     ] = None,
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help="Remove only a name's version of that time.")] = None,
+    all_versions: Annotated[
+        bool, typer.Option("--all-versions", help="Remove every version of a name. --yes alone never does.")
+    ] = False,
 ) -> None:
     """Stop paying for objects so that nodes delete them.
 
@@ -52,25 +61,25 @@ def rm(
     Content that is also a version of a site or a user's upload stays stored for them.
 
     A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
+    A name with several versions needs --at or --all-versions, unless you confirm the removal of all at a terminal.
 
     For two weeks a removed object stays paid and readable by its ContentID, and 'dds restore' brings it back. --erase takes
     it offline at once, also after an earlier removal. It takes any link, and a name then covers its removed versions too.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
-    from dds.client.takedowns import Erasable
+    if at is not None and all_versions:
+        raise InputError("--at selects one version", hint="give either --at or --all-versions")
+    from dds.client.own_names import Which
 
-    listed = None
-    if not erase:
-        chosen = own_contents(session, with_sites(session, contents, old_versions=True))
-        listed = Erasable(chosen, named_sites(session, contents), given_names(session, contents) if name is None else {})
+    is_asking = not (yes or session.json) and sys.stdin.isatty()
+    which = Which(span_of(at), all_versions or is_asking, "pass --all-versions, or --at TIME for one")
+    listed = None if erase else _listed(session, contents, which)
 
     def confirm(plan: RemovalPlan) -> bool:
-        import sys
-
         for line in describe(plan, erase=erase, verbose=session.verbose):
             session.say(line)
-        return yes or (not session.json and sys.stdin.isatty() and ask_yes("Erase it?" if erase else "Remove it?"))
+        return yes or (is_asking and ask_yes("Erase it?" if erase else "Remove it?"))
 
     async def work(client: ClientSession) -> RemovalPlan:
         from dds.apps.cli.common.targets import targets_of
@@ -78,7 +87,7 @@ def rm(
         from dds.client.objects.sponsoring import sponsorship_notes
         from dds.protocol._references import Role
 
-        found = listed or await targets_of(client).to_erase(contents)
+        found = listed or await targets_of(client).to_erase(contents, which)
         names = found.names if name is None else {cid: {valid_name(name).rstrip("/")} for cid in found.contents}
         for line in await sponsorship_notes(client.network, found.contents):
             session.say(f"note: {line}")
@@ -96,6 +105,7 @@ def rm(
                 progress=report,
                 erase=erase,
                 earlier=found.earlier,
+                repeats=found.repeats,
             )
 
     plan = with_client(session, work)
@@ -113,7 +123,7 @@ def rm(
         "unread": plan.unread,
         "readable_in_log": plan.in_log,
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
-        "undo": _undo_command(session, plan, contents),
+        "undo": _undo_command(session, plan, contents if at is None else ()),
         "restorable_until_ms": plan.restorable_until_ms,
     }
     if plan.erasure is not None:
@@ -134,6 +144,21 @@ def rm(
             session.say(summary(plan.compaction, "repacked"))
         for problem in plan.compaction.problems:
             session.say(f"note: not compacted: {problem}; see: {command_hint('compact', session)}")
+
+
+def _listed(session: Session, texts: Sequence[str], which: Which) -> Erasable:
+    from dds.client.takedowns import Erasable, with_versions
+    from dds.storage.client_state.catalog import Catalog
+
+    refresh_catalog(session)  # another home may have added a version
+    parts = with_sites(session, texts, old_versions=True)
+    histories = histories_among(session, parts)
+    others = [text for text in parts if text not in histories]
+    if others:
+        which.require_no_time(others[0])
+    found = Erasable(own_contents(session, others, refresh=False), named_sites(session, texts), given_names(session, others))
+    with Catalog(session.open_home().catalog_file) as catalog:
+        return with_versions(found, catalog, histories.values(), which)
 
 
 def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> str | None:

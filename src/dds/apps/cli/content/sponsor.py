@@ -53,7 +53,9 @@ def sponsor(
     ledger_home(session)
     units = None if amount is None else positive_tokens(amount)
     named = with_sites(session, [resolved(session, content)])[0]
-    (cid,) = any_contents(session, [named])
+    cid, *older = any_contents(session, [named])
+    if older:
+        session.say(f"using the newest version, {cid_text(cid)}; a sponsorship does not cover other versions")
     if named != content:
         session.say(f"using the site's current version, {cid_text(cid)}; a sponsorship does not cover other versions")
     from dds.client.objects import sponsoring as patronage

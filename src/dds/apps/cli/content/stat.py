@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.links import AT_HELP
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.own_contents import content_and_path
 from dds.client.named_links import find_name
@@ -32,16 +33,19 @@ def stat(
     measure: Annotated[
         bool, typer.Option("--measure", help="Fetch every index of a large object, instead of showing its manifest's sizes.")
     ] = False,
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
     """Show how an object is stored and how safe it is.
 
     Reports its size on the nodes, live fragments, until when it is stored, and how many more nodes may fail. Without an
-    argument, shows the totals for this home.
+    argument, shows the totals for this home. A name stands for its newest version; 'dds list NAME' shows all.
     """
+    if not content and at is not None:
+        raise InputError("--at needs a name", hint="for example: dds stat photos --at yesterday")
     if not content:
         _home(session)
         return
-    root, path = content_and_path(session, content)
+    root, path = content_and_path(session, content, at)
     if path:
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
@@ -10,10 +11,10 @@ import typer
 from dds.apps.cli.common import ledger_session
 from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
-from dds.apps.cli.content.own_contents import content_and_path
+from dds.apps.cli.content.own_contents import contents_and_path
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt
 from dds.apps.cli.content.tier_auto import auto, log
-from dds.primitives.cid import cid_text
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
@@ -72,16 +73,17 @@ def move(
 ) -> None:
     """Move an object to another class.
 
-    The new copy is verified before the old one is released. The ContentID does not change.
+    The new copy is verified before the old one is released. The ContentID does not change. A name stands for all its
+    versions; data that they share moves once.
     """
-    root, path = content_and_path(session, content)
+    roots, path = contents_and_path(session, content)
     if path:
         raise InputError(
-            "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(root)} --to {to}"
+            "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(roots[0])} --to {to}"
         )
     confirm = quote_prompt(session, accept=yes, question="Move it?", even_if_free=True)
 
-    async def work(client: ClientSession) -> tuple[MoveResult, str]:
+    async def work(client: ClientSession, root: CID) -> tuple[MoveResult, str]:
         with progress_on(session) as report:
             async with client.read_quoter([root], read_prompt(session, yes=yes), all_shares=True).paying():
                 moved = await client.move(
@@ -97,10 +99,11 @@ def move(
                 )
         return moved, await puts_until(session, client, [moved])
 
-    result, until = with_client(session, work)
-    session.result(result, cid_text(result.content))
-    for line in summary(result, until):
-        session.say(line)
+    for root in roots:
+        result, until = with_client(session, partial(work, root=root))
+        session.result(result, cid_text(result.content))
+        for line in summary(result, until):
+            session.say(line)
 
 
 def _say_plan(session: Session, plan: MovePlan) -> None:

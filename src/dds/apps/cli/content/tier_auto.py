@@ -66,16 +66,16 @@ def auto(
 
     Popular objects get more parity for a few days. This command looks for them once, and the home's daemon every hour.
     """
-    from dds.apps.cli.content.own_contents import content_and_path
+    from dds.apps.cli.content.own_contents import contents_and_path
     from dds.client.maintenance.tiering.boost import Booster
     from dds.client.objects.home_terms import all_contents
     from dds.storage.homes.policy_file import load_policy
 
     home = ledger_session.ledger_home(session)
-    named = [content_and_path(session, text) for text in contents or ()]
+    named = [contents_and_path(session, text) for text in contents or ()]
     if any(path for _, path in named):
         raise InputError("only whole objects can be moved, not a path inside one", hint="remove the path")
-    chosen = [root for root, _ in named]
+    chosen = [root for roots, _ in named for root in roots]
     if off:
         if budget or after or rent_limit:
             raise InputError("--off cannot be combined with other settings", hint="remove --budget, --after and --rent-limit")

@@ -104,7 +104,7 @@ def endow(
 def _contents_named(session: Session, text: str) -> list[CID]:
     """An object, or a site's live version and then its anchors; none for a contract. A ContentID is longer than a contract's
     ID, and than the name of any class. The names of objects and sites come last."""
-    from dds.apps.cli.common.links import objects_named
+    from dds.apps.cli.common.links import chosen_version, local_named
     from dds.client.named_links import find_address
     from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SIZED_CLASSES
 
@@ -117,13 +117,12 @@ def _contents_named(session: Session, text: str) -> list[CID]:
     is_class = re.sub(r"-\d+-\d+$", "", text) in (*CLASSES, CUSTOM_CLASS, *SIZED_CLASSES)
     if is_class or (len(text) == ID_TEXT_CHARS and text.isalnum()):
         return []
-    named = objects_named(session, text)
-    if len(named) > 1:
-        raise InputError(
-            f"{len(named)} objects are named {text[:80]}",
-            hint=f"select one by its ContentID; the newest is {cid_text(named[0])}",
-        )
-    return list(named) or _site_named(session, text)
+    if (named := local_named(session, text)) is None:
+        return _site_named(session, text)
+    content = chosen_version(session, named, None).content
+    if len(named.versions) > 1:
+        session.say("note: an endowment keeps one version; give a ContentID for another")
+    return [content]
 
 
 def _site_named(session: Session, name: str) -> list[CID]:

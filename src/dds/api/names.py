@@ -1,0 +1,155 @@
+"""Resolves the names that the Python clients take in place of a ContentID, and has the result of `Client.versions`.
+
+A program may pass on whatever its visitors ask for. So a name alone reaches only histories and sites, and never gets a key:
+that takes a time, which no visitor's text can give.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import TYPE_CHECKING
+
+from dds.api.arguments import content_id, site_or_content
+from dds.api.results import moment
+from dds.client.links import Link, parse_path
+from dds.client.named_links import find_name
+from dds.client.read.tree_changes import Change as Change
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError, PrivateError
+from dds.primitives.moments import Span, When, parse_span
+from dds.runtime.logs import TOLD
+
+if TYPE_CHECKING:
+    from dds.client.own_names import Which
+    from dds.client.session import ClientSession
+    from dds.client.takedowns import Erasable
+    from dds.client.versions import Found, Summary, VersionRow
+
+
+@dataclass(frozen=True, slots=True)
+class Version:
+    """A version of a name, or of a path in it."""
+
+    content: str  # of the whole version
+    at: datetime  # pass it as `at`
+    change: str  # "added", "changed", "metadata" (only dates or modes), "removed", "oldest" or "unknown"
+    kind: str | None  # None, like `size`: the path is absent or unknown
+    size: int | None
+    files: int | None
+    changes: Summary | None  # of a directory: `added`, `changed`, `removed`, `metadata`, `is_exact`
+    doubt: str  # why it is suspicious
+    problem: str  # why something is unknown
+
+
+def version_of(row: VersionRow) -> Version:
+    at = moment(row.put_ms)
+    assert at is not None
+    return Version(
+        cid_text(row.content), at, row.change, row.kind, row.size_bytes, row.files, row.changes, row.doubt, row.problem
+    )
+
+
+def span_of(client: ClientSession, at: When | None) -> Span | None:
+    return None if at is None else parse_span(at, client.network.now_ms())
+
+
+def is_name(text: str) -> bool:
+    """Whether it can be nothing but a name: it is no ContentID, link or address."""
+    if not isinstance(text, str) or find_name(text):
+        return False
+    try:
+        parse_path(text)
+    except InputError:
+        return True
+    return False
+
+
+async def find(client: ClientSession, text: str, at: When | None = None) -> Found:
+    """Resolve NAME/PATH or a site's address. Raises InputError if it is neither, or the time is invalid."""
+    from dds.client.own_names import without_versions
+
+    if found := await _find(client, text, at):
+        return found
+    raise without_versions(str(text))
+
+
+async def _find(client: ClientSession, text: str, at: When | None) -> Found | None:
+    from dds.client.versions import find_version
+
+    when = span_of(client, at)
+    if is_name(text):
+        await client.refresh_catalog(to_list=True)
+    return await find_version(client, text, when) if is_name(text) or find_name(text) else None
+
+
+async def link_of(client: ClientSession, text: str, at: When | None) -> Link | None:
+    """The link to read for a name, or for an address with a time. None for any other text without a time."""
+    from dds.client.read.paths import split_path
+
+    if at is not None:
+        found = await find(client, text, at)
+    elif is_name(text) and (known := await _find(client, text, None)) and (known.named.history or known.named.is_site):
+        found = known
+    else:
+        return None
+    content, key = found.version.content, b""
+    if private := await asyncio.to_thread(client.catalog.care.private, content):
+        if at is None:
+            hint = 'pass at="now" or another time, or use the link from client.link(name)'
+            raise PrivateError("this content is private, and a name alone does not use this home's keys", hint=hint)
+        key = client.keys.key_of(private.salt)
+    if warning := found.named.warning(found.version):
+        logging.getLogger(TOLD).warning("%s", warning)
+    path = "/".join(part for part in found.path.split("/") if part not in ("", "."))
+    split_path(path)
+    return Link(content, path, filename=found.named.file_name(path), key=key)
+
+
+async def _whole(client: ClientSession, text: str, at: When | None) -> Found | None:
+    """None if it is not a name, and has no time."""
+    found = await find(client, text, at) if at is not None else await _find(client, text, None) if is_name(text) else None
+    if found is not None and found.path.strip("/"):
+        raise InputError("expected a name without a path", hint=f"the whole content is {found.named.label}")
+    return found
+
+
+async def one_content(client: ClientSession, text: str, at: When | None = None) -> CID:
+    """A ContentID, or a name's newest version or that of a time."""
+    found = await _whole(client, text, at)
+    return content_id(text) if found is None else found.version.content
+
+
+async def all_contents(client: ClientSession, texts: Sequence[str]) -> list[CID]:
+    """ContentIDs, all versions of names, the newest first, and the live versions of sites."""
+    contents: list[CID] = []
+    for text in texts:
+        found = await _whole(client, text, None)
+        contents += [content_id(text)] if found is None else found.named.contents[: 1 if found.named.is_site else None]
+    return list(dict.fromkeys(contents))
+
+
+async def payable(client: ClientSession, text: str) -> Sequence[CID | str]:
+    """As `all_contents`, but a site gives its address."""
+    from dds.client.sites.site_head import site_address
+
+    if (found := await _whole(client, text, None)) is None:
+        return [site_or_content(text)]
+    return [(await site_address(client, found.named.name)).name] if found.named.is_site else found.named.contents
+
+
+async def removable(client: ClientSession, texts: Sequence[str], which: Which) -> Erasable:
+    """What a removal takes for ContentIDs and the names of histories."""
+    from dds.client.takedowns import Erasable, with_versions
+
+    contents, histories = [], []
+    for text in texts:
+        if (found := await _whole(client, text, None)) and found.named.history:
+            histories.append(found.named)
+        else:
+            contents.append(content_id(text))
+            which.require_no_time(text)
+    return await asyncio.to_thread(with_versions, Erasable(contents), client.catalog, histories, which)

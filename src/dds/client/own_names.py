@@ -1,0 +1,240 @@
+"""Says which versions a name of this home means, for every front end. It reads only the catalog; versions.py adds sites.
+
+A name means its history. An object without one, such as a stream, is a history of one version. A name that several of these
+have is refused, never guessed. Source: docs/manual/storing.md, "Versions".
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from dds.client.links import is_plain_name, parse_link
+from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import InputError
+from dds.primitives.text import printable, valid_name
+from dds.protocol._references import SITE_PREFIX, Role
+from dds.runtime.dates import date_text, date_texts
+from dds.storage.client_state.catalog import Catalog, ContentNote
+
+if TYPE_CHECKING:
+    from dds.primitives.moments import Span
+    from dds.protocol.histories import History, Version
+
+SHARE_PREFIX: Final = "share/"  # then the NAME/PATH that it was made from
+RIVALS_SHOWN_MAX: Final = 5
+NAME_CHARS_SHOWN_MAX: Final = 80
+
+
+@dataclass(frozen=True, slots=True)
+class NamedVersion:
+    content: CID
+    put_ms: int
+    size_bytes: int
+    files: int | None = None
+    doubt: str = ""  # why it is suspicious, until the owner accepts it
+
+
+@dataclass(frozen=True, slots=True)
+class Named:
+    """A history, a site, or one object."""
+
+    name: str
+    label: str  # selects it even if others have its name
+    versions: Sequence[NamedVersion]  # at least one, the newest first
+    history: History | None = None
+    is_site: bool = False
+
+    @property
+    def contents(self) -> list[CID]:
+        """The newest first. Two versions may be one object."""
+        return list(dict.fromkeys(each.content for each in self.versions))
+
+    def at(self, when: Span | None) -> NamedVersion:
+        """The version that was the newest at that time, or is now. Raises InputError if all are younger."""
+        if when is None:
+            return self.versions[0]
+        if earlier := [each for each in self.versions if each.put_ms <= when.last_ms]:
+            # After a wrong clock the dates are out of order, and each must still select its own version.
+            return next((each for each in earlier if each.put_ms >= when.first_ms), earlier[0])
+        raise InputError(
+            f"{shown(self.label)} has no version that old; the oldest is from {self.time_text(self.versions[-1])}",
+            hint=f"list its versions with: {self.command('versions')}",
+        )
+
+    def file_name(self, path: str) -> str:
+        """What a download of this path is called, unless the path says so itself."""
+        name = self.name.rpartition("/")[2]
+        return name if is_plain_name(name) and not set(path.split("/")) - {"", "."} else ""
+
+    def before(self, version: NamedVersion) -> Sequence[NamedVersion]:
+        return self.versions[self.versions.index(version) + 1 :]
+
+    def to_compare(self, at: Span | None, since: Span | None) -> tuple[NamedVersion | None, NamedVersion]:
+        """The version of `since`, or else the one before the other; and the version of `at`. Raises as `at`."""
+        new = self.at(at)
+        if since is None:
+            return next(iter(self.before(new)), None), new
+        if (old := self.at(since)) not in (new, *self.before(new)):
+            raise InputError("the time to compare with is later than the version", hint="swap the two times")
+        return old, new
+
+    def time_texts(self) -> dict[int, str]:
+        """For each `put_ms`, a text that selects exactly that version."""
+        return date_texts([each.put_ms for each in self.versions])
+
+    def time_text(self, version: NamedVersion) -> str:
+        return self.time_texts()[version.put_ms]
+
+    def command(self, verb: str, path: str = "", time: str = "") -> str:
+        """A command line for it, or for a path in it."""
+        target = f"{self.label}/{path}" if path else self.label
+        when = ["--at", time] if time else []
+        return f"dds {verb} {shlex.join([f'./{target}' if target.startswith('-') else target, *when])}"
+
+    def warning(self, version: NamedVersion) -> str:
+        """Empty unless that version is suspicious, or follows one that still is: a later night looks normal again."""
+        doubted = next((each for each in (version, *self.before(version)) if each.doubt), None)
+        if doubted is None:
+            return ""
+        which = "is" if doubted is version else f"follows that of {self.time_text(doubted)}, which is"
+        text = f"the version of {shown(self.label)} from {self.time_text(version)} {which} suspicious: {doubted.doubt}"
+        good = next((each for each in self.before(doubted) if not each.doubt), None)
+        return text if good is None else f"{text}; for the last good one before it, use --at '{self.time_text(good)}'"
+
+
+@dataclass(frozen=True, slots=True)
+class Which:
+    """The versions of a name that a removal takes. Without a choice, it takes only a name's sole version."""
+
+    at: Span | None = None
+    all_versions: bool = False
+    hint: str = "pass all_versions=True, or at=TIME for one"
+
+    def require_no_time(self, text: str) -> None:
+        """For what is not a history's name."""
+        if self.at is not None:
+            raise InputError(f"a time selects a version of a name, and {shown(text)} has no history", hint="leave out the time")
+
+
+SOLE_VERSION: Final = Which()
+
+
+def of_history(history: History) -> Named:
+    versions = [
+        NamedVersion(content, note.put_ms, note.size_bytes, note.files or None, "" if note.is_accepted else note.doubt)
+        for content, note in history.versions
+    ]
+    return Named(history.name, history.label, versions, history)
+
+
+def split_name(text: str) -> tuple[str, str]:
+    """NAME and PATH of NAME/PATH. The name is empty if the text cannot be one."""
+    name, _, path = text.replace(os.sep, "/").removeprefix("./").partition("/")
+    return ("", "") if "://" in text or "\0" in name else (valid_name(name), path)
+
+
+def look_up(catalog: Catalog, name: str, namesakes: Sequence[ContentNote] | None = None) -> Named | None:
+    """Find a history by its name or label, or an object without one. `namesakes`: the objects of that name, if the caller
+    knows more of them than the catalog.
+
+    Raises:
+        InputError: several have this name.
+    """
+    if not name:
+        return None
+    histories = catalog.histories.named(name)
+    versions = {each.content for history in histories for each in history.versions}
+    others = [note for note in (catalog.called(name) if namesakes is None else namesakes) if note.cid not in versions]
+    if len(histories) + len(others) > 1:
+        raise ambiguous(name, histories, others)
+    if histories:
+        return replace(of_history(histories[0]), label=name)  # as typed: an object may have the plain name too
+    for note in others:
+        size_bytes = (catalog.care.private(note.cid) or note).size_bytes
+        return Named(name, name, [NamedVersion(note.cid, note.put_ms, size_bytes)])
+    return None
+
+
+def look_up_path(catalog: Catalog, text: str) -> tuple[Named, str] | None:
+    """Read NAME/PATH. Only the name of a share has slashes. Raises as `look_up`."""
+    name, path = split_name(text)
+    if named := look_up(catalog, name):
+        return named, path
+    parts = path.split("/") if f"{name}/" == SHARE_PREFIX else []
+    for count in range(len(parts), 0, -1):
+        if named := look_up(catalog, valid_name(SHARE_PREFIX + "/".join(parts[:count]))):
+            return named, "/".join(parts[count:])
+    return None
+
+
+def removal_of(catalog: Catalog, histories: Sequence[Named], which: Which) -> tuple[dict[CID, set[str]], list[Version]]:
+    """The names that objects lose, and the versions that go although their object stays as another version of that name.
+
+    Raises:
+        InputError: a history has several versions, and `which` selects neither one nor all.
+    """
+    keys = set[tuple[bytes, int]]()
+    for named in histories:
+        assert named.history is not None
+        if which.at is None and not which.all_versions and len(named.contents) > 1:
+            hint = f"{which.hint}; list them with: {named.command('versions')}"
+            raise InputError(f"{shown(named.label)} has {len(named.versions):,} versions, so nothing was removed", hint=hint)
+        keys.update((named.history.id, each.put_ms) for each in (named.versions if which.at is None else [named.at(which.at)]))
+    namesakes = [each for name in dict.fromkeys(named.name for named in histories) for each in catalog.histories.named(name)]
+    versions = [each for history in namesakes for each in history.versions]
+    staying = {(content, note.name) for content, note in versions if note.key not in keys}
+    names: dict[CID, set[str]] = {}
+    repeats = []
+    for version in (each for each in versions if each.note.key in keys):
+        if (version.content, version.note.name) in staying:
+            repeats.append(version)
+        else:
+            names.setdefault(version.content, set()).add(version.note.name)
+    return names, repeats
+
+
+def site_in(catalog: Catalog, text: str) -> tuple[str, str] | None:
+    """Read NAME/PATH as a site and a path in it. A listing shows a site as site/NAME."""
+    name, path = split_name(text)
+    readings = [(name, path), *([path.partition("/")[::2]] if f"{name}/" == SITE_PREFIX else [])]
+    sites = {note.references[0].owner for note in catalog.referred(Role.ADDRESS)}
+    return next((each for each in readings if each[0] in sites), None)
+
+
+def without_versions(text: str) -> InputError:
+    """The error for a text that must be a name, and is none."""
+    try:
+        content = cid_text(parse_link(text).cid)
+    except InputError:
+        return InputError(
+            f"nothing in this home is named {shown(split_name(text)[0] or text)}", hint="see the names with: dds list"
+        )
+    return InputError(
+        "a ContentID is one version, and has no others", hint=f"give its name, which this shows: dds list {content}"
+    )
+
+
+def ambiguous(name: str, histories: Sequence[History], others: Sequence[ContentNote]) -> InputError:
+    """The error for a name that these histories and other objects share."""
+    choices = [(each.newest.note.put_ms, _choice(each)) for each in histories]
+    choices += [(each.put_ms, f"{cid_text(each.cid)} (put {date_text(each.put_ms)})") for each in others]
+    listed = ", ".join(text for _, text in sorted(choices, reverse=True)[:RIVALS_SHOWN_MAX])
+    more = f" and {len(choices) - RIVALS_SHOWN_MAX:,} more" if len(choices) > RIVALS_SHOWN_MAX else ""
+    count = len(others) + sum(len({each.content for each in history.versions}) for history in histories)
+    message = f"{count:,} objects are named {shown(name)}"
+    if not histories:
+        return InputError(message, hint=f"select one by its ContentID: {listed}{more}")
+    return InputError(f"{message}, from {len(choices):,} sources", hint=f"give one of these instead: {listed}{more}")
+
+
+def _choice(history: History) -> str:
+    source = f" from {printable(history.path)}" if history.path else ""
+    return f"{shlex.quote(printable(history.full_label))} (put {date_text(history.newest.note.put_ms)}{source})"
+
+
+def shown(name: str) -> str:
+    return printable(name[:NAME_CHARS_SHOWN_MAX])
