@@ -22,6 +22,7 @@ from typing import Any, Final
 from dds.api import client as python
 from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, restore_bucket, tier
+from dds.client.keys import build_keys
 from dds.client.payment._read_quoter import ReadQuoter
 from dds.client.payment.offers import Confirm, Offer
 from dds.client.payment.quoter import Prices
@@ -107,6 +108,7 @@ class Quotes:
             (Posts, "pack", "posts"),
             (Posts, "_store_for_undo", "posts"),
             (Posts, "_revive_for_removal", "unattended"),  # the home's limit bounds it
+            (build_keys, "_keep_like", "unattended"),
         ):
             setattr(owner, name, _paid_by(payer, getattr(owner, name)))
         for name, _ in getmembers(Sending, iscoroutinefunction):
