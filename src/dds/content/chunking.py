@@ -86,9 +86,10 @@ def is_fastcdc_compiled() -> bool:
     return not _fastcdc().__module__.endswith("_py")
 
 
-def first_chunk(window: bytes) -> bytes:
-    """The next chunk of `FastCDCChunker`. `window`: the next FASTCDC_BYTES_MAX bytes, or all that remain."""
-    return window[: next(_fastcdc()(window, FASTCDC_BYTES_MIN, FASTCDC_BYTES_AVERAGE, FASTCDC_BYTES_MAX)).length]
+def first_chunk(window: bytes, bytes_max: int = FASTCDC_BYTES_MAX) -> bytes:
+    """The next chunk; by default that of `FastCDCChunker`. `window`: the next `bytes_max` bytes, or all that remain."""
+    scale = FASTCDC_BYTES_MAX // bytes_max
+    return window[: next(_fastcdc()(window, FASTCDC_BYTES_MIN // scale, FASTCDC_BYTES_AVERAGE // scale, bytes_max)).length]
 
 
 class FastCDCChunker:

@@ -26,7 +26,7 @@ from dds.content.block import Block, Leaves, Ref
 from dds.content.nodes import DirectoryNode, parse_node
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_from_digest, cid_of, codec_of, digest_of
 from dds.primitives.errors import FormatError, InputError, IntegrityError, LimitError, PrivateError
-from dds.primitives.units import BLOCK_BYTES_MAX, CHUNK_BYTES, KIB
+from dds.primitives.units import BLOCK_BYTES_MAX, CHUNK_BYTES, KIB, MIB
 
 VERSION: Final = 2
 NONCE_BYTES: Final = 12
@@ -42,6 +42,10 @@ REVOKED_SECRETS: Final = b"revoked"  # in the catalog: the seeds of earlier work
 _HEAD: Final = struct.Struct(">36sIH")  # the root's CID, the number of blocks, the name's length
 _ENTRY: Final = re.compile(rb"dds-private-([1-9][0-9]{0,3})-([0-9a-f]{48})")
 _SALT_OWN_BYTES: Final = 16  # followed by an 8-byte tag by which a home recognizes its own salt
+_SMALL_BACKUP_BYTES: Final = 64 * MIB  # a larger one would have so many of the smallest chunks that every night gets slower
+_SMALL_BACKUP: Final = b"bak\x00\x01"  # these begin the salt of a key that a backup has started
+_LARGE_BACKUP: Final = b"bak\x00\x02"
+_SMALL_CHUNKS: Final = {_SMALL_BACKUP: (64 * KIB, 256 * KIB), _LARGE_BACKUP: (256 * KIB,)}
 
 
 def _derive(secret: bytes, purpose: bytes, data: bytes = b"") -> bytes:
@@ -59,6 +63,17 @@ class Keys:
     def salt_for(self, what: bytes) -> bytes:
         """A deterministic salt that reveals nothing about `what` to others."""
         return self._marked(_derive(self._secret, b"salt", what))
+
+    def backup_salt_for(self, what: bytes, size_bytes: int) -> bytes:
+        """Like `salt_for`, for a key whose versions are to share as much as possible. `size_bytes`: of the first one."""
+        return self._beginning(_SMALL_BACKUP if size_bytes < _SMALL_BACKUP_BYTES else _LARGE_BACKUP, what)
+
+    def salt_after(self, salt: bytes) -> bytes:
+        """The next salt of the same kind."""
+        return self._beginning(salt[: len(_SMALL_BACKUP)] if small_chunks(salt) else b"", salt)
+
+    def _beginning(self, prefix: bytes, what: bytes) -> bytes:
+        return self._marked(prefix + self.salt_for(what))
 
     def key_of(self, salt: bytes) -> bytes:
         """The key for a salt; empty if the salt belongs to another home."""
@@ -80,6 +95,14 @@ class Keys:
     def _marked(self, salt: bytes) -> bytes:
         own = salt[:_SALT_OWN_BYTES]
         return own + _derive(self._secret, b"mark", own)[:8]
+
+
+def small_chunks(salt: bytes) -> tuple[int, ...]:
+    """The maximum sizes of chunks among small blocks, ascending. Empty unless a backup has started the key.
+
+    The salt decides, so that every home cuts every version alike.
+    """
+    return _SMALL_CHUNKS.get(salt[: len(_SMALL_BACKUP)], ())
 
 
 def bequest(keys: Keys, salts: Iterable[bytes], *, is_exposed: bool) -> dict[bytes, bytes]:
@@ -157,8 +180,10 @@ def padded_bytes(size: int) -> int:
     return size + -size % step
 
 
-def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
+def encrypted_bytes(tsize: int, blocks: int, name: bytes, salt: bytes = b"") -> int:
     """The size of the encrypted file for a DAG of `tsize` bytes in `blocks` non-empty blocks.
+
+    A backup gets only the smallest step of padding. Its versions reveal their size anyway, and each would store its own.
 
     Raises:
         LimitError: there are too many blocks.
@@ -166,7 +191,8 @@ def encrypted_bytes(tsize: int, blocks: int, name: bytes) -> int:
     if blocks > BLOCKS_MAX:
         raise LimitError(f"private content may have at most {BLOCKS_MAX:,} blocks", hint="store it in several parts")
     table = _HEAD.size + len(name) + blocks * TAIL.size
-    return padded_bytes(tsize + table + (blocks + 1) * PIECE_EXTRA_BYTES + FOOTER_BYTES[VERSION])
+    size = tsize + table + (blocks + 1) * PIECE_EXTRA_BYTES + FOOTER_BYTES[VERSION]
+    return size + -size % PADDED_TO_BYTES if small_chunks(salt) else padded_bytes(size)
 
 
 class Encrypting:
@@ -203,10 +229,10 @@ class Encrypting:
         for at, (cid, size_bytes) in enumerate(zip(leaves.cids, leaves.sizes, strict=True)):
             self._piece(cid, size_bytes + PIECE_EXTRA_BYTES, partial(encrypt, at))
 
-    def finish(self, root: CID, name: bytes) -> None:
+    def finish(self, root: CID, name: bytes, salt: bytes = b"") -> None:
         """Write the padding, table and footer. Browsers derive a single file's type from the root's `name`."""
         count = len(self._lengths) // TAIL.size
-        size = encrypted_bytes(self._tsize, count, name)
+        size = encrypted_bytes(self._tsize, count, name, salt)
         table = _HEAD.pack(root, count, len(name)) + name + self._lengths
         table_cid = cid_of(table)
         piece = self._cipher.encrypt(Block(table_cid, table))

@@ -46,14 +46,14 @@ OPTIONS = PutOptions(class_name="standard", private=True)
 HELLO = Block(cid_of(b"hello"), b"hello")
 
 
-async def encrypt(source, spool, *, keys=KEYS, salt=b"", ack="all"):
+async def encrypt(source, spool, *, keys=KEYS, salt=b"", ack="all", **options):
     """The content as a network would hold it, its blocks, and its salt."""
     blocks = {}
 
     def sink(block, position):
         blocks[block.cid] = block.data
 
-    private = PrivateSource(source, replace(OPTIONS, ack=ack), keys, salt, lambda progress: None)
+    private = PrivateSource(source, replace(OPTIONS, ack=ack, **options), keys, salt, lambda progress: None)
     async with private.prepared(spool) as made:
         is_kept = isinstance(made, KeptSource)
         built = made.blocks.replay(sink) if is_kept else build_dag(made, SourceOptions.of(private.options), sink)

@@ -2,12 +2,15 @@
 
 Encryption is deterministic, and a chunk depends only on the FASTCDC_BYTES_MAX bytes from its start. So the key, the CIDs of the
 plain blocks in that window and the offset in the first one identify the chunk. The file cache keeps it under their hash.
+
+A change costs the chunks that it touches. So a backup has smaller ones where several small pieces follow each other. A single
+small piece never makes one, or chunks would show where large files end. Source: docs/spec/private.md, "Backups".
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -29,9 +32,10 @@ class _Piece:
 
 
 class Ciphertext:
-    """`write` and `defer` are for `Encrypting`."""
+    """`write` and `defer` are for `Encrypting`. `limits`: from `small_chunks`."""
 
-    def __init__(self, key: bytes, cache: FileCache, out: PostOrder) -> None:
+    def __init__(self, key: bytes, cache: FileCache, out: PostOrder, limits: Sequence[int] = ()) -> None:
+        self._limits = limits
         self._key, self._cache, self._out, self._file = key, cache, out, FileBuilder(out)
         self._pieces = deque[_Piece]()
         self._offset = self._uncut_bytes = 0  # the offset is in the first piece
@@ -54,23 +58,45 @@ class Ciphertext:
             self._cut()
 
     def _cut(self) -> None:
-        block = self._next_chunk(tuple(self._pieces))
+        block = self._next_chunk(*self._window())
         self._file.add_emitted(self._out.take(block), block.size_bytes)
         self._uncut_bytes -= block.size_bytes
         self._offset += block.size_bytes
         while self._pieces and self._offset >= self._pieces[0].size_bytes:
             self._offset -= self._pieces.popleft().size_bytes
 
-    def _next_chunk(self, window: Sequence[_Piece]) -> Block:
+    def _window(self) -> tuple[Sequence[_Piece], int]:
+        """The pieces that decide the next chunk, and its maximum size: the first limit within which no piece exceeds it."""
+        for bytes_max in self._limits:
+            if window := _small_pieces(self._pieces, self._offset, bytes_max):
+                return window, bytes_max
+        return tuple(self._pieces), FASTCDC_BYTES_MAX
+
+    def _next_chunk(self, window: Sequence[_Piece], bytes_max: int) -> Block:
         names = b"".join(each.name for each in window)
-        row = tagged_hash(b"dds/ciphertext-chunk/v1", self._key, b"%d %d;" % (VERSION, self._offset), names)
+        limit = b"" if bytes_max == FASTCDC_BYTES_MAX else b" %d" % bytes_max
+        row = tagged_hash(b"dds/ciphertext-chunk/v1", self._key, b"%d %d%s;" % (VERSION, self._offset, limit), names)
         if found := self._cache.find(row, b""):
             cid, size_bytes = CHUNK.unpack(found)
             return UnreadBlock(cid, size_bytes, partial(_load, window, self._offset, size_bytes, cid))
-        data = first_chunk(_bytes_of(window, self._offset, FASTCDC_BYTES_MAX))
+        data = first_chunk(_bytes_of(window, self._offset, bytes_max), bytes_max)
         block = Block(cid_of(data), data)
         self._cache.note(row, b"", CHUNK.pack(block.cid, len(data)))
         return block
+
+
+def _small_pieces(pieces: Iterable[_Piece], offset: int, bytes_max: int) -> list[_Piece]:
+    """Those that hold the next `bytes_max` bytes; none if one of them is larger than that."""
+    window = []
+    left_bytes = offset + bytes_max
+    for piece in pieces:
+        if piece.size_bytes > bytes_max:
+            return []
+        window.append(piece)
+        left_bytes -= piece.size_bytes
+        if left_bytes <= 0:
+            break
+    return window
 
 
 def _load(pieces: Sequence[_Piece], offset: int, size_bytes: int, cid: CID) -> bytes:

@@ -87,7 +87,7 @@ class JobKeys:
         """The first in a chain that has encrypted nothing but this plaintext. Every home follows the same chain."""
         salt = self._records.used_salt(self._fingerprint) or self._inherited_salt(content_with) or self._fingerprint
         while self._is_barred(salt) or self._is_taken(salt, content_with):
-            salt = self._keys.salt_for(salt)
+            salt = self._keys.salt_after(salt)
         return salt
 
     def _inherited_salt(self, content_with: Callable[[bytes], CID]) -> bytes:

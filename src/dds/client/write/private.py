@@ -29,8 +29,8 @@ from dds.client.write.slow_paths import warn_if_chunking_is_slow
 from dds.client.write.stoppable_input import StoppableInput
 from dds.content.block import Block, Leaves
 from dds.content.builder import LeavesSink, PostOrder, Sink, build_directory
-from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MIN
-from dds.content.private import BLOCKS_MAX, ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name
+from dds.content.chunking import FASTCDC, FASTCDC_BYTES_MAX, FASTCDC_BYTES_MIN
+from dds.content.private import BLOCKS_MAX, ROOT_BYTES_MAX, Encrypting, Keys, encrypted_bytes, entry_name, small_chunks
 from dds.erasure.geometry import class_geometry
 from dds.primitives.cid import CID
 from dds.primitives.cid_set import CIDSet
@@ -42,6 +42,7 @@ from dds.storage.trees._file_cache import FileCache, Unread
 from dds.storage.trees.source import BuiltTree, MeasuredTree, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
+END_PIECES: Final = 2  # the padding, and the table with the footer
 
 
 def name_of(source: Path | BinaryIO) -> str:
@@ -53,10 +54,12 @@ def plain_source(source: object) -> object:
     return source.blocks.path if isinstance(source, KeptSource) and isinstance(source.blocks, PrivateSource) else source
 
 
-def encrypted_dag_max(tsize: int, blocks: int, name: str) -> tuple[int, int]:
+def encrypted_dag_max(tsize: int, blocks: int, name: str, salt: bytes = b"") -> tuple[int, int]:
     """Return the maximum bytes and blocks stored for a plaintext DAG of this size."""
-    size = encrypted_bytes(tsize, blocks, os.fsencode(name))
+    size = encrypted_bytes(tsize, blocks, os.fsencode(name), salt)
     chunks = size // FASTCDC_BYTES_MIN + 1
+    if limits := small_chunks(salt):  # a small chunk begins in a piece that is no larger than its limit
+        chunks += min(size // limits[0] + 1, blocks + END_PIECES) * FASTCDC_BYTES_MAX // FASTCDC_BYTES_MIN
     return size + chunks * LINK_BYTES_MAX + ROOT_BYTES_MAX, 2 * chunks
 
 
@@ -126,12 +129,15 @@ class PrivateSource:
                 await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
     def _fingerprint(self, plain: BuiltTree) -> bytes:
-        return self._keys.salt_for(plain.root.cid + os.fsencode(self._name))
+        what = plain.root.cid + os.fsencode(self._name)
+        if self.options.retention is not None:
+            return self._keys.backup_salt_for(what, plain.root.tsize)
+        return self._keys.salt_for(what)
 
     def _streaming_source(self, fingerprint: bytes) -> KeptSource:
         options = self.options
         key = private_key(self.salt, fingerprint, options)
-        size, blocks = encrypted_dag_max(self.plain.root.tsize, self._blocks, self._name)
+        size, blocks = encrypted_dag_max(self.plain.root.tsize, self._blocks, self._name, self.salt)
         packed = packed_bytes_max(class_geometry(options.class_name, options.k, options.m), size, blocks)
         return KeptSource(self, self._name, key, packed)
 
@@ -142,7 +148,7 @@ class PrivateSource:
         out, key = PostOrder(sink), self._keys.key_of(self.salt)
         warn_if_chunking_is_slow()
         with self._cache() as cache:
-            file = Ciphertext(key, cache, out)
+            file = Ciphertext(key, cache, out, small_chunks(self.salt))
             self._encrypt(Encrypting(key, file.write, file.defer), "")
             built = file.finish()
         return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
@@ -195,7 +201,7 @@ class PrivateSource:
         if isinstance(self._source, Path):
             carry_vanished(self._source, self.plain, plain)
         self.plain = plain
-        encrypting.finish(plain.root.cid, os.fsencode(self._name))
+        encrypting.finish(plain.root.cid, os.fsencode(self._name), self.salt)
 
     def _count(self, block: Block, _position: int) -> None:
         self._blocks += bool(block.size_bytes)
