@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from dds.primitives.cid import CID
-from dds.wire.histories import Place, Retention, Settings, VersionNote
+from dds.wire.histories import Hold, Place, Retention, Settings, VersionNote
 
 LABEL_MARK: Final = "@"
 LABEL_BYTES: Final = 3  # of the id, in a label
@@ -162,7 +162,14 @@ def _merge_note(base: VersionNote | None, ours: VersionNote, theirs: VersionNote
         doubt=ours.doubt or theirs.doubt,
         is_accepted=ours.is_accepted or theirs.is_accepted,
         is_shared=ours.is_shared or theirs.is_shared,
+        hold=theirs.hold if ours.hold == (base and base.hold) else ours.hold or _new_hold(base, theirs),
+        thinned_ms=max(ours.thinned_ms, theirs.thinned_ms),
+        is_forgotten=ours.is_forgotten and theirs.is_forgotten,
     )
+
+
+def _new_hold(base: VersionNote | None, note: VersionNote) -> Hold | None:
+    return None if base is not None and base.hold == note.hold else note.hold
 
 
 def unverified_note(said: VersionNote, put_ms_max: int) -> VersionNote:
@@ -181,4 +188,6 @@ def unverified_note(said: VersionNote, put_ms_max: int) -> VersionNote:
         sample=said.sample,
         kept_salt=said.kept_salt,
         doubt=said.doubt,
+        findings=said.findings,
+        hold=said.hold,
     )

@@ -62,6 +62,24 @@ class Place(NamedTuple):
     called: str = ""  # the last part of the path as it was given, if that is not the history's name
 
 
+class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
+    """What a backup has found in a version, to compare the next one with (protocol/suspicion.py)."""
+
+    probe: bytes = b""  # protocol/probes.py
+    rewrites_ppm: tuple[int, ...] = ()  # of the last versions, up to this one
+    missed: bytes = b""  # a digest of the paths that it lacks
+    shrunk_ms: int = 0  # the last version that was much smaller
+
+
+class Hold(NamedTuple):
+    """Keeps a version from retention, because a later one is suspicious."""
+
+    kind: str
+    since_ms: int  # the date of that one
+    why: str
+    lost: int  # roughly, the files that it lacks
+
+
 class VersionNote(msgspec.Struct, frozen=True, omit_defaults=True):
     history: bytes
     name: str  # of the object's reference. The note counts only while that exists
@@ -80,6 +98,11 @@ class VersionNote(msgspec.Struct, frozen=True, omit_defaults=True):
     is_accepted: bool = False  # by the owner, in spite of `doubt`
     is_shared: bool = False  # homes take turns in this history
     after_ms: int = 0  # its predecessor's place in the order, if a clock has made that later than `put_ms`
+    findings: Findings | None = None  # None: no backup has judged it
+    hold: Hold | None = None
+    beats_ms: tuple[int, ...] = ()  # the times of recent backups (protocol/rhythm.py)
+    thinned_ms: int = 0  # the latest run of its object that retention has dropped
+    is_forgotten: bool = False  # retention has decided to remove it
 
     @property
     def key(self) -> tuple[bytes, int]:
@@ -88,6 +111,15 @@ class VersionNote(msgspec.Struct, frozen=True, omit_defaults=True):
     @property
     def last_run_ms(self) -> int:
         return max((each.at_ms for each in self.runs), default=self.put_ms)
+
+    @property
+    def last_put_ms(self) -> int:
+        return max(self.last_run_ms, self.thinned_ms)
+
+    @property
+    def is_dropped(self) -> bool:
+        """Whether retention's decision stands: no home has put, restored or held it since."""
+        return self.is_forgotten and self.is_retained and self.hold is None
 
     @property
     def order_ms(self) -> int:

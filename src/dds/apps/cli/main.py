@@ -31,9 +31,9 @@ _EPILOG: Final = "\n\n".join(
         "\b\nExit status:\n" + "\n".join(f"  {status:<4} {meaning}" for status, meaning in exits.MEANINGS.items()),
     )
 )
-DAILY: Final = ("put", "publish", "get", "list", "stat", "renew", "rm", "doctor")
+DAILY: Final = ("put", "backup", "publish", "get", "list", "stat", "renew", "rm", "doctor")
 SECTIONS: Final = {  # the headings of `dds --help`
-    "Transfer": ("put", "publish", "share", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
+    "Transfer": ("put", "backup", "publish", "share", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
     "Your content": (
         "list",
         "versions",
@@ -59,6 +59,7 @@ SECTIONS: Final = {  # the headings of `dds --help`
 COMMANDS: Final = {
     "cid": "content.cid",
     "put": "content.put",
+    "backup": "content.backup",
     "publish": "content.publish",
     "share": "content.share",
     "get": "content.get",

@@ -51,7 +51,7 @@ def is_large_removal(removed: int, removed_bytes: int, left: int, left_bytes: in
 
 def leave_notice(home: Home, code: str, found: str, todo: str, now_ms: int, *, about: str = "") -> None:
     """Within a day, a repetition with the same `code` and `about` only changes the text. Blocks, and raises nothing."""
-    path = home.alerts_dir / f"{code}-{sha256(about.encode()).hex()[:NAME_CHARS]}.notice"
+    path = _path(home, code, about)
     before = _read(path)
     if before is not None and 0 <= now_ms - before.since_ms < DAY_MS:
         since_ms = before.since_ms
@@ -64,10 +64,20 @@ def leave_notice(home: Home, code: str, found: str, todo: str, now_ms: int, *, a
             write_atomic(path, msgspec.json.encode(notice))
 
 
+def withdraw_notice(home: Home, code: str, *, about: str = "") -> None:
+    """Blocks, and raises nothing."""
+    with suppress(OSError):
+        _path(home, code, about).unlink()
+
+
 def read_notices(home: Home, now_ms: int) -> list[Notice]:
     """Return the recent ones, oldest first. Blocks."""
     notices = filter(None, map(_read, sorted(home.alerts_dir.glob("*.notice"))))
     return sorted((each for each in notices if now_ms - each.since_ms < SHOWN_MS), key=lambda each: each.since_ms)
+
+
+def _path(home: Home, code: str, about: str) -> Path:
+    return home.alerts_dir / f"{code}-{sha256(about.encode()).hex()[:NAME_CHARS]}.notice"
 
 
 def _read(path: Path) -> Notice | None:

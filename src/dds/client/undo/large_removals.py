@@ -1,6 +1,6 @@
 """Notices when much was removed within a day: by one command or by many, in any home that shares the catalog.
 
-Repacks and a site's retention are routine, and do not count. Source: docs/manual/monitoring.md, "Alerts".
+Repacks and retention are routine, and do not count. Source: docs/manual/monitoring.md, "Alerts".
 """
 
 from __future__ import annotations
@@ -52,4 +52,10 @@ def _removed_since(catalog: Catalog, since_ms: int) -> list[Tombstone]:
     """Oldest first, without what is listed again."""
     found = [each for each in reversed(catalog.deleted.since(since_ms)) if catalog.content(CID(each.content)) is None]
     sites = {site_of(each) for each in found if reference_of(each).role == Role.ADDRESS}
+    found = [each for each in found if not _is_by_retention(each)]
     return [each for each in found if reference_of(each).role == Role.PUT or site_of(each) in sites]
+
+
+def _is_by_retention(tombstone: Tombstone) -> bool:
+    notes = [each for each in tombstone.entry.versions if each.name == tombstone.entry.name]
+    return bool(notes) and all(each.is_dropped for each in notes)

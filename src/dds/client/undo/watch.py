@@ -13,6 +13,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
+from dds.client.alerts.backups import backup_sources
 from dds.client.alerts.channels import channels_of, home_settings
 from dds.client.alerts.delivery import EVENTS, Alerts
 from dds.client.alerts.notices import read_notices
@@ -184,6 +185,7 @@ class Watch:
             for each in read_notices(self._home, now_ms)
         }
         found["check"] = _check_findings(catalog, now_ms)
+        found |= backup_sources(catalog, now_ms)
         if self._failures or abs(now_ms - self._content_ms) >= CONTENT_EVERY_MS:
             self._content_ms = now_ms
             found["content"] = _content_findings(self._home, catalog, now_ms)

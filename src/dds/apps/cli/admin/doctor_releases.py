@@ -10,6 +10,7 @@ from typing import Final
 
 from dds.apps.cli.common.checks import Check, Grade
 from dds.apps.cli.common.session import printable, run_async
+from dds.client.alerts.backups import backup_findings
 from dds.client.alerts.notices import read_notices
 from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.session import open_client
@@ -35,9 +36,13 @@ def examine_releases(home: Home) -> Iterator[Check]:
             yield _graded(run_async(_check(home)))
     except DDSError as error:
         yield Check("releases", "warn", f"unknown whether anything that is needed is released: {error.message}", AGAIN)
+    backups = []
     if home.catalog_file.exists():
         with suppress(DDSError), Catalog(home.catalog_file) as catalog:  # the next check reports a damaged one
             note_large_removals(home, catalog, wall_clock_ms())
+            backups = backup_findings(catalog, wall_clock_ms())
+    for finding in backups:
+        yield Check("alert", "warn", printable(finding.found), printable(finding.todo), {"code": finding.code})
     for each in read_notices(home, wall_clock_ms()):
         yield Check("alert", "warn", printable(f"{date_text(each.since_ms)}: {each.found}"), each.todo, {"code": each.code})
 

@@ -1,0 +1,1 @@
+"""Backups: puts of a path with retention, and their alerts."""
