@@ -258,6 +258,7 @@ MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.storage.refused": "dds.storage.node_state.denylist",
     "dds.storage.repair_notes": "dds.storage.node_state.repair_state",
     "dds.storage.term_notes": "dds.storage.client_state.term_records",
+    "dds.storage.trees.conflicts": "dds._released.conflicts",
     "dds.transport.lines": "dds.transport.connection_pool",
 }
 NAMES: Final[dict[str, dict[str, str]]] = {  # by old module, what was renamed in it or is at "module:name"

@@ -22,9 +22,9 @@ LINUX_ONLY = (  # paths that start so
     "runtime/stand_in.py", "runtime/succession.py", "apps/cli/admin/server_setup.py",
 )  # fmt: skip
 PORTABLE = {  # names that mean the same on every system. `os.open` is not one: on Windows it translates line ends.
-    "os": """DirEntry F_OK O_APPEND O_CREAT O_EXCL O_RDONLY O_RDWR O_TRUNC O_WRONLY PathLike R_OK SEEK_END W_OK X_OK _exit
-        access chdir close cpu_count devnull dup dup2 environ fdopen fsdecode fsencode fspath fstat fsync ftruncate getcwd
-        getpid link listdir lstat makedirs mkdir path read readlink replace rmdir scandir sep stat stat_result strerror
+    "os": """DirEntry F_OK O_APPEND O_CREAT O_EXCL O_RDONLY O_RDWR O_TRUNC O_WRONLY PathLike R_OK SEEK_END SEEK_SET W_OK X_OK
+        _exit access chdir close cpu_count devnull dup dup2 environ fdopen fsdecode fsencode fspath fstat fsync ftruncate getcwd
+        getpid link listdir lseek lstat makedirs mkdir path read readlink replace rmdir scandir sep stat stat_result strerror
         supports_effective_ids truncate unlink urandom utime walk write""",
     "signal": "SIGINT SIGTERM SIG_DFL SIG_IGN default_int_handler getsignal signal",
     "select": "",

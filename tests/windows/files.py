@@ -141,9 +141,10 @@ class Files(unittest.TestCase):
             self.refused(DDSError, "relative targets", write, {b"link": target}, "out")
         assert os.listdir() == []
 
-    def test_a_directory_is_merged_and_a_name_in_another_case_counts_as_taken(self):
+    def test_a_directory_is_merged_and_a_name_in_another_case_replaces_nothing(self):
         write({b"same": b"old", b"sub": {b"mine": b"1"}}, "out")
-        new = {b"SAME": b"new\r\n\x1a\n", b"sub": {b"more": b"2"}}
+        self.refused(InputError, "would replace 'same'", write, {b"SAME": b"new"}, "out", overwrite=True)
+        new = {b"same": b"new\r\n\x1a\n", b"sub": {b"more": b"2"}}
         self.refused(InputError, "already exists", write, new, "out")
         write(new, "out", overwrite=True, fsync=True)
         assert Path("out/same").read_bytes() == b"new\r\n\x1a\n"

@@ -97,13 +97,16 @@ class Reader:
         key: Key = b"",
         quoter: ReadQuoter | None = None,
         keep_going: bool = False,
+        exclude: Sequence[str] = (),
+        warn: Callable[[str], None] | None = None,
     ) -> GetResult:
         """Download an object, or `path` in it, or bytes [a, b) of one file; (-n, None) selects the last n bytes.
 
         If `out` is a directory, a directory's entries go into it, and a file goes there under `name` or its own name. With
         `into`, `out` must be a directory and is created if missing. Existing files are replaced only with `overwrite`. Content
         over `size_max` bytes is refused before anything is written. `key`: for private content. `quoter`: from `read_quoter`,
-        to pay for a read beyond the free allowance. `keep_going`: skip unavailable entries, and list them in the result.
+        to pay for a read beyond the free allowance. `keep_going`: skip the entries that are unavailable or that `out` cannot
+        take, and list them in the result. `exclude`: patterns, as for a put. `warn` takes the warnings in place of the log.
 
         Raises:
             InputError: the path does not exist, the output does, or the range is of a directory or past the end.
@@ -118,10 +121,11 @@ class Reader:
         reading.disk = self._contents.disk
         quoter = quoter or self.read_quoter([content], None)
         reading.expect = quoter.expect
+        reading.warn = warn or reading.warn
         async with quoter.paying(), self.telling_its_end(content):
             if isinstance(out, Path):
                 result = await reading.to_path(
-                    out, path, byte_range, overwrite=overwrite, into=into, name=name, keep_going=keep_going
+                    out, path, byte_range, overwrite=overwrite, into=into, name=name, keep_going=keep_going, exclude=exclude
                 )
                 if result.missing:  # what an unpaid node withholds is not lost
                     await quoter.require_paid()

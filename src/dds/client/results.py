@@ -6,7 +6,7 @@ from dataclasses import dataclass, field, replace
 
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, ARCHIVES, STANDARD
 from dds.primitives.cid import CID
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import StorageError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.text import printable
 from dds.protocol._references import Role
@@ -168,7 +168,7 @@ class Culprit:
 
 @dataclass(frozen=True, slots=True)
 class LeftOut:
-    """A directory entry that was not written, because it is unavailable or is not a file, directory or symbolic link."""
+    """A directory entry that was not written, because it is unavailable, of an unknown kind, or refused by the disk."""
 
     path: str  # relative to the requested path
     what: str  # a short description
@@ -192,15 +192,28 @@ class GetResult:
     present_bytes: int = 0  # found in the destination's own files
     missing: list[LeftOut] = field(default_factory=list)  # unavailable entries, if the get kept going
     symlinks: int = 0  # the part of `files` that are symbolic links
+    unwritable: list[LeftOut] = field(default_factory=list)  # entries that the destination cannot take, if the get kept going
+    excluded: int = 0  # entries that a pattern left out; a directory is one
 
     def require_complete(self) -> None:
-        """Raise UnavailableError, with the paths as its field `missing`, if entries were unavailable."""
+        """Raise UnavailableError, with the paths as its field `missing`, if entries were unavailable, or else StorageError if
+        the destination refused some. The field `unwritable` has the `path` of each of those, and `what` is wrong.
+        """
+        unwritable = [{"path": each.path, "what": each.what} for each in self.unwritable]
         if self.missing:
             first = self.missing[0]
             raise UnavailableError(
                 f"the output lacks {len(self.missing):,} of its files or directories, such as {first.path!r}: {first.what}",
                 hint="all others were written; run the same command again to fetch only the missing ones",
                 missing=[each.path for each in self.missing],
+                unwritable=unwritable,
+            )
+        if self.unwritable:
+            first = self.unwritable[0]
+            raise StorageError(
+                f"the destination cannot take {len(unwritable):,} of the entries, such as {first.path!r}: {first.what}",
+                hint="all others were written; to get one under another name: dds get CONTENTID --path PATH -o OTHER",
+                unwritable=unwritable,
             )
 
 

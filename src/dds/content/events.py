@@ -24,12 +24,13 @@ class OpenDirectory:
 
 @dataclass(frozen=True, slots=True)
 class OpenFile:
-    """`size` is the whole file's, in bytes, even when only a range of it follows."""
+    """`size` is the whole file's, in bytes, even when only a range of it follows. The host sets `is_in_place`."""
 
     name: bytes
     size: int
     ref: Ref
     metadata: Metadata = NO_METADATA
+    is_in_place: bool = False  # the destination's file is to be corrected, because a second copy would not fit
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +69,7 @@ class KeptFile:
     name: bytes
     size: int
     is_staged: bool
+    metadata: Metadata = NO_METADATA  # what is stored; it may be omitted if the destination's file has it
 
 
 @dataclass(frozen=True, slots=True)

@@ -57,6 +57,11 @@ def default_name(content: CID, path: str) -> str:
     return path.rstrip("/").rpartition("/")[2] or cid_text(content)
 
 
+def looks_like_file(name: bytes) -> bool:
+    """A guess from an ending such as `.jpg`, for where it costs a download to know."""
+    return re.search(rb".\.[A-Za-z][A-Za-z0-9]{1,3}\Z", name) is not None
+
+
 def spellings(name: bytes) -> tuple[bytes, ...]:
     """The name and its NFC and NFD forms: macOS stores an umlaut as two characters, other systems as one.
 

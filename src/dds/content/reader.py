@@ -17,12 +17,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from itertools import chain
+from typing import Final, Protocol
 
 from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
 from dds.content.dagpb import is_only_data
-from dds.content.events import Data, Event
+from dds.content.events import Data, Event, KeptFile, OpenDirectory
 from dds.content.expand import Child, Part, Role, SubShard, Whole, expand, unread
 from dds.content.hamt import HASH_BITS, name_hash
 from dds.content.names import name_text, spellings
@@ -64,6 +65,15 @@ class Request:
         return self.role.whole.path if isinstance(self.role, SubShard) else self.role.path
 
 
+class Excluding(Protocol):
+    """Chooses the entries of a tree that yield no event. One that is excluded whatever its kind is never requested."""
+
+    def excludes(self, path: tuple[bytes, ...], is_directory: bool) -> bool: ...
+
+    def note(self, path: tuple[bytes, ...]) -> None:
+        """The entry was left out."""
+
+
 @dataclass(slots=True, eq=False)
 class _Waiting:
     """A slot in the output for a requested block."""
@@ -71,6 +81,7 @@ class _Waiting:
     child: Child
     cost: int
     is_put_off: bool = False  # until there is room for the largest possible block
+    excluded_if_directory: bool | None = None  # set if its kind, which only its block tells, decides that
     below_bytes: int = 0  # what an entry's block will lead to, beyond its cost
 
 
@@ -97,7 +108,8 @@ class DagReader:
         LimitError: it has more than ENTRIES_MAX entries, or walking it would hold more than OPEN_NODE_BYTES_MAX of nodes.
     """
 
-    def __init__(self, root: Ref, role: Whole, window: Window | None = None) -> None:
+    def __init__(self, root: Ref, role: Whole, window: Window | None = None, excluding: Excluding | None = None) -> None:
+        self._excluding = excluding
         self._window = window or Window()
         self._line: list[_Waiting | _Unfolding | _Ready] = []  # the pending output, in order
         self._places: dict[Request, _Waiting] = {}
@@ -145,7 +157,9 @@ class DagReader:
         """Emit `event` in place of a requested block and everything below it."""
         place = self._places.pop(request)
         self._held_bytes -= place.cost
-        self._line[self._index(place)] = _Ready(event)
+        at = self._index(place)
+        if not (isinstance(event, KeptFile) and self._drop_if_excluded(at, place, is_directory=False)):
+            self._line[at] = _Ready(event)
 
     def put_off(self, request: Request) -> None:
         """Report that a block is longer than `bytes_max`. It is requested again when there is room for it.
@@ -209,17 +223,33 @@ class DagReader:
         self._entries += isinstance(child.role, Whole)
         if self._entries > ENTRIES_MAX:
             raise LimitError(f"this content has more than {ENTRIES_MAX} entries")
+        place = _Waiting(child, 0)
+        if self._excluding is not None and isinstance(child.role, Whole) and child.role.path:
+            as_file = self._excluding.excludes(child.role.path, False)
+            as_directory = self._excluding.excludes(child.role.path, True) if codec_of(child.ref.cid) == DAG_PB else as_file
+            if as_file and as_directory:
+                self._excluding.note(child.role.path)
+                return
+            place.excluded_if_directory = None if as_file == as_directory else as_directory
         block = _at_hand(child.ref.cid)
         what = why_unreadable(child.ref.cid) if block is None else None
         if what is not None:
             self._line.insert(at, _Ready(unread(child, what)))
             return
-        place = _Waiting(child, 0)
         self._line.insert(at, place)
         if block is not None:
             self._unfold(at, place, block)
         else:
             self._request(place, _bytes_max(child.ref, child.role))
+
+    def _drop_if_excluded(self, at: int, place: _Waiting, *, is_directory: bool) -> bool:
+        if place.excluded_if_directory != is_directory:
+            return False
+        assert self._excluding is not None
+        assert isinstance(place.child.role, Whole)
+        self._excluding.note(place.child.role.path)
+        del self._line[at]
+        return True
 
     def _request(self, place: _Waiting, bytes_max: int) -> None:
         place.cost = bytes_max
@@ -233,6 +263,11 @@ class DagReader:
     def _unfold(self, at: int, place: _Waiting, block: bytes) -> None:
         steps = expand(place.child, block)
         self._held_bytes -= place.cost
+        if place.excluded_if_directory is not None:
+            first = next(steps)
+            if self._drop_if_excluded(at, place, is_directory=isinstance(first, OpenDirectory)):
+                return
+            steps = chain([first], steps)
         codec = codec_of(place.child.ref.cid)
         if codec == RAW or (
             codec == DAG_PB and is_only_data(block)
@@ -262,9 +297,9 @@ def _bytes_max(ref: Ref, role: Role) -> int:
     return min(ref.tsize or BLOCK_BYTES_MAX, BLOCK_BYTES_MAX)
 
 
-def read_tree(root: Ref, window: Window | None = None) -> DagReader:
+def read_tree(root: Ref, window: Window | None = None, excluding: Excluding | None = None) -> DagReader:
     """Read everything below the root: a file, a symbolic link or a whole directory tree."""
-    return DagReader(root, Whole(), window)
+    return DagReader(root, Whole(), window, excluding)
 
 
 def read_file(root: Ref, start: int = 0, stop: int | None = None, window: Window | None = None) -> DagReader:

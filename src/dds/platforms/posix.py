@@ -28,12 +28,12 @@ if TYPE_CHECKING:
     from dds.primitives.hashing import Buffer
 
 __all__ = [
-    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns",
-    "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt",
-    "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread",
-    "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking",
-    "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_for_typing",
-    "wait_readable",
+    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "copy_access",
+    "copy_inheritance", "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode",
+    "interrupt", "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open",
+    "pread", "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir",
+    "set_blocking", "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock",
+    "wait_for_typing", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = os.O_DIRECTORY
@@ -68,6 +68,65 @@ def link(source: bytes, target: bytes, *, src_dir_fd: int, dst_dir_fd: int) -> N
 
 def set_mode(fd: int, mode: int) -> None:
     os.fchmod(fd, mode)
+
+
+def copy_access(name: bytes, fd: int, *, dir_fd: int) -> bool:
+    """Give a new file the owner, group, ACL (on Linux) and mode of the one that it will replace, without set-ID bits.
+
+    Returns False, and grants nobody anything, if this user cannot give it that owner and group.
+    """
+    old = os.lstat(name, dir_fd=dir_fd)
+    if _owners(os.fstat(fd)) != _owners(old):
+        with suppress(OSError):
+            os.fchown(fd, *_owners(old))
+        if _owners(os.fstat(fd)) != _owners(old):
+            return False
+    mode = old.st_mode & 0o1777
+    try:
+        source_fd = os.open(name, os.O_RDONLY | O_NOFOLLOW | O_NOWAIT, dir_fd=dir_fd)
+    except PermissionError:  # its ACL is unknown, and the group's bits may be only that list's mask
+        mode &= 0o700
+    else:
+        try:
+            _copy_acl(source_fd, fd, "system.posix_acl_access")
+        finally:
+            os.close(source_fd)
+    with suppress(OSError):  # the file system has no modes; at worst it stays private
+        os.fchmod(fd, mode)
+    return True
+
+
+def copy_inheritance(source_fd: int, fd: int) -> None:
+    """Make a directory pass on to new entries what another does: its group and its default ACL, as far as this user may."""
+    source = os.fstat(source_fd)
+    with suppress(OSError):
+        if os.fstat(fd).st_gid != source.st_gid:
+            os.fchown(fd, -1, source.st_gid)
+    with suppress(OSError):
+        own = os.fstat(fd)
+        wanted = source.st_mode & stat.S_ISGID if own.st_gid == source.st_gid else 0
+        if own.st_mode & stat.S_ISGID != wanted:
+            os.fchmod(fd, own.st_mode & 0o1777 | wanted)
+    _copy_acl(source_fd, fd, "system.posix_acl_default")
+
+
+def _owners(status: os.stat_result) -> tuple[int, int]:
+    return status.st_uid, status.st_gid
+
+
+def _copy_acl(source_fd: int, fd: int, attribute: str) -> None:
+    if sys.platform == "linux":
+        acls = []
+        for each in source_fd, fd:
+            try:
+                acls.append(os.getxattr(each, attribute))
+            except OSError as error:
+                if error.errno not in (errno.ENODATA, errno.EOPNOTSUPP, errno.ENOSYS):
+                    raise
+                acls.append(b"")
+        wanted, own = acls
+        if wanted != own:
+            os.setxattr(fd, attribute, wanted) if wanted else os.removexattr(fd, attribute)
 
 
 def set_mtime(name: bytes, mtime_ns: int, *, dir_fd: int) -> None:

@@ -35,12 +35,12 @@ if TYPE_CHECKING:
     from dds.primitives.hashing import Buffer
 
 __all__ = [
-    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns",
-    "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode", "interrupt",
-    "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open", "pread",
-    "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir", "set_blocking",
-    "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock", "wait_for_typing",
-    "wait_readable",
+    "CONNECTING", "O_DIRECTORY", "O_NOFOLLOW", "O_NOWAIT", "access", "allocate_pages", "at_fork", "changed_ns", "copy_access",
+    "copy_inheritance", "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode",
+    "interrupt", "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open",
+    "pread", "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir",
+    "set_blocking", "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock",
+    "wait_for_typing", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = 1 << 28  # bits that the C runtime does not use
@@ -131,6 +131,15 @@ def lstat(name: StrOrBytesPath, *, dir_fd: int | None = None) -> os.stat_result:
 
 def set_mode(fd: int, mode: int) -> None:
     """Windows has no permission bits."""
+
+
+def copy_access(name: bytes, fd: int, *, dir_fd: int) -> bool:
+    """A new file has the access list that its directory passes on."""
+    return True
+
+
+def copy_inheritance(source_fd: int, fd: int) -> None:
+    """Access lists are not copied."""
 
 
 def set_mtime(name: bytes, mtime_ns: int, *, dir_fd: int) -> None:

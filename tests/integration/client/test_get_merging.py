@@ -13,7 +13,7 @@ from dds.client.links import parse_link
 from dds.primitives.errors import InputError, StorageError
 from dds.primitives.units import KIB, MIB
 from dds.storage.trees import overlay
-from dds.storage.trees.conflicts import CONFLICTS_MAX
+from dds.storage.trees.screening import CONFLICTS_MAX
 from tests.integration.client.test_get_output import OPTIONS, client, work
 from tests.integration.client.test_get_resuming import damage
 from tests.integration.storage.test_restoring import copy, mode

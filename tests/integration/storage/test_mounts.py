@@ -3,7 +3,7 @@
 import os
 import shutil
 import subprocess
-from contextlib import ExitStack, closing
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -22,24 +22,13 @@ from dds.storage.trees.overlay import ConflictChecker
 from dds.storage.trees.source import compute_cid
 from tests.integration.storage import test_file_cache
 from tests.integration.storage.test_file_cache import build
+from tests.support.storage import mounts
 from tests.support.storage.store_kit import open_store
 
 clock = test_file_cache.clock
 site = test_file_cache.site
+mount = mounts.mount
 SFTP_SERVER = "/usr/lib/openssh/sftp-server"
-
-
-@pytest.fixture
-def mount():
-    def make(point, *command):
-        point.mkdir(parents=True, exist_ok=True)
-        if subprocess.run([*command, point], check=False).returncode:
-            pytest.skip(f"this user or kernel cannot run: {command}")
-        mounted.callback(subprocess.run, ["umount", "--lazy", point], check=True)
-        return point
-
-    with ExitStack() as mounted:
-        yield make
 
 
 @pytest.mark.parametrize(

@@ -95,6 +95,8 @@ class Holdings:
     uploads: Owners | None = None
     has_uploads: bool = False
     secrets: dict[bytes, bytes] = field(default_factory=dict)
+    unwritable: int = 0  # entries of the written items that the destination has refused
+    warnings: set[str] = field(default_factory=set)  # from writing them
 
     async def read(self, stack: AsyncExitStack, base: Changes, pending: Changes) -> None:
         """`base`, `pending`: the catalog as a home of this key last read it, and that home's changes since. `stack` keeps the
@@ -322,8 +324,11 @@ class Holdings:
         facts |= {"content": cid_text(content), "private": stored.private is not None, "link": link_text(content, key)}
 
         async def get(out: Path, progress: Callable[[Progress], None]) -> Sequence[LeftOut]:
-            result = await self.client.get(content, out, overwrite=True, progress=progress, key=self._key_of, keep_going=True)
-            return [*result.missing, *result.left_out]
+            result = await self.client.get(
+                content, out, overwrite=True, progress=progress, key=self._key_of, keep_going=True, warn=self.warnings.add
+            )
+            self.unwritable += len(result.unwritable)
+            return [*result.missing, *result.left_out, *result.unwritable]
 
         async def export(out: Path, progress: Callable[[Progress], None]) -> Sequence[LeftOut]:
             await self.client.export(content, out, overwrite=True, partial=True, progress=progress)

@@ -38,6 +38,7 @@ from dds.storage.homes.key_backup import Backup
 from dds.storage.homes.known_nodes import load_known_nodes
 from dds.storage.homes.working_key import working_key_of
 from dds.storage.trees.collection import INDEX_FILE, Collection, signature_of
+from dds.storage.trees.restoring import NO_MODES
 from dds.transport.open_files import CLIENT_OPEN_FILES_MIN, CLIENT_OPEN_FILES_WANTED, need_open_files
 from dds.wire.catalog import Changes
 
@@ -76,6 +77,7 @@ class GetAllResult:
     uncertain: list[Problem] = field(default_factory=list)  # where a newer state may exist
     warnings: list[str] = field(default_factory=list)
     lacks_heads: bool = False  # only stores were given, without any node's own directory
+    unwritable: int = 0  # the part of `missing` that the destination cannot hold
 
 
 async def get_all(
@@ -112,6 +114,7 @@ async def get_all(
     async with AsyncExitStack() as stack:
         collection = stack.enter_context(closing(Collection(out)))
         result = GetAllResult(str(out), str(out / INDEX_FILE))
+        result.warnings += [] if collection.stores_modes else [NO_MODES]
         opened = None
         if nodes:
             from dds.client.get_all.offline import open_stores  # it needs a POSIX system
@@ -187,6 +190,8 @@ class _Writer:
             except (PaymentRequired, InputError) as error:  # what an unpaid node withholds is not lost
                 why = "; ".join(filter(None, [error.message, error.hint]))
                 self._result.missing.insert(0, Problem(each.label, "what nodes serve only for payment", why))
+            self._result.unwritable += each.holdings.unwritable
+            self._result.warnings += sorted(each.holdings.warnings.difference(self._result.warnings))
 
     async def _write_some(self, owner: Generation, items: Iterator[Item]) -> None:
         for item in items:

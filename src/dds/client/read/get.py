@@ -32,7 +32,7 @@ from dds.client.read.listing import list_entries, missing
 from dds.client.read.lone_block import as_file
 from dds.client.read.own_parts import OwnParts
 from dds.client.read.paths import check_kept, check_readable, find_path, split_path
-from dds.client.read.private import Key, plain_source
+from dds.client.read.private import Key, PlainBlocks, plain_source
 from dds.client.read.size_guard import NO_ROOM_NEEDED, SizeGuard
 from dds.client.read.sources import Sources, first_working
 from dds.client.read.supply import Supply, missing_in_both
@@ -46,21 +46,25 @@ from dds.primitives.cid import CID, DAG_PB, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
 from dds.primitives.ids import NodeID
+from dds.primitives.text import printable
 from dds.primitives.units import KIB
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import finished
 from dds.storage.trees.named_path import open_output, takes_stream
+from dds.storage.trees.screening import KEEP_GOING_HINT, NOT_FETCHED
 from dds.storage.trees.sink import Room, StreamWriter, TreeWriter
 from dds.storage.trees.staging import remove_journals
 from dds.wire.manifest import SegmentRow
 
 if TYPE_CHECKING:
     from dds.client.read.content_stat import KnownIndex, KnownSegment, Payers, Usage
+    from dds.client.read.excluding import Exclusion
     from dds.storage.trees.local_blocks import LocalBlocks
 
 T = TypeVar("T")
 
 ESTIMATED_BYTES_MIN: Final = 64 * KIB  # for less, it is not worth a request to see what the destination has
+ENTRY_BYTES_MAX: Final = 400  # that a name, a date and a mode add to a file's size in the links
 _UNRESTORED: Final = "identical files with another date or mode were left unchanged (%d); --force restores those too"
 READER_POLL_S: Final = 0.05  # between checks of a named pipe that has no reader yet
 
@@ -80,18 +84,19 @@ class Reading:
     disk: DiskCache | None = None
     # Told the size of a download before it starts, its likely nodes, and the bytes that may be on this machine. It may refuse.
     expect: Callable[[int, Sequence[NodeID], int], Awaitable[None]] | None = field(default=None, kw_only=True)
+    warn: Callable[[str], None] = field(default=lambda text: logging.getLogger(TOLD).warning("%s", text), kw_only=True)
     fetcher: Fetcher = field(init=False)
     resolver: Resolver = field(init=False)
     _started: float = field(default_factory=time.monotonic)
     _moved_before: int = 0
     _written: int = 0
     _files: int = 0
-    _symlinks: int = field(default=0, init=False)
     _file_bytes: int = 0  # the full size of the last file read
     _left_out: list[LeftOut] = field(default_factory=list)
     _missing: dict[str, LeftOut] = field(default_factory=dict, init=False)
     _local: Sequence[LocalBlocks] = field(default=(), init=False)
     _local_bytes: int = field(default=0, init=False)  # their size before they are verified
+    _wanted_bytes: int | None = field(default=None, init=False)  # at most, if entries are excluded
     _kind: str = ""
     _cached: CachedSource | None = None
     _sources: Sources = field(init=False)
@@ -116,10 +121,12 @@ class Reading:
         into: bool = False,
         name: str = "",
         keep_going: bool = False,
+        exclude: Sequence[str] = (),
     ) -> GetResult:
         """Write `path` to `out` atomically, resuming an interrupted run. A device or pipe is written to as a stream.
 
-        With `keep_going`, a directory is written without its unavailable entries, which the result lists.
+        With `keep_going`, a directory is written without the entries that are unavailable or that `out` cannot take, which
+        the result lists.
         """
         if not into and takes_stream(out, overwrite=overwrite):
             with await _open_output(out) as stream:
@@ -129,28 +136,24 @@ class Reading:
             remove_journals(self.journals)
         if keep_going:
             self.fetcher.failures = {}
+        exclusion: Exclusion | None = None
+        if exclude and byte_range is None:
+            from dds.client.read.excluding import Exclusion
+
+            exclusion = Exclusion(exclude)
         writer: TreeWriter | None = None
         result: GetResult | None = None
 
         async def attempt(blocks: BlockSource, root: Ref) -> None:
             nonlocal writer, result
             blocks, root = as_file(blocks, root)
-            reader = self._reader(root, byte_range)
             key = root.cid + repr(byte_range).encode()
-            with TreeWriter(out, name=name, overwrite=overwrite, into=into, resume_key=key) as writer:
+            is_range = byte_range is not None
+            with TreeWriter(
+                out, name=name, overwrite=overwrite, into=into, resume_key=key, keep_going=keep_going, is_range=is_range
+            ) as writer:
                 guard = SizeGuard(writer.room(), self.size_max, blocks.content_bytes, not path, byte_range)
-                self._local = writer.local_blocks()
-                await self._count_local(blocks, root, guard)
-                supply = Supply(
-                    blocks.fetch, self._local, keep_going=keep_going, overwrite=overwrite, is_refused=writer.is_refused
-                )
-                await self._write(blocks, root, reader, writer, guard, supply)
-                await finished(asyncio.to_thread(writer.commit))
-                if writer.restorer.problem:
-                    logging.getLogger(TOLD).warning("%s", writer.restorer.problem)
-                if supply.unrestored_files:
-                    logging.getLogger(TOLD).warning(_UNRESTORED, supply.unrestored_files)
-            latest = self._result()
+                latest = await self._to_tree(blocks, root, writer, guard, exclusion, keep_going=keep_going, overwrite=overwrite)
             if result is not None:
                 best = max(result, latest, key=lambda each: each.files)
                 latest = replace(best, missing=missing_in_both(result.missing, latest.missing), moved_bytes=latest.moved_bytes)
@@ -164,16 +167,64 @@ class Reading:
             if result is None:
                 hints = [error.hint]
                 if isinstance(error, NotEnoughFragments | NotFoundError) and self._kind == "directory":
-                    hints.append("to get all other files, add --keep-going (in Python: keep_going=True)")
+                    hints.append(KEEP_GOING_HINT)
                 if writer is not None and writer.kept_path is not None:
                     hints.append(f"what has arrived is kept in {writer.kept_path}")
                 error.hint = "; ".join(filter(None, hints)) or None
                 raise
             if not isinstance(error, NotEnoughFragments):  # the output is written, so the caller must learn what it lacks
                 why = "; ".join(filter(None, [error.message, error.hint]))
-                logging.getLogger(TOLD).warning("cannot add the missing entries from another source: %s", why)
+                self.warn(f"cannot add the missing entries from another source: {why}")
         assert result is not None
+        for pattern in () if exclusion is None else exclusion.unused:
+            self.warn(f"the pattern '{printable(pattern)}' excludes nothing")
         return result
+
+    async def _to_tree(
+        self,
+        blocks: BlockSource,
+        root: Ref,
+        writer: TreeWriter,
+        guard: SizeGuard,
+        exclusion: Exclusion | None,
+        *,
+        keep_going: bool,
+        overwrite: bool,
+    ) -> GetResult:
+        reader = self._reader(root, guard.byte_range, exclusion)
+        self._local = writer.local_blocks()
+        await self._count_local(blocks, root, guard)
+        if exclusion is not None and codec_of(root.cid) == DAG_PB:
+            self.fetcher.is_sparse = True
+            self.fetcher.is_sequential = False
+            exclusion.count = 0
+            is_private = isinstance(blocks, PlainBlocks)
+            sizes = await exclusion.measure(root, blocks.fetch, self.network.received_bytes, is_private=is_private)
+            guard.wanted_bytes, self._wanted_bytes = sizes
+        screen = writer.screen
+        supply = Supply(
+            blocks.fetch,
+            self._local,
+            keep_going=keep_going,
+            overwrite=overwrite,
+            is_refused=writer.is_refused,
+            is_skipped=screen.skips,
+        )
+        await self._write(blocks, root, reader, writer, guard, supply)
+        await finished(asyncio.to_thread(writer.commit))
+        warnings = [writer.restorer.problem]
+        if supply.unrestored_files and await finished(asyncio.to_thread(writer.stores_modes)):
+            warnings.append(_UNRESTORED % supply.unrestored_files)
+        for warning in filter(None, warnings):
+            self.warn(warning)
+        return replace(
+            self._result(),
+            files=screen.files,
+            symlinks=screen.symlinks,
+            content_bytes=screen.content_bytes,
+            unwritable=[LeftOut(each.path, each.why) for each in screen.refusals],
+            excluded=0 if exclusion is None else exclusion.count,
+        )
 
     async def to_stream(self, stream: BinaryIO, path: str, byte_range: tuple[int, int | None] | None) -> GetResult:
         """Write a file's bytes to `stream`. After a failure, the output is correct but incomplete."""
@@ -288,10 +339,10 @@ class Reading:
         finally:
             self.resolver.close()
 
-    def _reader(self, root: Ref, byte_range: tuple[int, int | None] | None) -> DagReader:
+    def _reader(self, root: Ref, byte_range: tuple[int, int | None] | None, exclusion: Exclusion | None) -> DagReader:
         check_readable(root.cid)
         if byte_range is None:
-            return read_tree(root, READ_WINDOW)
+            return read_tree(root, READ_WINDOW, exclusion)
         return read_file(root, byte_range[0], byte_range[1], READ_WINDOW)
 
     async def _count_local(self, blocks: BlockSource, root: Ref, guard: SizeGuard) -> None:
@@ -314,6 +365,7 @@ class Reading:
     async def _announce(self, root: Ref, size: int, byte_range: tuple[int, int | None] | None) -> None:
         if self.expect is None:
             return
+        size = self._wanted_bytes or size
         size = len(range(min(size, sys.maxsize))[slice(*byte_range or (0, None))])
         local_bytes = self._local_bytes
         if self.disk is not None and os.path.exists(self.disk.files.path_of(root.cid)):
@@ -325,10 +377,9 @@ class Reading:
     ) -> None:
         if root.tsize:
             await self._announce(root, root.tsize, guard.byte_range)
-        total = None if isinstance(writer, StreamWriter) else blocks.content_bytes
+        total = None if isinstance(writer, StreamWriter) else self._wanted_bytes or blocks.content_bytes
         if not isinstance(writer, StreamWriter):
             self._written = self._files = 0
-            self._symlinks = 0
             self._left_out.clear()
             self._missing.clear()
         self.fetcher.is_sequential = True
@@ -336,13 +387,19 @@ class Reading:
         shown = _Shown(self.progress, total, self._written, downloader.operation.moved_bytes)
         downloader.operation.progress = shown.received
         where: list[bytes] = []  # names of the open files and directories
-        counted = self._files, self._written  # before the open file
-        is_torn = False  # a part of the open file is missing
         out = WriteBehind(writer)
         answer, idle = (None, None) if supply is None else (supply.answer, out.flush)
         events = drive(reader, blocks.fetch, downloader.is_bulk, lambda: self.fetcher.stripe_bytes, answer=answer, idle=idle)
         async with out, aclosing(events):
             async for event in events:
+                is_written = False
+                if isinstance(event, OpenFile) and supply is not None and isinstance(writer, TreeWriter):
+                    if old_bytes := supply.replaced_bytes.pop((*where, event.name)[1:], 0):
+                        event = guard.replacing(event, old_bytes)
+                    if is_written := bool(where) and not guard.fits(event.size):  # what the writer refuses needs no room
+                        await out.write(event)
+                        await out.drain()
+                        guard.skipped_bytes = writer.screen.skipped_bytes
                 guard.see(event)
                 if not self._kind:
                     self._kind = _kind_of(event)
@@ -354,32 +411,24 @@ class Reading:
                 if isinstance(event, Unreadable):
                     self._left_out.append(LeftOut(_path_text([*where[1:], event.name]), event.what))
                     continue
-                await out.write(event)
+                if not is_written:
+                    await out.write(event)
                 match event:
                     case Data():
                         self._written += len(event.data)
                         shown.wrote(self._written)
                     case OpenFile():
                         where.append(event.name)
-                        counted = self._files, self._written
                         self._files += 1
                         self._file_bytes = event.size
                     case Close():
                         where.pop()
-                        if is_torn:
-                            self._files, self._written = counted
-                            is_torn = False
                     case OpenDirectory():
                         where.append(event.name)
                     case KeptFile():
-                        self._files += 1
                         self._written += event.size
                         shown.wrote(self._written)
-                    case Symlink():
-                        self._files += 1
-                        self._symlinks += 1
-                    case Missing():
-                        is_torn = event.is_part
+                    case Missing() if event.why != NOT_FETCHED:
                         self._missing.setdefault(_path_text(event.path), LeftOut(_path_text(event.path), event.why))
                     case _:
                         pass
@@ -389,7 +438,6 @@ class Reading:
             content=self.content,
             kind=self._kind,
             files=self._files,
-            symlinks=self._symlinks,
             content_bytes=self._written,
             moved_bytes=self.network.received_bytes() - self._moved_before,
             seconds=time.monotonic() - self._started,
@@ -432,8 +480,12 @@ async def _present_bytes(destination: LocalBlocks, blocks: BlockSource, root: Re
                     sizes[(event.name,)] = event.ref.tsize or 0
                 elif isinstance(event, OpenFile):
                     sizes[()] = event.size
-    counts = (destination.size_of(path, size_bytes)[0] for path, size_bytes in sizes.items())
-    return await finished(asyncio.to_thread(lambda: sum(counts)))
+
+    def present(path: tuple[bytes, ...], stored_bytes: int) -> int:
+        size_bytes, count = destination.size_of(path, stored_bytes)
+        return min(stored_bytes, size_bytes + size_bytes // KIB + count * ENTRY_BYTES_MAX)
+
+    return await finished(asyncio.to_thread(lambda: sum(present(*each) for each in sizes.items())))
 
 
 def _path_text(names: Sequence[bytes]) -> str:

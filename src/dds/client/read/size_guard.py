@@ -7,14 +7,16 @@ signed. Each file is counted when it starts, so an excess is refused at the firs
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
+from typing import Final
 
 from dds.content.events import Event, KeptFile, OpenDirectory, OpenFile, Symlink
 from dds.primitives.errors import DiskFullError, FormatError, InputError, LimitError
-from dds.primitives.units import human_bytes
+from dds.primitives.units import MIB, human_bytes
 from dds.storage.trees.sink import Room
 
 NO_ROOM_NEEDED = Room(None, None)  # for a stream, whose consumer is responsible for space
+SPARE_BYTES_MAX: Final = 256 * MIB  # of the free space, which second copies of files leave to the corrections of others
 
 
 class UnsignedSizeError(DiskFullError):
@@ -36,6 +38,25 @@ class SizeGuard:
     _entries: int = 0
     present_bytes: int = field(default=0, kw_only=True)  # what the destination may have already
     _kept_bytes: int = field(default=0, init=False)  # what it does have
+    wanted_bytes: int | None = field(default=None, kw_only=True)  # at least, if some entries of a tree are excluded
+    skipped_bytes: int = field(default=0, init=False)  # of files that the destination has refused
+    _lacking_bytes: int = field(default=0, init=False)  # what the destination lacks of a tree, at a first look
+
+    def fits(self, size_bytes: int) -> bool:
+        """Whether there is room for another file."""
+        return self.room.free_bytes is None or self._needed_bytes + size_bytes <= self.room.free_bytes
+
+    @property
+    def _needed_bytes(self) -> int:
+        return self._bytes - self._kept_bytes - self.skipped_bytes
+
+    def replacing(self, file: OpenFile, old_bytes: int) -> OpenFile:
+        """Before `see`: choose whether a file is written beside the one that it replaces, or corrects that in place."""
+        spare_bytes = min((self.room.free_bytes or 0) // 2, SPARE_BYTES_MAX) + self._lacking_bytes
+        if 2 * old_bytes <= file.size or self.fits(file.size + spare_bytes):  # what it lacks would be written twice
+            return file
+        self._kept_bytes += min(old_bytes, file.size)
+        return replace(file, is_in_place=True)
 
     def see(self, event: Event) -> None:
         """Check the next event before it is written.
@@ -53,7 +74,7 @@ class SizeGuard:
                     self._entries += 1
                 self._bytes += self._wanted(size)
                 self._check_signed(self._bytes)
-                self._check(self._bytes - self._kept_bytes)
+                self._check(self._needed_bytes)
                 self._check_limit(self._bytes)
             case OpenDirectory():
                 if not self._entries:
@@ -87,6 +108,8 @@ class SizeGuard:
         """Check a tree against the smaller of two sizes. Its links include the directories' own blocks, and some software
         writes them wrongly; the manifest has the exact sum, but anyone can sign one.
         """
+        below_bytes = below_bytes if self.wanted_bytes is None else min(below_bytes, self.wanted_bytes)
+        self._lacking_bytes = max(0, below_bytes - self.present_bytes)
         if self.signed_bytes is None:
             try:
                 self._check(below_bytes - self.present_bytes)
@@ -102,7 +125,7 @@ class SizeGuard:
         if free is not None and size > free:
             raise DiskFullError(
                 "not enough disk space: this content needs {}, but only {} is free".format(*_told_apart(size, free)),
-                hint="free some space, choose another destination with -o, or read part of it with --range or --path",
+                hint="free some space, choose another destination with -o, or get a part with --exclude, --range or --path",
                 needed_bytes=size,
                 free_bytes=free,
             )

@@ -65,6 +65,11 @@ class WriteBehind:
         if self._group:
             await self._hand_over()
 
+    async def drain(self) -> None:
+        """Wait until the queued events are written."""
+        await self.flush()
+        await self._settle()
+
     async def _hand_over(self) -> None:
         await self._settle()
         group, self._group, self._group_bytes = self._group, [], 0

@@ -15,7 +15,7 @@ import json
 import os
 import stat
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from itertools import count
 from pathlib import Path
 from typing import Final
@@ -28,6 +28,7 @@ from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, disk_er
 from dds.storage.disk.removal import remove
 from dds.storage.disk.sqlite_file import Durability
 from dds.storage.trees.portable_names import folded, safe_name
+from dds.storage.trees.scratch import Scratch
 
 INDEX_FILE: Final = "index.json"
 WORK: Final = ".dds-get-all"
@@ -73,6 +74,9 @@ class Collection:
             self.scratch.mkdir(DIRECTORY_MODE)
             stack.callback(remove, self.scratch)
             self._ignores_case = os.path.exists(root / WORK / "LOCK")
+            with closing(Scratch(self.scratch / "trials")) as trials:
+                self._has_windows_names = platforms.IS_WINDOWS or bool(trials.why_not_name(b"a:b"))  # as FAT and exFAT have
+                self.stores_modes = platforms.IS_WINDOWS or trials.stores_modes()
             self._db = Database(root / WORK / "items.sqlite", _LAYOUT)
             stack.callback(self._db.close)
             with self._db.transaction("starting a run"):
@@ -92,7 +96,7 @@ class Collection:
 
     def _name_in(self, parent: str, text: str, *, is_folder: bool) -> str:
         def spelled(number: int) -> tuple[str, str]:
-            name = safe_name(text, number, for_windows=platforms.IS_WINDOWS)
+            name = safe_name(text, number, for_windows=self._has_windows_names)
             return folded(name) if self._ignores_case else name, name
 
         db = self._db

@@ -83,7 +83,7 @@ class LocalBlocks:
                 if not (isinstance(node, FileNode) and self._has_bytes(node, fd)):
                     raise _NoMatchError
             self.found_bytes += node.filesize
-            return KeptFile(name, node.filesize, self.is_staged)
+            return KeptFile(name, node.filesize, self.is_staged, node.metadata)
 
         return self._each(roots, compare)
 
@@ -92,12 +92,23 @@ class LocalBlocks:
             return False
         if node.inline or not node.links:
             return platforms.pread(fd, len(node.inline) + 1, 0) == node.inline
+        if max(node.sizes) <= BLOCK_BYTES_MAX:  # its links lead to leaves, so any chunker may have cut them
+            return self._has_leaves(node, fd)
         last: deque[Block] = deque(maxlen=1)
         for chunker in CHUNKERS if node.metadata != NO_METADATA else ():  # otherwise `find` has tried
             self._build_file(fd, chunker, PostOrder(lambda block, position: last.append(block)), NO_METADATA)
             if decode_node(last[0].data).links == node.links:
                 return True
         return False
+
+    def _has_leaves(self, node: FileNode, fd: int) -> bool:
+        offset = 0
+        for link, size_bytes in zip(node.links, node.sizes, strict=True):
+            forms = _leaf_forms(link.cid, platforms.pread(fd, size_bytes, offset))
+            if self._is_stopped or not any(matches(link.cid, each) for each in forms):
+                return False
+            offset += size_bytes
+        return True
 
     def _each(
         self,
@@ -148,9 +159,10 @@ class LocalBlocks:
             with _opened(name, _READ, directory_fd) as fd:
                 if isinstance(role, Part):
                     return self._leaf(ref, role, fd)
-                if isinstance(role, Whole) and not role.file_only and self._is_file(ref, fd, status.st_size):
+                if isinstance(role, Whole) and not role.file_only:
+                    metadata = self._stored_with(ref, fd, status.st_size)
                     self.found_bytes += status.st_size
-                    return KeptFile(role.name, status.st_size, self.is_staged)
+                    return KeptFile(role.name, status.st_size, self.is_staged, metadata if self.is_staged else NO_METADATA)
         elif isinstance(role, Whole) and ref.cid not in self._nodes and 0 < (ref.tsize or 0) <= REBUILT_BYTES_MAX:
             self._budget_bytes = (ref.tsize or 0) + LINK_BYTES_MIN
             self._build(name, directory_fd, 0)
@@ -164,38 +176,42 @@ class LocalBlocks:
                     return block
         raise _NoMatchError
 
-    def _is_file(self, ref: Ref, fd: int, size_bytes: int) -> bool:
+    def _stored_with(self, ref: Ref, fd: int, size_bytes: int) -> Metadata:
+        """Return the date and mode with which a file has this CID. Raises _NoMatchError if there are none."""
         if codec_of(ref.cid) == RAW:
-            if size_bytes > BLOCK_BYTES_MAX:
-                return False
-            data = platforms.pread(fd, size_bytes + 1, 0)
-            return len(data) == size_bytes and matches(ref.cid, data)
-        if not size_bytes <= (ref.tsize or -1) <= size_bytes + size_bytes // KIB + KIB:  # inner blocks add less than that
-            return False
-        for layout in self._layouts:
-            chunker, has_metadata = layout
-            if (self._is_restored_file if has_metadata else self._is_plain_file)(ref, fd, size_bytes, chunker):
-                self._layouts.sort(key=layout.__ne__)
-                return True
-        return False
+            if size_bytes <= BLOCK_BYTES_MAX:
+                data = platforms.pread(fd, size_bytes + 1, 0)
+                if len(data) == size_bytes and matches(ref.cid, data):
+                    return NO_METADATA
+        elif size_bytes <= (ref.tsize or -1) <= size_bytes + size_bytes // KIB + KIB:  # inner blocks add less than that
+            for layout in self._layouts:
+                chunker, has_metadata = layout
+                metadata = (self._as_restored_file if has_metadata else self._as_plain_file)(ref, fd, size_bytes, chunker)
+                if metadata is not None:
+                    self._layouts.sort(key=layout.__ne__)
+                    return metadata
+        raise _NoMatchError
 
-    def _is_plain_file(self, ref: Ref, fd: int, size_bytes: int, chunker: str) -> bool:
+    def _as_plain_file(self, ref: Ref, fd: int, size_bytes: int, chunker: str) -> Metadata | None:
         built = self._build_file(fd, chunker, PostOrder(self._keep))
-        return built.cid == ref.cid and built.filesize == size_bytes
+        return NO_METADATA if built.cid == ref.cid and built.filesize == size_bytes else None
 
-    def _is_restored_file(self, ref: Ref, fd: int, size_bytes: int, chunker: str) -> bool:
+    def _as_restored_file(self, ref: Ref, fd: int, size_bytes: int, chunker: str) -> Metadata | None:
         """Only a root has the date and mode, so one reading serves for all that the content may state."""
-        endings = list(map(encode_metadata, restored_forms(os.fstat(fd))))
+        endings = {encode_metadata(each): each for each in restored_forms(os.fstat(fd))}
         extra_bytes = (ref.tsize or 0) - measure_fixed_file(SizeOnly(), size_bytes, NO_METADATA).tsize
         # No chunker makes fewer chunks than the fixed one. An ending may add a byte to the length before it.
         if extra_bytes < 0 or (chunker == FIXED and extra_bytes > max(map(len, endings)) + 1):
-            return False
+            return None
         last: deque[Block] = deque(maxlen=1)
         built = self._build_file(fd, chunker, PostOrder(lambda block, position: last.append(block)), NO_METADATA)
         bare = decode_node(last[0].data)
         root_bytes = (ref.tsize or 0) - built.tsize + last[0].size_bytes
-        roots = (encode_node(PBNode(bare.links, (bare.data or b"") + ending)) for ending in endings)
-        return built.filesize == size_bytes and any(len(root) == root_bytes and matches(ref.cid, root) for root in roots)
+        for ending, metadata in endings.items():
+            root = encode_node(PBNode(bare.links, (bare.data or b"") + ending))
+            if built.filesize == size_bytes and len(root) == root_bytes and matches(ref.cid, root):
+                return metadata
+        return None
 
     def _build(self, name: bytes, directory_fd: int, depth: int) -> Built:
         status = platforms.lstat(name, dir_fd=directory_fd)

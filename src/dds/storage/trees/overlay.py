@@ -10,17 +10,18 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import unicodedata
-from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from typing import Final
 
 from dds import platforms
+from dds.content.names import name_text, spellings
 from dds.platforms._mounts import file_system
+from dds.primitives._forwarding import forwarded
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import kind_text
+from dds.storage.trees.portable_names import folded
 
 FORCE_HINT: Final = "choose another path, or replace files of the same names with --force (in Python: overwrite=True)"
 READ_ONLY_HINT: Final = "--force (in Python: overwrite=True) writes into read-only directories that you own"
@@ -68,20 +69,6 @@ def writable(directory_fd: int, *, overwrite: bool) -> Iterator[None]:
         yield
 
 
-def colliding_name(names: Sequence[bytes], directory_fd: int) -> bytes | None:
-    """Return one of `names` that the file system cannot tell from another, or from an entry of this temporary directory."""
-    folded = [unicodedata.normalize("NFD", name.decode(errors="replace")).casefold() for name in names]
-    counts = Counter(folded)
-    with ExitStack() as probes:
-        for name, form in zip(names, folded, strict=True):
-            if mode_at(name, directory_fd) is not None:
-                return name
-            if counts[form] > 1:  # only similar names are worth a write
-                platforms.mkdir(name, dir_fd=directory_fd)
-                probes.callback(platforms.rmdir, name, dir_fd=directory_fd)
-    return None
-
-
 def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> None:
     """Move an entry to a new name without ever replacing anything: a hard link refuses an existing name, where a rename would
     not. A directory's rename refuses everything but an empty directory."""
@@ -118,6 +105,28 @@ class DirectoryCursor:
         self.fd = os.dup(directory_fd)
         self.names: tuple[bytes, ...] = ()
         self._above: list[os.stat_result] = []
+        self._listings: dict[int, dict[str, list[bytes]]] = {}  # by depth: the entries, by their folded names
+
+    def check_spelling(self, name: bytes, where: str) -> None:
+        """Check that an existing entry has this very name, and is not another that a file system without case takes for it.
+
+        Raises:
+            InputError: it is another; the message names `where`.
+        """
+        form = folded(platforms.fsdecode(name))
+        listing = self._listings.get(len(self.names), {})
+        if form not in listing:
+            listing = self._listings[len(self.names)] = {}
+            with suppress(PermissionError), platforms.scandir(self.fd) as entries:
+                for entry in entries:
+                    listing.setdefault(folded(entry.name), []).append(platforms.fsencode(entry.name))
+        listed = listing.get(form, [name])
+        if not any(each in listed for each in spellings(name)):
+            raise InputError(
+                f"{where} would replace {name_text(listed[0])!r}, which this file system cannot tell from it",
+                hint="rename or remove that file first",
+                path=where,
+            )
 
     def down(self, name: bytes) -> None:
         here, below = os.fstat(self.fd), platforms.open(name, OPEN_DIRECTORY, dir_fd=self.fd)
@@ -136,6 +145,7 @@ class DirectoryCursor:
             raise OSError(errno.ESTALE, "a directory was moved during the operation")
         self._move(above)
         self._above.pop()
+        self._listings.pop(len(self.names), None)
         self.names = self.names[:-1]
 
     def go(self, names: tuple[bytes, ...]) -> None:
@@ -152,6 +162,17 @@ class DirectoryCursor:
         self.fd = fd
 
 
+def _check_entry(cursor: DirectoryCursor, where: str, name: bytes, mode: int, *, overwrite: bool) -> int | None:
+    """Raises as `check_place`. Returns the mode of what is there."""
+    there = mode_at(name, cursor.fd)
+    if there is not None:
+        where = path_text(where, *cursor.names, name)
+        if not stat.S_ISDIR(there):
+            cursor.check_spelling(name, where)
+        check_place(where, there, mode, overwrite=overwrite)
+    return there
+
+
 class ConflictChecker:
     """Checks the destination for conflicts while the tree is being written, so that a long download fails early."""
 
@@ -160,14 +181,20 @@ class ConflictChecker:
         self._where, self._overwrite = where, overwrite
         self._new = 0  # the depth inside a directory that does not exist yet
 
+    @property
+    def directory_fd(self) -> int | None:
+        """The destination's directory that it is in, if that exists."""
+        return None if self._new else self._steps.fd
+
     def check(self, name: bytes, mode: int) -> None:
         """
         Raises:
-            InputError: see `check_place`.
+            InputError: see `check_place`; or this user may not write there.
         """
         if not self._new:
-            there = mode_at(name, self._steps.fd)
-            check_place(path_text(self._where, *self._steps.names, name), there, mode, overwrite=self._overwrite)
+            there = _check_entry(self._steps, self._where, name, mode, overwrite=self._overwrite)
+            if there is not None and stat.S_ISREG(there) and there & stat.S_IWUSR:  # it may be another user's, or immutable
+                self._check_access(name, os.W_OK)
             if self._steps.names and (there is None or not stat.S_ISDIR(there)):
                 with writable(self._steps.fd, overwrite=self._overwrite):
                     self._check_access(b".", os.W_OK)
@@ -201,7 +228,7 @@ class ConflictChecker:
     def _check_access(self, name: bytes, needed: int) -> None:
         if not platforms.access(name, needed, dir_fd=self._steps.fd):
             where = os.path.normpath(path_text(self._where, *self._steps.names, name))
-            hint = READ_ONLY_HINT if needed == os.W_OK and not self._overwrite else "change its mode or owner"
+            hint = READ_ONLY_HINT if name == b"." and not self._overwrite else "change its mode or owner"
             raise InputError(f"cannot write to {where}: Permission denied", hint=hint, path=where)
 
     def _mount(self) -> tuple[int, str]:
@@ -272,8 +299,7 @@ class Overlay:
 
     def _place(self, name: bytes, mode: int) -> bool:
         """Move an entry into place. Returns True if it is a directory that exists on both sides and must be merged."""
-        there = mode_at(name, self._target.fd)
-        check_place(path_text(self._where, *self._target.names, name), there, mode, overwrite=self._overwrite)
+        there = _check_entry(self._target, self._where, name, mode, overwrite=self._overwrite)
         if there is None:
             with writable(self._target.fd, overwrite=self._overwrite):
                 appear(name, self._tree.fd, name, self._target.fd)
@@ -337,3 +363,6 @@ Ground = ConflictChecker  # released name
 
 
 Steps = DirectoryCursor  # released name
+
+
+colliding_name = forwarded("conflicts:colliding_name")

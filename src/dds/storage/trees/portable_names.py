@@ -35,6 +35,8 @@ def safe_name(text: str, number: int = 1, *, for_windows: bool = False) -> str:
 
 def folded(name: str) -> str:
     """Equal for names that a file system without case may take for one."""
+    if name.isascii():
+        return name.lower()
     return unicodedata.normalize("NFD", unicodedata.normalize("NFD", name).upper().casefold())
 
 

@@ -19,6 +19,7 @@ from dds.content.unixfs import NO_METADATA, Metadata
 from dds.storage.trees.overlay import OPEN_DIRECTORY, DirectoryCursor
 
 RESTORED_BITS: Final = 0o777 | stat.S_ISVTX
+NO_MODES: Final = "this file system does not store modes, so other users may be able to read private files"
 _DROPPED_BITS: Final = tuple(map(sum, product((0, stat.S_ISUID), (0, stat.S_ISGID), (0, stat.S_IWOTH))))  # each combination
 
 
@@ -36,6 +37,8 @@ class Restorer:
     def __init__(self) -> None:
         self._open: list[Metadata] = []
         self._directories: list[tuple[tuple[bytes, ...], int, Metadata]] = []  # path and inode; children first
+        self._files: list[tuple[tuple[bytes, ...], Metadata]] = []  # that stay in the destination
+        self._checked_modes: set[int] = set()
         self.problem = ""  # the first refusal, for the user
 
     def opened(self, fd: int, metadata: Metadata) -> None:
@@ -43,7 +46,16 @@ class Restorer:
         self._open.append(metadata)
         if metadata.mode is not None:
             with self._trying():
-                platforms.set_mode(fd, _within_umask(fd, metadata.mode & 0o057) | stat.S_IRWXU)
+                platforms.set_mode(fd, _allowed(fd, metadata.mode & 0o057) | stat.S_IRWXU)
+
+    def opened_again(self, metadata: Metadata) -> None:
+        """As `opened`, for a directory that the destination has. Its temporary counterpart is never moved there."""
+        self._open.append(metadata)
+
+    def stays(self, path: tuple[bytes, ...], metadata: Metadata) -> None:
+        """A file of the destination is not replaced, and gets its date and mode in `finish`. `path` starts at the base."""
+        if metadata != NO_METADATA:
+            self._files.append((path, metadata))
 
     def closing_file(self, fd: int) -> Metadata:
         """Returns what `set_date` needs once the file is closed, which on some file systems changes its date."""
@@ -63,11 +75,23 @@ class Restorer:
     def finish(self, base_fd: int, root: tuple[bytes, ...], *, overwrite: bool) -> None:
         """The tree is now at `root`. A directory that was there before changes only with `overwrite`, and the base never."""
         with closing(DirectoryCursor(base_fd)) as cursor:
+            for path, metadata in self._files:
+                with self._trying():
+                    cursor.go(path[:-1])
+                    self._finish_file(path[-1], cursor.fd, metadata)
             for below, inode, metadata in self._directories:
                 if path := (*root, *below):
                     with self._trying():
                         cursor.go(path[:-1])
                         self._finish_directory(path[-1], cursor.fd, inode, metadata, overwrite=overwrite)
+
+    def _finish_file(self, name: bytes, parent_fd: int, metadata: Metadata) -> None:
+        fd = platforms.open(name, os.O_RDONLY | platforms.O_NOFOLLOW | platforms.O_NOWAIT, dir_fd=parent_fd)
+        try:
+            self._set_mode(fd, metadata)
+        finally:
+            os.close(fd)
+        self.set_date(name, parent_fd, metadata)
 
     def _finish_directory(self, name: bytes, parent_fd: int, inode: int, metadata: Metadata, *, overwrite: bool) -> None:
         fd = platforms.open(name, OPEN_DIRECTORY, dir_fd=parent_fd)
@@ -86,7 +110,12 @@ class Restorer:
     def _set_mode(self, fd: int, metadata: Metadata) -> None:
         if metadata.mode is not None:
             with self._trying():
-                platforms.set_mode(fd, _within_umask(fd, metadata.mode & RESTORED_BITS))
+                mode = _allowed(fd, metadata.mode & RESTORED_BITS)
+                platforms.set_mode(fd, mode)
+                if mode not in self._checked_modes and not platforms.IS_WINDOWS:  # exFAT ignores it without an error
+                    self._checked_modes.add(mode)
+                    if (os.fstat(fd).st_mode ^ mode) & 0o777:
+                        self.problem = NO_MODES
 
     @contextmanager
     def _trying(self) -> Iterator[None]:
@@ -96,8 +125,10 @@ class Restorer:
             self.problem = self.problem or f"some dates or modes cannot be restored: {error}"
 
 
-def _within_umask(fd: int, mode: int) -> int:
-    """Let others write only if the entry was created so. Reading the umask itself would change it for all threads."""
-    if mode & stat.S_IWOTH and not os.fstat(fd).st_mode & stat.S_IWOTH:
-        return mode & ~stat.S_IWOTH
-    return mode
+def _allowed(fd: int, mode: int) -> int:
+    """Let others write only if the entry was created so: reading the umask itself would change it for all threads. A directory
+    keeps the set-group-ID bit that it has inherited.
+    """
+    own = os.fstat(fd).st_mode
+    inherited = own & stat.S_ISGID if stat.S_ISDIR(own) else 0
+    return mode & (own | ~stat.S_IWOTH) | inherited

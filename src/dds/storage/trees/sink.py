@@ -1,7 +1,9 @@
 """Writes downloaded content to local files.
 
 The content is untrusted. It is written under a temporary name, and moved to its destination only when complete. If overwriting
-is allowed, a file or link may replace one of the same name; an existing directory keeps its other entries (overlay.py).
+is allowed, a file or link may replace one of the same name; an existing directory keeps its other entries (overlay.py). A
+file takes over the owner and mode of the one that it replaces, or else corrects that one in place (patching.py). Entries that
+the destination cannot take are found before they get here (screening.py).
 
 The target itself is followed if it is a symbolic link. Below it, nothing is written through a link or outside the target: names
 are checked, every step is relative to an open directory, files are created exclusively, and a directory's symbolic links are
@@ -13,22 +15,22 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
-from typing import TYPE_CHECKING, BinaryIO, Final
+from typing import TYPE_CHECKING, Final
 
 from dds import platforms
 from dds.content.events import Close, Data, Event, KeptFile, Missing, OpenDirectory, OpenFile, Symlink, TreeEntry
 from dds.content.names import name_text, spellings
-from dds.content.reader import EMPTY_BLOCK
-from dds.primitives.errors import DiskFullError, FormatError, InputError, StorageError
-from dds.primitives.units import CHUNK_BYTES, KIB
+from dds.content.unixfs import NO_METADATA, Metadata
+from dds.primitives.errors import FormatError, InputError, StorageError
+from dds.primitives.units import KIB
 from dds.storage.disk.fileops import FileOps
 from dds.storage.disk.parts import hold, new_part, old_of, sweep
 from dds.storage.disk.removal import remove, remove_at
-from dds.storage.trees.conflicts import Conflicts
 from dds.storage.trees.named_path import check_local_name, followed, takes_stream
 from dds.storage.trees.output_file import OutputFile
 from dds.storage.trees.overlay import (
@@ -36,25 +38,47 @@ from dds.storage.trees.overlay import (
     OPEN_DIRECTORY,
     READ_ONLY_HINT,
     ConflictChecker,
+    DirectoryCursor,
     Overlay,
     appear,
     check_place,
-    colliding_name,
     entries_of,
     mode_at,
     path_text,
     sync_replacement,
     writable,
 )
+from dds.storage.trees.patching import Patch
 from dds.storage.trees.restoring import Restorer
-from dds.storage.trees.staging import DATA, Staging, open_staging, remove_abandoned
+from dds.storage.trees.scratch import Scratch
+from dds.storage.trees.screening import KEEP_GOING_HINT, Screen, unwritable
+from dds.storage.trees.staging import DATA, SCRATCH, Staging, open_staging, remove_abandoned
+from dds.storage.trees.stream_output import StreamWriter as StreamWriter
+from dds.storage.trees.stream_output import disk_error
 
 if TYPE_CHECKING:
     from dds.storage.trees.local_blocks import LocalBlocks
 
 KEPT_BYTES_MIN: Final = 256 * KIB  # less is not worth leaving behind for the next run
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | platforms.O_NOFOLLOW
-_FULL = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG)
+_TAKEN: Final = "this file system cannot tell its name from another entry's"
+
+
+class _EntryError(OSError):
+    """One entry cannot be written. The others can."""
+
+
+@contextmanager
+def _creating() -> Iterator[None]:
+    """No trial shows that a whole path is too long for a file server, or that a name is another's short form on FAT."""
+    try:
+        yield
+    except OSError as error:
+        if error.errno == errno.EEXIST:
+            raise _EntryError(error.errno, _TAKEN) from error
+        if error.errno in (errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL):
+            raise _EntryError(error.errno, error.strerror) from error
+        raise
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +98,9 @@ class TreeWriter:
     With a `resume_key`, unfinished output stays (staging.py), and the next writer with that key continues in it. Only what that
     writer's own events name is committed.
 
+    With `keep_going`, entries that cannot be written are left out, and listed in `screen.refusals`. Otherwise one error names
+    them all at the end of the tree. `is_range`: only a part of a file follows.
+
     Raises (from any method):
         InputError: something is in the way and `overwrite` is not set or does not extend to it, the parent is missing, or
             Windows cannot use a name.
@@ -91,7 +118,11 @@ class TreeWriter:
         fsync: bool = False,
         into: bool = False,
         resume_key: bytes = b"",
+        keep_going: bool = False,
+        is_range: bool = False,
     ) -> None:
+        self._keep_going = keep_going
+        self._is_range = is_range
         self._target = followed(target)
         self._was_link = target.is_symlink()
         self._is_into = self._target.is_dir()
@@ -112,18 +143,16 @@ class TreeWriter:
         self._written_bytes = 0
         self._is_committed = False
         self._is_present = False  # the root is a file that the destination has already
-        self._refusal: Conflicts | None = None
         self._closing = ExitStack()
-        self._is_skipping = False  # until the open file's Close
         self._base_fd = self._cwd = -1
         self._held = -1  # the lock that marks the temporary name as in use
-        self._file: OutputFile | None = None
+        self._file: OutputFile | Patch | None = None
+        self._patched = NO_METADATA  # of the open file, if it is corrected in place
+        self._patches: list[Patch] = []
         self._file_name = b""
         self.restorer = Restorer()
         self._directories: list[bytes] = []  # names of the open directories, root first
-        self._conflicts: ConflictChecker | None = None
         self._links: list[list[Symlink]] = []  # per open directory: the symbolic links still to be created
-        self._kept: list[list[bytes]] = []  # per open directory: the entries that the destination has already
         if self._is_new_directory and os.path.lexists(self._target):
             raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
         if not overwrite and not self._is_into and os.path.lexists(self._target):
@@ -148,13 +177,16 @@ class TreeWriter:
             self._temporary = self._staging.path / os.fsdecode(DATA)
             if (mode := mode_at(DATA, self._cwd)) is not None:
                 self._earlier = [{DATA: mode}]
+        self._scratch = Scratch(new_part(self._base) if self._staging is None else self._staging.path / SCRATCH)
+        self.screen = Screen(str(self._target), self._scratch, keep_going=self._keep_going)
         sweep(self._base)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
         self._close_file()
-        if self._conflicts is not None:
-            self._conflicts.close()
+        self._scratch.close()
+        if self.screen.checker is not None:
+            self.screen.checker.close()
         os.close(self._cwd)
         with self._closing, self._writable():
             self._clean_up()
@@ -199,16 +231,18 @@ class TreeWriter:
         return found
 
     def _replaced_file(self) -> bytes:
-        """The name of the file that a single file would replace, if it is large enough to be worth comparing."""
+        """The name of the file that a single file would replace."""
         with suppress(OSError, ValueError):
-            if self._overwrite and self._name:
-                status = platforms.lstat(self._name, dir_fd=self._base_fd)
-                return self._name if stat.S_ISREG(status.st_mode) and status.st_size > CHUNK_BYTES else b""
+            if self._name and self._replaced(self._name) is not None:
+                return self._name
         return b""
 
     def is_refused(self) -> bool:
-        """Whether a merge has met a conflict. Further events only serve to name the others."""
-        return self._refusal is not None
+        """Whether an entry cannot be written, and nothing will be. Further events only serve to name the others."""
+        return self.screen.has_failed
+
+    def stores_modes(self) -> bool:
+        return self._scratch.stores_modes()
 
     def room(self) -> Room:
         """Return the free space at the target."""
@@ -216,65 +250,56 @@ class TreeWriter:
 
     def write(self, event: Event) -> None:
         """Take the next event."""
-        if self._refusal is None:
-            try:
-                self._write(event)
-            except InputError as error:
-                if self._conflicts is None or not self._links:
-                    raise
-                self._refusal = Conflicts(self._conflicts, len(self._links), error)
-        if self._refusal is not None:
-            self._refusal.see(event)
+        try:
+            if (passed := self.screen.see(event)) is not None:
+                self._write(passed)
+        except OSError as error:
+            self._refuse(event, error)
+
+    def _refuse(self, event: Event, error: OSError) -> None:
+        """Leave out an entry that has failed although it passed the screen, if the reason concerns no other entry."""
+        is_entry = isinstance(event, OpenDirectory | OpenFile | KeptFile | Symlink)
+        name = event.name if isinstance(event, OpenDirectory | OpenFile | KeptFile | Symlink) else b""
+        name = name if self._file is None else self._file_name
+        is_too_large = error.errno == errno.EFBIG and isinstance(event, Data) and self._keep_going
+        if not self._links or not (is_too_large or (is_entry and isinstance(error, _EntryError))):
+            raise self._failed(name if self._links else b"", error) from error  # the root still has its temporary name
+        if self._file is not None:
+            self._give_up_file(self._file)
+        self.screen.refuse(event, unwritable(path_text(str(self._target), *self._directories[1:], name), error.strerror or ""))
 
     def _write(self, event: Event) -> None:
-        if self._is_skipping:
-            self._is_skipping = not isinstance(event, Close)
-            return
         name = self._name_of(event)
-        try:
-            match event:
-                case Data():
-                    assert self._file is not None
-                    self._file.write(event.data)
-                    self._written_bytes += len(event.data)
-                case OpenFile() if event.ref.cid == EMPTY_BLOCK and self._is_in_destination(name, None):
-                    self._kept[-1].append(name)
-                    self._is_skipping = True
-                case OpenFile():
-                    self._check_entry(event.name, stat.S_IFREG)
-                    self._file = self._open_file(name, event.size)
-                    self._file_name = name
-                    self._hold(self._file.fd)
-                    self.restorer.opened(self._file.fd, event.metadata)
-                case OpenDirectory():
-                    self._check_entry(event.name, stat.S_IFDIR)
-                    self._enter(name)
-                    self.restorer.opened(self._cwd, event.metadata)
-                case KeptFile(is_staged=True):
-                    self._check_entry(event.name, stat.S_IFREG)
-                    if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
-                        raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST))
-                case KeptFile() if not self._links:
-                    self._is_present = True
-                case KeptFile():
-                    self._kept[-1].append(name)
-                case Missing(is_part=False):
-                    self._incomplete.add(len(self._links))
-                case Missing() if self._file is not None:
-                    self._give_up_file(self._file)
-                case Symlink() if self._is_in_destination(name, event.target):
-                    self._kept[-1].append(name)
-                case Symlink():
-                    self._claim(name, None)
-                    self._check_entry(event.name, stat.S_IFLNK)
-                    self._symlink(name, event)
-                case Close():
-                    self._leave() if self._file is None else self._finish_file(self._file)
-                case TreeEntry():
-                    raise AssertionError("a listing is not written")
-        except OSError as error:
-            name = name if self._file is None else self._file_name
-            raise self._failed(name if self._links else b"", error) from error  # the root still has its temporary name
+        match event:
+            case Data():
+                assert self._file is not None
+                self._file.write(event.data)
+                self._written_bytes += 0 if isinstance(self._file, Patch) else len(event.data)
+            case OpenFile():
+                self._check_target(stat.S_IFREG, event.size)
+                self._start_file(name, event)
+            case OpenDirectory():
+                self._check_target(stat.S_IFDIR)
+                self._enter(name, event.metadata)
+            case KeptFile(is_staged=True):
+                self._check_target(stat.S_IFREG)
+                self._take_over_file(name, event.metadata)
+            case KeptFile():
+                self._is_present = not self._links
+                if self._overwrite:
+                    self.restorer.stays(self._path_of(name), event.metadata)
+            case Missing(is_part=False):
+                self._incomplete.add(len(self._links))
+            case Missing() if self._file is not None:
+                self._give_up_file(self._file)
+            case Symlink():
+                self._claim(name, None)
+                self._check_target(stat.S_IFLNK)
+                self._symlink(name, event)
+            case Close():
+                self._leave() if self._file is None else self._finish_file(self._file)
+            case TreeEntry():
+                raise AssertionError("a listing is not written")
 
     def commit(self) -> None:
         """Move the finished tree into place."""
@@ -284,16 +309,27 @@ class TreeWriter:
             with self._writable():
                 if self._is_wrapped:
                     self._settle_wrapped()
-                elif self._conflicts is not None:
+                elif self.screen.checker is not None:
                     self._merge_into_target()
                 elif not self._is_present:
                     self._settle()
             self._is_committed = True
+            self._apply_patches()
             self.restorer.finish(self._base_fd, () if self._is_into else (self._name,), overwrite=self._overwrite)
             if self._fsync:
                 platforms.sync_file(self._base_fd)
         except OSError as error:
             raise self._failed(b"", error) from error
+
+    def _apply_patches(self) -> None:
+        """Last, because it cannot be undone."""
+        for patch in self._patches:
+            try:
+                patch.apply(self._base_fd)
+            except OSError as error:
+                failure = disk_error(f"cannot correct {path_text(str(self._base), *patch.path)}", error)
+                failure.hint = "the output is only partly written; run the same command again"
+                raise failure from error
 
     # --- entries ----------------------------------------------------------------------------------------------------------
 
@@ -301,14 +337,7 @@ class TreeWriter:
         """The entry's name where it is created: the root goes under the temporary name."""
         if isinstance(event, (Data, Close, TreeEntry, Missing)):
             return b""
-        if not self._links:
-            return os.fsencode(self._temporary.name)
-        check_local_name(event.name)
-        return event.name
-
-    def _is_in_destination(self, name: bytes, target: bytes | None) -> bool:
-        """As `KeptFile`, for the entries that have no data to compare: links and empty files."""
-        return bool(self._resume_key) and self._conflicts is not None and self._conflicts.has(name, target)
+        return event.name if self._links else os.fsencode(self._temporary.name)
 
     def _claim(self, name: bytes, kind: int | None) -> bool:
         """Take over an earlier run's entry if it is of this kind, and otherwise remove it."""
@@ -333,7 +362,44 @@ class TreeWriter:
                 remove_at(name, self._cwd)
         self._incomplete.discard(len(self._links))
 
-    def _open_file(self, name: bytes, size_bytes: int) -> OutputFile:
+    def _path_of(self, name: bytes) -> tuple[bytes, ...]:
+        """From the base to an entry's place in the destination."""
+        return (*self._directories[1:], name) if self._links else (self._name,)
+
+    def _replaced(self, name: bytes) -> tuple[bytes, int] | None:
+        """The name and directory of the destination's file that an entry will replace."""
+        if self._links:
+            directory_fd = None if self.screen.checker is None else self.screen.checker.directory_fd
+        else:
+            name, directory_fd = self._name, self._base_fd
+        if not self._overwrite or directory_fd is None or not stat.S_ISREG(mode_at(name, directory_fd) or 0):
+            return None
+        return name, directory_fd
+
+    def _start_file(self, name: bytes, event: OpenFile) -> None:
+        self._file_name = name
+        metadata = event.metadata
+        replaced = self._replaced(name)
+        if replaced is None or not (event.is_in_place or (not event.size and _is_empty(*replaced))):
+            self._file = self._open_file(name, event.size, 0o666 if replaced is None else 0o600)
+            self._hold(self._file.fd)
+            if replaced is None or platforms.copy_access(replaced[0], self._file.fd, dir_fd=replaced[1]):
+                if replaced is not None and metadata.mode is None:  # until it is complete, its owner must be able to resume it
+                    metadata = metadata._replace(mode=stat.S_IMODE(os.fstat(self._file.fd).st_mode))
+                self.restorer.opened(self._file.fd, metadata)
+                return
+            self._close_file()
+            platforms.unlink(name, dir_fd=self._cwd)
+        self._claim(name, None)
+        store_fd = self._scratch.file_fd
+        try:
+            self._file = Patch(self._path_of(name), replaced[1], store_fd)
+        except PermissionError as error:
+            why = "no second copy fits" if event.is_in_place else "a new file could not keep its owner and group"
+            raise _EntryError(error.errno, f"{why}, and it cannot be changed in place: {error.strerror}") from error
+        self._patched = metadata
+
+    def _open_file(self, name: bytes, size_bytes: int, mode: int) -> OutputFile:
         if self._claim(name, stat.S_IFREG):
             status = platforms.lstat(name, dir_fd=self._cwd)
             if status.st_nlink == 1:  # a get that was killed while it committed may have linked it into the destination
@@ -341,9 +407,33 @@ class TreeWriter:
                     fd = platforms.open(name, os.O_RDWR | platforms.O_NOFOLLOW, dir_fd=self._cwd)
                     return OutputFile(FileOps(), fd, size_bytes, status.st_size)
             platforms.unlink(name, dir_fd=self._cwd)
-        return OutputFile(FileOps(), platforms.open(name, _CREATE, 0o666, dir_fd=self._cwd), size_bytes)
+        with _creating():
+            return OutputFile(FileOps(), platforms.open(name, _CREATE, mode, dir_fd=self._cwd), size_bytes)
 
-    def _finish_file(self, file: OutputFile) -> None:
+    def _take_over_file(self, name: bytes, metadata: Metadata) -> None:
+        """An earlier run has completed it, but the file that it replaces may have another owner or mode by now."""
+        if not self._claim(name, stat.S_IFREG):  # an entry with another spelling has claimed it
+            raise _EntryError(errno.EEXIST, _TAKEN)
+        if (replaced := self._replaced(name)) is None:
+            return
+        fd = platforms.open(name, os.O_RDONLY | platforms.O_NOFOLLOW, dir_fd=self._cwd)
+        try:
+            is_alike = platforms.copy_access(replaced[0], fd, dir_fd=replaced[1])
+            self.restorer.opened(fd, metadata)
+            self.restorer.closing_file(fd)
+        finally:
+            os.close(fd)
+        if not is_alike:
+            platforms.unlink(name, dir_fd=self._cwd)
+            raise _EntryError(errno.EPERM, "its owner has changed since the last run; run the same command again")
+
+    def _finish_file(self, file: OutputFile | Patch) -> None:
+        if isinstance(file, Patch):
+            self._close_file()
+            self._patches.append(file)
+            self._is_present = not self._links
+            self.restorer.stays(file.path, self._patched)
+            return
         file.finish()
         metadata = self.restorer.closing_file(file.fd)
         if self._fsync:
@@ -351,14 +441,16 @@ class TreeWriter:
         self._close_file()
         self.restorer.set_date(self._file_name, self._cwd, metadata)
 
-    def _give_up_file(self, file: OutputFile) -> None:
+    def _give_up_file(self, file: OutputFile | Patch) -> None:
+        if isinstance(file, Patch):
+            self._close_file()
+            return
         self.restorer.closing_file(file.fd)
         self._close_file()
         if file.earlier_bytes and self._staging is not None:  # the network may have lost those bytes since
             self._staging.set_aside([self._file_name], self._cwd)
         else:
             platforms.unlink(self._file_name, dir_fd=self._cwd)
-        self._is_skipping = True
 
     def _hold(self, descriptor: int) -> None:
         if self._held < 0 and self._staging is None:
@@ -369,16 +461,24 @@ class TreeWriter:
         if file is not None:
             os.close(file.fd)
 
-    def _enter(self, name: bytes) -> None:
+    def _enter(self, name: bytes, metadata: Metadata) -> None:
+        existing_fd = None if self.screen.checker is None else self.screen.checker.directory_fd
         is_earlier = self._claim(name, stat.S_IFDIR)
         if not is_earlier:
-            platforms.mkdir(name, dir_fd=self._cwd)
+            # A merged root is never moved. It stands in for the directories that will keep others from its files.
+            is_private = existing_fd is not None and not self._links and not platforms.IS_WINDOWS
+            with _creating():
+                platforms.mkdir(name, 0o700 if is_private else 0o777, dir_fd=self._cwd)
         self._move(platforms.open(name, OPEN_DIRECTORY, dir_fd=self._cwd))
         self._hold(self._cwd)
         self._earlier.append(dict(entries_of(self._cwd)) if is_earlier else {})
         self._links.append([])
-        self._kept.append([])
         self._directories.append(name)
+        if existing_fd is None:
+            self.restorer.opened(self._cwd, metadata)
+        else:
+            platforms.copy_inheritance(existing_fd, self._cwd)
+            self.restorer.opened_again(metadata)
 
     def _leave(self) -> None:
         self._drop_unclaimed()
@@ -387,16 +487,12 @@ class TreeWriter:
                 self._make_link(link.name, link)
             except OSError as error:
                 raise self._failed(link.name, error) from error
-        if (twice := colliding_name(self._kept.pop(), self._cwd)) is not None:
-            raise self._failed(twice, FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)))
         self.restorer.closing_directory(self._cwd, self._directories[1:])
         self._links.pop()
         self._directories.pop()
         if self._fsync:
             platforms.sync_file(self._cwd)
         self._move(platforms.open("..", OPEN_DIRECTORY, dir_fd=self._cwd))
-        if self._conflicts is not None and self._links:
-            self._conflicts.leave()
 
     def _symlink(self, name: bytes, link: Symlink) -> None:
         if self._links:
@@ -414,16 +510,12 @@ class TreeWriter:
 
     # --- the target -------------------------------------------------------------------------------------------------------
 
-    def _check_entry(self, name: bytes, mode: int) -> None:
-        """Check an entry for conflicts before its bytes are fetched."""
-        if not self._links:
-            self._check_target(mode)
-        elif self._conflicts is not None:
-            self._conflicts.enter(name) if stat.S_ISDIR(mode) else self._conflicts.check(name, mode)
-
-    def _check_target(self, mode: int) -> None:
+    def _check_target(self, mode: int, size_bytes: int = 0) -> None:
+        """If an entry is the root, check it before its bytes are fetched."""
+        if self._links:
+            return
         if self._is_into and stat.S_ISDIR(mode):
-            self._conflicts = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
+            self.screen.checker = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
             return
         if self._is_new_directory and not stat.S_ISDIR(mode):
             check_local_name(self._own_name)
@@ -436,6 +528,13 @@ class TreeWriter:
             raise InputError(
                 f"cannot replace the target of a link with a symbolic link: {self._target}", hint="remove the link first"
             )
+        where = self._target / platforms.fsdecode(self._own_name) if self._is_into or self._is_wrapped else self._target
+        why_not = self._scratch.why_not_name(self._own_name if self._is_wrapped else self._name)
+        if why_not := why_not or self._scratch.why_not_size(0 if self._is_range else size_bytes):
+            raise StorageError(f"cannot write {where}: {why_not}", hint="choose another path with -o", path=str(where))
+        if self._is_into and mode_at(self._name, self._base_fd) is not None:
+            with closing(DirectoryCursor(self._base_fd)) as cursor:
+                cursor.check_spelling(self._name, str(where))
         self._check_root(mode)
 
     def _check_root(self, mode: int) -> int | None:
@@ -496,10 +595,17 @@ class TreeWriter:
                 )
             return self._exists()
         path = "/".join(map(name_text, [*self._directories[1:], name]))
-        failure = _disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)
+        failure = disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)
         if error.errno == errno.EACCES and not self._overwrite and not os.fstat(self._base_fd).st_mode & stat.S_IWUSR:
             failure.hint = READ_ONLY_HINT
+        if error.errno == errno.EFBIG and name:
+            failure.hint = KEEP_GOING_HINT
         return failure
+
+
+def _is_empty(name: bytes, directory_fd: int) -> bool:
+    status = platforms.lstat(name, dir_fd=directory_fd)
+    return not status.st_size and status.st_nlink == 1
 
 
 def check_output(target: Path, *, overwrite: bool, into: bool = False) -> None:
@@ -511,38 +617,3 @@ def check_output(target: Path, *, overwrite: bool, into: bool = False) -> None:
     if into or not takes_stream(target, overwrite=overwrite):
         with TreeWriter(target, overwrite=overwrite, into=into):
             pass
-
-
-class StreamWriter:
-    """Writes one file's bytes to a stream, for example standard output."""
-
-    def __init__(self, stream: BinaryIO) -> None:
-        self._stream = stream
-
-    def write(self, event: Event) -> None:
-        """Take the next event.
-
-        Raises:
-            InputError: the content is a directory or a symbolic link.
-            StorageError: the stream was closed, or is full.
-        """
-        match event:
-            case Data():
-                rest = event.data
-                try:
-                    while rest:
-                        taken = self._stream.write(rest)
-                        rest = rest[taken:] if taken else b""  # an unbuffered stream may have taken a part
-                except OSError as error:
-                    raise _disk_error("cannot write to the output", error) from error
-            case OpenFile() | Close():
-                pass
-            case _:
-                raise InputError(
-                    "a directory cannot be written to a stream",
-                    hint="give an output path, or select a file inside the directory",
-                )
-
-
-def _disk_error(what: str, error: OSError) -> StorageError:
-    return (DiskFullError if error.errno in _FULL else StorageError)(f"{what}: {error.strerror}")

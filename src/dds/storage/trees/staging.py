@@ -2,6 +2,7 @@
 
     .dds-KEY.part/lock    locked while a get uses it
     .dds-KEY.part/data    the output, which is finally renamed
+    .dds-KEY.part/scratch    see scratch.py
     .dds-KEY.part/unverified-*    earlier output of which a block is unavailable now; never removed
 
 KEY follows from what is fetched, so the same command finds it again. Nothing in it is trusted: local_blocks.py verifies it.
@@ -24,6 +25,7 @@ from dds.storage.disk.removal import remove
 from dds.storage.trees.overlay import OPEN_DIRECTORY, mode_at
 
 DATA: Final = b"data"
+SCRATCH: Final = "scratch"
 ABANDONED_S: Final = 90 * 86_400  # since a get last started to use it
 _LOCK: Final = b"lock"
 _NAME: Final = re.compile(r"\.dds-[0-9a-f]{32}\.part")  # longer than those that disk/parts.py sweeps after a minute
@@ -70,6 +72,7 @@ class Staging:
 
     def close(self, *, keep: bool) -> None:
         with self._opened:
+            remove(self.path / SCRATCH)  # a killed get's
             if keep:
                 return
             remove(self.path / os.fsdecode(DATA))  # before the lock, without which another get could start in it

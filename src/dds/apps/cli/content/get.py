@@ -15,7 +15,7 @@ from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.links import split_content as split_content
 from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.content.names import default_name as default_name
-from dds.primitives.errors import InputError, StorageError
+from dds.primitives.errors import DDSError, InputError, StorageError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
@@ -92,7 +92,10 @@ def get(
     ] = False,
     keep_going: Annotated[
         bool,
-        typer.Option("--keep-going", help="If some files are unavailable, get all others, list those, and exit with status 4."),
+        typer.Option(
+            "--keep-going",
+            help="Get all other files if some are unavailable (exit status 4) or cannot be written (1), and list those.",
+        ),
     ] = False,
     everything: Annotated[
         bool,
@@ -124,6 +127,12 @@ def get(
         list[str] | None,
         typer.Option("--key", metavar="NAME", help="With --all: also look for the working key of this name. Repeatable."),
     ] = None,
+    exclude: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--exclude", metavar="PATTERN", help="Do not download entries that match, in the syntax of .gitignore. Repeatable."
+        ),
+    ] = None,
 ) -> None:
     """Download content and verify every byte.
 
@@ -135,7 +144,7 @@ def get(
     """
     session = replace(session, quiet=quiet)
     if everything:
-        if any((out, byte_range, path, force, max_size, region, grant, no_quote)):
+        if any((out, byte_range, path, force, max_size, region, grant, no_quote, exclude)):
             raise InputError("--all takes a directory, and none of the options for one object", hint="dds get --all DIR")
         if passphrase_file is not None and backup is None:
             raise InputError("--passphrase-file needs --backup")
@@ -188,22 +197,27 @@ def get(
                 key=link.key or client.keys.key_of,
                 quoter=quoter_of(client),
                 keep_going=keep_going,
+                exclude=exclude or (),
             )
 
     sponsor = read_grant(grant) if grant is not None else b""
     try:
         with exits.resumable(target is not None):
             result = with_client(session, work, region=region, grant=sponsor)
-    except StorageError as error:
-        if exits.is_reader_gone(error.__cause__):
+    except DDSError as error:
+        if isinstance(error, StorageError) and exits.is_reader_gone(error.__cause__):
             raise exits.ReaderGone from None  # as in any command: the output's reader has closed it
+        if isinstance(refused := error.fields.get("unwritable"), list) and len(refused) > 1 and not session.json:
+            for each in refused:
+                replace(session, quiet=False).say(_cannot_write(each["path"], each["what"]))
+            error.message = f"nothing was written, because the destination cannot take these {len(refused):,} entries"
         raise
     if target is not None:
         where = str(target / name if is_into and result.kind != "directory" else target)
         session.result({"out": where, **fields(result)}, where, exact=where)
     for line in summary(result):
         session.say(line)
-    if result.left_out or result.missing:
+    if result.left_out or result.missing or result.unwritable:
         for line in _left_out(result) if quiet else ():
             replace(session, quiet=False).say(line)
         result.require_complete()
@@ -250,8 +264,13 @@ def parse_range(text: str) -> tuple[int, int | None]:
     return first, stop
 
 
+def _cannot_write(path: str, why: str) -> str:
+    return f"cannot write {path}: {why}"
+
+
 def _left_out(result: GetResult) -> list[str]:
     lines = [f"not written: {entry.path} is {entry.what}" for entry in result.left_out]
+    lines += [_cannot_write(entry.path, entry.what) for entry in result.unwritable]
     return lines + [f"missing: {printable(entry.path)}" for entry in result.missing]
 
 
@@ -269,6 +288,8 @@ def summary(result: GetResult) -> list[str]:
         lines.append(f"resumed: {human_bytes(result.resumed_bytes)} was already downloaded")
     if result.present_bytes:
         lines.append(f"{human_bytes(result.present_bytes)} was already in the destination, and was not fetched")
+    if result.excluded:
+        lines.append(f"{result.excluded:,} {'entry was' if result.excluded == 1 else 'entries were'} excluded")
     if result.cached_bytes:
         lines.append(f"{human_bytes(result.cached_bytes)} came from this home's disk cache, not from the network")
     if result.edge_bytes:

@@ -18,6 +18,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.storage.homes.home import home_path
+from dds.storage.trees.screening import RENAMING_HINT
 
 PROBLEMS_SHOWN_MAX: Final = 20  # of each kind; the index has all
 
@@ -75,9 +76,11 @@ def get_everything(
         )
     elif result.uncertain and not result.missing:
         lines.append("hint: this is all that these nodes know. Others could only add a change that never reached them")
-    elif result.missing:
+    elif len(result.missing) > result.unwritable:
         more = "add the directories of more nodes with --store" if stores else "wait until more nodes are online"
         lines.append(f"hint: {more}, and run this again; it keeps what it has written")
+    if result.unwritable:
+        lines.append(f"hint: use a disk with another file system, or {RENAMING_HINT}")
     for line in lines:
         replace(session, quiet=False).say(line)
     if result.missing:

@@ -1,21 +1,34 @@
-"""Collects the further conflicts of a merge that has met its first, so that one error names them together.
-
-overlay.py decides what a conflict is. Nothing is written meanwhile, and the reader may skip file data.
-"""
+"""How earlier releases collected the conflicts of a merge. Gets now use storage/trees/screening.py."""
 
 from __future__ import annotations
 
 import stat
-from typing import Final
+import unicodedata
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import ExitStack
 
+from dds import platforms
 from dds.content.events import Close, Event, KeptFile, Missing, OpenDirectory, OpenFile, Symlink
 from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import check_local_name
-from dds.storage.trees.overlay import ConflictChecker
+from dds.storage.trees.overlay import ConflictChecker, mode_at
+from dds.storage.trees.screening import CONFLICTS_MAX, NOT_FETCHED
 
-CONFLICTS_MAX: Final = 20
-NOT_FETCHED: Final = "not fetched"  # in a `Missing` event: it is a file, or the destination has nothing of that name
+
+def colliding_name(names: Sequence[bytes], directory_fd: int) -> bytes | None:
+    """Return one of `names` that the file system cannot tell from another, or from an entry of this temporary directory."""
+    folded = [unicodedata.normalize("NFD", name.decode(errors="replace")).casefold() for name in names]
+    counts = Counter(folded)
+    with ExitStack() as probes:
+        for name, form in zip(names, folded, strict=True):
+            if mode_at(name, directory_fd) is not None:
+                return name
+            if counts[form] > 1:  # only similar names are worth a write
+                platforms.mkdir(name, dir_fd=directory_fd)
+                probes.callback(platforms.rmdir, name, dir_fd=directory_fd)
+    return None
 
 
 class Conflicts:
