@@ -1,12 +1,16 @@
 """A share opens one part of a private archive, and lives and ends by itself. The real programs, in virtual time."""
 
+import asyncio
 import json
 import os
 import shutil
 
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester.world import DAY_S
+from dds.runtime.dates import iso_text
 from tests.sim.test_carrying_over import begin
+from tests.sim.test_read_quotes import FILM
+from tests.sim.test_read_quotes import archive as small_allowances
 from tests.sim.test_restore import data
 from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
@@ -64,12 +68,16 @@ async def a_part_is_shared_and_erased(world):
         ("photos/trip", trip["link"]),
     ]
 
+    await asyncio.sleep(2)
     again = await it.dds(it.home, "put", photos, "--private", "--preserve-mode", "--preserve-mtime", "--yes")
     alone = await it.dds(
         it.home, "put", photos / "trip" / "a.jpg", "--keep-key", "--preserve-mode", "--preserve-mtime", "--yes"
     )
     assert "is a share" in (await world.dds(it.home, "put", photos, "--key-of", one["content"], "--yes")).error
     assert key_of(again) == key_of(archive)
+    assert "dds versions photos/trip/notes" in (await world.dds(it.home, "share photos/trip/notes --yes")).stderr
+    deleted = await it.dds(it.home, "share photos/trip/notes --yes --at", iso_text(trip["shared_ms"]))
+    assert await me.get(f"{deleted['link']}/day 1.txt", friend) == await me.get("share/photos/trip/notes/day 1.txt") == b"rain"
 
     await me.rm(one["content"])
     assert "is a share" in (await world.dds(it.home, "put", photos, "--key-of", one["content"], "--yes")).error
@@ -80,7 +88,7 @@ async def a_part_is_shared_and_erased(world):
     assert await me.get(f"{archive['link']}/trip/a.jpg", friend) == data(1)
 
     erased = await me.rm("--erase", archive["content"], again["content"])
-    assert len(erased["erased"]) == 2
+    assert any("shares are separate copies" in each and "3 more" in each for each in erased["warnings"])
     await world.leap(20 * DAY_S)
     assert await me.get(f"{trip['link']}/notes/day 1.txt", stranger(world, "later")) == b"rain"
 
@@ -135,3 +143,17 @@ async def the_home_is_lost_and_its_key_revoked(world):
 
 def test_shares_outlive_a_lost_home_and_a_revocation(tmp_path):
     play(the_home_is_lost_and_its_key_revoked, tmp_path)
+
+
+async def the_free_allowance_is_too_small(world):
+    it = await small_allowances(world)
+    await it.dds(it.home, "put", folder := it.users.write({"film": FILM[::-1], "more": b"x"}, "films"), "--private", "--yes")
+    refused = await world.dds(it.home, "share", f"{folder.name}/film")
+    assert refused.status == exits.UNAVAILABLE and "--yes" in refused.stderr, refused
+    made = await it.dds(it.home, "share", f"{folder.name}/film", "--yes")
+    await it.dds(it.home, "get", made["link"], "-o", it.out, "--yes")
+    assert it.out.read_bytes() == FILM[::-1]
+
+
+def test_reading_for_a_share_has_its_own_quote(tmp_path):
+    play(the_free_allowance_is_too_small, tmp_path)

@@ -13,6 +13,7 @@ from dataclasses import replace
 from dds.client._erasing import purge_due, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.removal import Erasure, RemovalPlan
+from dds.client.objects.shares import staying_shares
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.revoked import revocation_note
@@ -100,6 +101,8 @@ async def remove(
         return reference.key in {each.key for each in going[content]}
 
     warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
+    if erase:
+        warnings += await asyncio.to_thread(staying_shares, catalog, {*contents, *unlisted})
     if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
         warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
     warnings += [

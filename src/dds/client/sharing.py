@@ -14,7 +14,8 @@ from typing import Final
 from urllib.parse import quote
 
 from dds.client.links import link_text
-from dds.client.objects.shares import SHARE_PREFIX, name_of, origin_of, shares_of
+from dds.client.objects.shares import name_of, origin_of, shares_of
+from dds.client.own_names import SHARE_PREFIX
 from dds.client.payment._read_quoter import ReadConsent
 from dds.client.payment.offers import Confirm, accept
 from dds.client.read.paths import find_path, split_path
@@ -32,7 +33,6 @@ from dds.placement.content_type import UNKNOWN, content_type
 from dds.placement.policy import Facts
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.ids import ID_BYTES
 from dds.primitives.text import counted, printable, valid_name
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.client_state.daemon_records import Private
@@ -65,7 +65,7 @@ async def share(
     path: str = "",
     *,
     key: bytes = b"",
-    name: str = "",
+    given: str = "",
     term: str = "",
     price_max: int | None = None,
     confirm: Confirm = accept,
@@ -76,7 +76,7 @@ async def share(
 
     Args:
         key: from a link; without it, this identity's.
-        name: which of the object's names the user gave.
+        given: how the user named it.
         consent: to pay for reading beyond the free allowance.
 
     Raises:
@@ -88,14 +88,13 @@ async def share(
     async with quoter.paying(), client.reading(content) as (held, root):
         envelope = await find_envelope(root, held.fetch)
         if envelope is None:
-            return await _public(client, content, path.strip("/"), name)
+            return await _public(client, content, path.strip("/"), given)
         client.catalog.check_writable()
         if not key:
             await client.refresh_catalog()  # it has the object's name, and the inherited keys
         plain = await open_envelope(envelope, held.fetch, key or client.keys.key_of)
         part = await find_path(plain.root, names, plain.fetch)
-        name = name or await asyncio.to_thread(name_of, client.catalog, content)
-        origin = valid_name(f"{origin_of(name) or name}/{path.strip('/')}".rstrip("/"))
+        origin = await _origin(client, content, path, given)
         await quoter.expect(part.tsize)
         options = PutOptions(term=term, price_max=price_max, dedup="home")  # nobody else can have these blocks
         inner_name = names[-1] if names else plain.table.name
@@ -130,7 +129,7 @@ async def _copy(
 
     def kept(geometry: Geometry) -> KeptSource:
         packed_bytes = packed_bytes_max(geometry, size_bytes, blocks)
-        return KeptSource(source, SHARE_PREFIX + origin, secrets.token_bytes(ID_BYTES), packed_bytes)  # never resumed
+        return KeptSource(source, SHARE_PREFIX + origin, b"", packed_bytes)
 
     stored = await source.during(client.storing.put_kept(facts, kept, options, progress, confirm))
     counts = source.counts
@@ -150,11 +149,16 @@ def _link_notes(counts: Counts) -> list[str]:
     ]
 
 
-async def _public(client: ClientSession, content: CID, path: str, name: str) -> Share:
+async def _origin(client: ClientSession, content: CID, path: str, given: str) -> str:
+    name = await asyncio.to_thread(name_of, client.catalog, content, given)
+    return valid_name(f"{name}/{path.strip('/')}".rstrip("/"))
+
+
+async def _public(client: ClientSession, content: CID, path: str, given: str) -> Share:
     opened = await client.open(content, path)
     below = f"/{path}" if path else ""
     url = _url(client, cid_text(content) + quote(os.fsencode(below)))
-    source = valid_name((name or cid_text(content)) + below)
+    source = await _origin(client, content, path, given)
     return Share(content, cid_text(content) + below, url, source, False, opened.kind, opened.size)
 
 

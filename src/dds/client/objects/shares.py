@@ -10,12 +10,13 @@ import shlex
 from collections.abc import Collection
 from typing import Final
 
+from dds.client.own_names import SHARE_PREFIX, split_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import and_more, printable
 from dds.protocol._references import foremost
+from dds.protocol.histories import LABEL_MARK
 from dds.storage.client_state.catalog import Catalog, ContentNote
 
-SHARE_PREFIX: Final = "share/"
 LINKS_NOTE: Final = (
     "a private link opens the whole object, and its key opens every version with the same key, later ones too; "
     "to share only a file or folder, run: dds share NAME/PATH"
@@ -27,10 +28,12 @@ def origin_of(name: str) -> str:
     return name.removeprefix(SHARE_PREFIX) if name.startswith(SHARE_PREFIX) else ""
 
 
-def name_of(catalog: Catalog, content: CID) -> str:
-    """What an object is called in the names of its shares."""
+def name_of(catalog: Catalog, content: CID, given: str = "") -> str:
+    """What an object is called in the names of its shares. `given`: the user's words, which may choose one of its names."""
     references = catalog.references(content)
-    name = foremost(references).name if references else ""
+    typed = split_name(given)[0]
+    chosen = [each for each in references if each.name in (typed, typed.rpartition(LABEL_MARK)[0])] or references
+    name = foremost(chosen).name if chosen else ""
     return origin_of(name) or (name if name not in ("", "-") else cid_text(content))
 
 

@@ -246,7 +246,8 @@ class Put:
             self._stop = True
             await self._cancel_all()  # before the refund, since running tasks may still reserve or register
             if self.desk is not None:
-                await self.desk.fail(() if isinstance(error, EarlierCopyStays) else self._segments.worth_keeping(error))
+                is_over = isinstance(error, EarlierCopyStays) or (isinstance(source, KeptSource) and not source.key)
+                await self.desk.fail(() if is_over else self._segments.worth_keeping(error))
             raise
         finally:
             self._stop = True

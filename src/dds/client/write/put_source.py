@@ -40,7 +40,7 @@ class Blocks(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class KeptSource:
-    """An object that is already split into blocks. `key` identifies the put, so that it can be resumed."""
+    """An object that is already split into blocks. `key` identifies the put, so that it can be resumed; empty if it cannot."""
 
     blocks: Blocks
     name: str
@@ -135,7 +135,7 @@ def stated_references(source: Source, options: PutOptions) -> tuple[Reference, .
 def resume_key(source: Source | KeptPack, options: PutOptions, publisher: bytes) -> bytes:
     """Identify a put, so that a rerun after a crash finds its staged fragments. A stream cannot be resumed."""
     if isinstance(source, KeptSource | KeptPack):
-        return source.key
+        return source.key or os.urandom(32)
     if not isinstance(source, Path):
         return tagged_hash(b"dds/put-source/v1", os.urandom(32))
     return path_key(publisher, source.resolve(), options)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common import exits
+from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
 from dds.apps.cli.common.session import Session, command, command_hint, printable, with_client
 from dds.primitives.cid import CID, cid_text
@@ -53,6 +54,7 @@ def ls(
         if any(entry.path for entry in entries):
             example = command_hint(f"get {pasteable(root, entries, '#KEY' if link.key else '')}", session)
             session.say(f"to download an entry, use its path: {example}")
+        tell_scope(session, root, is_private=bool(link.key))
     for entry in entries:
         if entry.problem is not None:
             session.say(f"{entry.name}: {entry.problem}")

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common._read_prompt import read_prompt
-from dds.apps.cli.common.links import find_link, objects_named
+from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
 from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
 from dds.apps.cli.content.put import (
     BACKUP_ADVICE,
@@ -38,6 +38,7 @@ def share(
         str | None,
         typer.Argument(metavar="NAME[/PATH]", help="A file or folder, below a name from 'dds list', a ContentID or a link."),
     ] = None,
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
     term: TermOption = "",
     max_price: MaxPriceOption = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quotes without asking.")] = False,
@@ -60,9 +61,7 @@ def share(
     if not content:
         raise InputError("nothing to share was given", hint="dds share NAME/PATH; to see your shares: dds share --list")
     price_max = parse_price_max(max_price)
-    link = find_link(session, content)
-    name = content.removeprefix("./").partition("/")[0]
-    name = name if link.cid in objects_named(session, name) else ""
+    link = find_link(session, content, at=at)
     confirm = quote_prompt(session, accept=yes, question="Share it?")
 
     async def work(client: ClientSession) -> None:
@@ -74,7 +73,7 @@ def share(
                 link.cid,
                 link.path,
                 key=link.key,
-                name=name,
+                given=content,
                 term=term,
                 price_max=price_max,
                 confirm=confirm,
@@ -97,7 +96,8 @@ def share(
         if made.private:
             session.say(f"to take it offline, run: {_erase_command(session, made)}")
 
-    with_client(session, work)
+    with pointing_to_versions(session, content):
+        with_client(session, work)
 
 
 def _erase_command(session: Session, made: Share) -> str:

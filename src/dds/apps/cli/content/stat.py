@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import AT_HELP
 from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
 from dds.apps.cli.content.own_contents import content_and_path
@@ -56,6 +57,7 @@ def stat(
 
     result = with_client(session, work)
     session.result(result, describe(result, verbose=session.verbose))
+    tell_scope(session, root)
     if result.losses_survived >= 0 and any(segment.live < segment.n for segment in result.segments):
         session.say(f"to rebuild the missing fragments, run: {command_hint(f'repair {cid_text(root)}', session)}")
     elif result.is_crowded:
