@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import shutil
 import signal
 import sys
 from random import Random
@@ -153,7 +154,7 @@ async def abandoning_a_former_path_keeps_what_the_new_one_reuses(world):
     owner = await Owner.create(world)
     (await owner.running(0.5)).process.end()
     former = owner.folder
-    owner.folder = former.rename(world.root / "renamed")
+    owner.folder = shutil.copytree(former, world.root / "copy")
     (await owner.running(0.8)).process.end()
     assert (await owner.dds("job abandon", former, "--yes"))["released"] == 0
     assert (await owner.dds("job abandon", owner.folder, "--yes"))["released"] >= 10

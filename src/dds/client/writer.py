@@ -65,6 +65,18 @@ def _with_key_choice(options: PutOptions) -> PutOptions:
     return replace(options, private=True)
 
 
+def _is_groupable(path: Path) -> bool:
+    from dds.client.stores.posts.choice import GROUPED_BYTES_MAX
+    from dds.client.write.preview import is_small_file
+
+    return is_small_file(path, GROUPED_BYTES_MAX)
+
+
+async def _look_up(path: Path, work: Callable[[], T]) -> T:
+    """For a small file it does not wait for a thread: concurrent puts share a pack only if they reach it together."""
+    return work() if _is_groupable(path) else await asyncio.to_thread(work)
+
+
 class ContentWriter(Reader):
     """Stores content through one session's connections. Use `open_client`."""
 
@@ -292,14 +304,13 @@ class ContentWriter(Reader):
         """
         from dds.client.write.adopting import adopt_versions
         from dds.client.write.continuing import find_history
-        from dds.client.write.preview import is_small_file
 
         notes = []
-        if is_backup or name or not is_small_file(path):  # a small file's put must stay quick, and has little to gain
+        if is_backup or name or not _is_groupable(path):  # a small file's put must stay quick, and has little to gain
             notes = await self.refresh_catalog(to_list=is_backup and catalog_mode(self._home) == CatalogMode.RESTORING)
-        found = await asyncio.to_thread(find_history, self._catalog, path, name, is_backup=is_backup)
+        found = await _look_up(path, partial(find_history, self._catalog, path, name, is_backup=is_backup))
         found.notes += notes
-        if found.listed:
+        if found.listed and path.is_dir():
             await adopt_versions(self._catalog, found, partial(self.open, key=self.keys.key_of), is_backup=is_backup)
         return found
 
@@ -323,9 +334,9 @@ class ContentWriter(Reader):
         last_key = b"", False
         if self._has_history(path, options):
             found = await self.history_for(path, options.name, is_backup=options.retention is not None)
-            options = await asyncio.to_thread(begin_version, catalog, found, path, options)
-            await asyncio.to_thread(note_preserved, catalog, path, options)
-            last_key = await asyncio.to_thread(kept_key, catalog, found)
+            options = await _look_up(path, partial(begin_version, catalog, found, path, options))
+            last_key = await _look_up(path, partial(kept_key, catalog, found))
+            note_preserved(catalog, path, options)
         attempt, is_grouped = await self._route(path, options, progress, total_bytes, salt)
         job = Job(catalog.jobs, path, options, last_key)
         result = await job.run(self.keys, confirm, attempt)

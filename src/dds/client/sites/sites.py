@@ -68,6 +68,7 @@ from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
+from dds.storage.trees.emptiness import has_data
 from dds.storage.trees.named_path import readable
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
 from dds.wire.heads import anchor_of
@@ -395,7 +396,7 @@ async def _store(
         if not isinstance(opened, Path):
             raise InputError(f"{source} is a pipe, and cannot be published", hint="write it to a file first")
         tree = await asyncio.to_thread(_small_tree, opened, SourceOptions.of(options))
-    if tree is not None and not (tree.content_bytes or may_be_empty):
+    if not (may_be_empty or await asyncio.to_thread(has_data, opened, SourceOptions.of(options))):
         raise InputError(
             f"there is nothing in {source} to publish, so {name} stays as it is",
             hint="check your build and its exclusions; to empty the site, pass --allow-empty (in Python: allow_empty=True)",
@@ -407,7 +408,7 @@ async def _store(
 
 
 def _small_tree(source: Path, options: SourceOptions) -> BuiltTree | None:
-    """Build a source, but stop as soon as it is neither empty nor small enough for a post."""
+    """Build a source, but stop as soon as it is too large for a post."""
 
     def check(block: Block, position: int) -> None:
         if block.data and codec_of(block.cid) == RAW and position + len(block.data) > POST_BYTES_MAX:

@@ -1,0 +1,71 @@
+"""Notes of versions survive merges, older releases, wrong clocks and a thief."""
+
+from msgspec.structs import replace
+
+from dds.primitives.cid import cid_of
+from dds.protocol.catalog import merge
+from dds.protocol.histories import Version, histories_of, merge_notes, next_note
+from dds.protocol.inheriting import joined, unverified_entry
+from dds.wire.catalog import Entry, decode_entry, encode
+from dds.wire.histories import Place, Retention, Run, Settings, VersionNote
+
+A, B = cid_of(b"a"), cid_of(b"b")
+
+
+def note(put_ms, *later_runs, home=b"laptop", **fields):
+    runs = tuple(Run(each) for each in (put_ms, *later_runs))
+    return VersionNote(b"history", "photos", put_ms, runs, (Place(home, b"/photos"),), **fields)
+
+
+def entry(*notes):
+    return Entry("photos", 1, "standard", "directory", 100, references=(), promises=(), versions=notes)
+
+
+def history(*versions):
+    (found,) = histories_of(Version(*each) for each in versions)
+    return found
+
+
+def test_a_merge_keeps_what_either_home_added_and_what_retention_removed_stays_removed():
+    base = [note(1), note(2, 3, 4)]
+    thinned = [replace(base[1], runs=(Run(4),))]
+    continued = [note(1), note(2, 3, 4, 5), note(9)]
+    for sides in ((thinned, continued), (continued, thinned)):
+        assert merge_notes(base, *sides) == (replace(base[1], runs=(Run(4), Run(5))), note(9))
+
+
+def test_a_put_without_retention_in_one_home_protects_the_version_in_both():
+    base = note(1, is_retained=True)
+    (merged,) = merge_notes([base], [note(1, 2)], [note(1, 3, is_retained=True)])
+    assert not merged.is_retained
+
+
+def test_an_older_release_reads_an_entry_with_notes_and_its_rewrite_loses_none():
+    ours = entry(note(1))
+    rewritten = decode_entry(encode(replace(ours, keep_term="1y", versions=())))
+    assert merge(ours, ours, rewritten) == replace(ours, keep_term="1y")
+    assert merge(ours, replace(ours, is_partial=True), rewritten).versions == ours.versions
+
+
+def test_a_version_from_a_clock_that_is_behind_is_the_newest_all_the_same():
+    before = history((A, note(5_000)))
+    after = history((A, note(5_000)), (B, next_note(before, B, note(10))))
+    assert after.newest.content == B and after.newest.note.put_ms == 10
+
+
+def test_homes_share_a_history_only_once_they_take_turns():
+    versions = [(A, note(1))]
+    for put_ms, home, is_shared in ((2, b"new", False), (3, b"new", False), (4, b"laptop", True)):
+        content = cid_of(bytes([put_ms]))
+        versions.append((content, next_note(history(*versions), content, note(put_ms, home=home))))
+        assert history(*versions).is_shared == is_shared
+
+
+def test_a_thiefs_notes_change_neither_retention_nor_settings():
+    own = note(1, retention=Retention(daily=7), is_retained=True, doubt="rewritten")
+    forged = {"retention": Retention(last=1), "settings": Settings(exclude=("*",)), "is_retained": True, "is_accepted": True}
+    kept = joined(entry(own), unverified_entry(entry(note(1, **forged), note(10**15, **forged))))
+    found = history(*((A, each) for each in kept.versions))
+    assert (found.retention, found.settings) == (Retention(daily=7), Settings())
+    assert found.versions[1].note == own
+    assert (found.newest.note.put_ms, found.newest.note.is_retained) == (100, False)
