@@ -42,6 +42,7 @@ class Version:
     files: int | None
     changes: Summary | None  # of a directory: `added`, `changed`, `removed`, `metadata`, `is_exact`
     doubt: str  # why it is suspicious
+    held: str  # why a later one is suspicious, if this one is kept for that
     problem: str  # why something is unknown
 
 
@@ -49,7 +50,16 @@ def version_of(row: VersionRow) -> Version:
     at = moment(row.put_ms)
     assert at is not None
     return Version(
-        cid_text(row.content), at, row.change, row.kind, row.size_bytes, row.files, row.changes, row.doubt, row.problem
+        cid_text(row.content),
+        at,
+        row.change,
+        row.kind,
+        row.size_bytes,
+        row.files,
+        row.changes,
+        row.doubt,
+        row.held,
+        row.problem,
     )
 
 

@@ -23,6 +23,7 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 if TYPE_CHECKING:
     from dds.primitives.moments import Span
     from dds.protocol.histories import History, Version
+    from dds.wire.histories import Hold
 
 SHARE_PREFIX: Final = "share/"  # then the NAME/PATH that it was made from
 RIVALS_SHOWN_MAX: Final = 5
@@ -36,6 +37,11 @@ class NamedVersion:
     size_bytes: int
     files: int | None = None
     doubt: str = ""  # why it is suspicious, until the owner accepts it
+    hold: Hold | None = None  # it is kept because a later one is suspicious, which retention may have removed
+
+    @property
+    def held(self) -> str:
+        return "" if self.hold is None else self.hold.why
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,14 +102,22 @@ class Named:
         return f"dds {verb} {shlex.join([f'./{target}' if target.startswith('-') else target, *when])}"
 
     def warning(self, version: NamedVersion) -> str:
-        """Empty unless that version is suspicious, or follows one that still is: a later night looks normal again."""
-        doubted = next((each for each in (version, *self.before(version)) if each.doubt), None)
-        if doubted is None:
+        """Empty unless that version is suspicious, or still has the damage of one: a later night looks normal again."""
+        if not any(each.doubt or each.hold for each in self.versions):
             return ""
-        which = "is" if doubted is version else f"follows that of {self.time_text(doubted)}, which is"
-        text = f"the version of {shown(self.label)} from {self.time_text(version)} {which} suspicious: {doubted.doubt}"
-        good = next((each for each in self.before(doubted) if not each.doubt), None)
-        return text if good is None else f"{text}; for the last good one before it, use --at '{self.time_text(good)}'"
+        from dds.protocol.suspicion import PARTIAL
+
+        this = f"the version of {shown(self.label)} from {self.time_text(version)}"
+        for good in reversed(self.before(version)):  # the oldest first, because a later hold may be on damaged data
+            if (hold := good.hold) is not None and hold.kind != PARTIAL and hold.since_ms <= version.put_ms:
+                how = "is suspicious" if hold.since_ms == version.put_ms else "follows a suspicious change"
+                return f"{this} {how}: {hold.why}; for the last good one, use --at '{self.time_text(good)}'"
+        if not version.doubt:
+            return ""
+        goods = [
+            f"; for the last good one, use --at '{self.time_text(each)}'" for each in self.before(version) if not each.doubt
+        ]
+        return f"{this} is suspicious: {version.doubt}{''.join(goods[:1])}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +139,9 @@ SOLE_VERSION: Final = Which()
 
 def of_history(history: History) -> Named:
     versions = [
-        NamedVersion(content, note.put_ms, note.size_bytes, note.files or None, "" if note.is_accepted else note.doubt)
+        NamedVersion(
+            content, note.put_ms, note.size_bytes, note.files or None, "" if note.is_accepted else note.doubt, note.hold
+        )
         for content, note in history.versions
     ]
     return Named(history.name, history.label, versions, history)

@@ -61,7 +61,8 @@ class VersionRow:
     size_bytes: int | None
     files: int | None
     changes: Summary | None = None  # of a directory
-    doubt: str = ""
+    doubt: str = ""  # why it is suspicious
+    held: str = ""  # why a later one is suspicious, if this one is kept for that
     problem: str = ""  # why something is unknown
 
 
@@ -211,7 +212,9 @@ class _Walk:
         """None if the version did nothing to the path."""
         size_bytes, files = (None, None) if self._path else (version.size_bytes, version.files)
         time = self._times[version.put_ms]
-        row = VersionRow(version.content, version.put_ms, time, "unknown", None, size_bytes, files, doubt=version.doubt)
+        row = VersionRow(
+            version.content, version.put_ms, time, "unknown", None, size_bytes, files, None, version.doubt, version.held
+        )
         new = self._trees[version.content]
         old = None if older is None else self._trees[older.content]
         if isinstance(new, DDSError):

@@ -45,6 +45,7 @@ from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.disk.fileops import disk_errors
 from dds.wire.catalog import CONTENT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry, decode_entry
 from dds.wire.heads import ANCHOR_BYTES
+from dds.wire.histories import VersionNote
 from dds.wire.labels import blob_label, id_range
 from dds.wire.manifest import Manifest
 
@@ -77,6 +78,7 @@ class _Stored:
     ends_ms: int
     private: tuple[bytes, str, int] | None
     is_logged: bool = False
+    versions: Sequence[VersionNote] = ()
 
 
 @dataclass(slots=True)
@@ -207,7 +209,7 @@ class Holdings:
         logged = self.objects.get(content)
         references = references_of(entry) if logged is None else united([*references_of(entry), *logged.references])
         self.objects[content] = _Stored(
-            references, entry.kind, entry.size_bytes, entry.put_ms, promised_ms(entry), entry.private
+            references, entry.kind, entry.size_bytes, entry.put_ms, promised_ms(entry), entry.private, versions=entry.versions
         )
 
     async def _read_site(self, name: str, heads: dict[CID, Entry]) -> None:
@@ -247,7 +249,10 @@ class Holdings:
         ]
         for put_ms, reference, content in sorted(named, reverse=True):
             stored = self.objects[content]
-            record = {"kind": "post" if stored.is_logged else "object", "name": reference.name, "date": iso_text(put_ms)}
+            kind = "post" if stored.is_logged else "object"
+            record: dict[str, object] = {"kind": kind, "name": reference.name, "date": iso_text(put_ms)}
+            if notes := [each for each in stored.versions if each.name == reference.name]:
+                record["versions"] = [*map(_version_record, notes)]
             yield self._object(("objects", reference.name or cid_text(content)), record, content, 0, reference.until_ms)
         yield from self._versions()
         for name, store in self.stores.items():
@@ -341,6 +346,13 @@ class Holdings:
     def _key_of(self, salt: bytes) -> bytes:
         own = Keys(self.client.network.key.seed, lambda name: self.secrets.get(name, b""))
         return next(filter(None, (each.key_of(salt) for each in (own, *self.formers))), b"")
+
+
+def _version_record(note: VersionNote) -> dict[str, object]:
+    """The newest version gets the plain name, and may be the ruined one."""
+    source = os.fsdecode(note.places[0].path) if note.places else ""
+    facts = {"doubt": "" if note.is_accepted else note.doubt, "held": "" if note.hold is None else note.hold.why}
+    return {"history": note.history.hex(), "date": iso_text(note.put_ms), "source": source, **facts}
 
 
 def _is_blob(content: CID, subject: str) -> bool:

@@ -30,7 +30,9 @@ def with_histories(found: HomeList, catalog: Catalog) -> HomeList:
             summary = _summary(named, own, unbilled)
             unbilled.difference_update(named.contents)
             times = named.time_texts()
-            versions = [ListedVersion(each.content, each.put_ms, times[each.put_ms], each.doubt) for each in named.versions]
+            versions = [
+                ListedVersion(each.content, each.put_ms, times[each.put_ms], each.doubt, each.held) for each in named.versions
+            ]
             histories.append(HistoryRow(history.id, history.name, history.label, history.path, versions, summary))
     return replace(found, histories=histories)
 

@@ -100,6 +100,7 @@ class ListedVersion:
     put_ms: int
     time: str  # selects it with --at
     doubt: str  # why it is suspicious, until the owner accepts it
+    held: str  # why a later one is suspicious, if this one is kept for that
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,7 +116,7 @@ class HistoryRow:
 
     @property
     def is_suspicious(self) -> bool:
-        return any(each.doubt for each in self.versions)
+        return any(each.doubt or each.held for each in self.versions)
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common._read_prompt import read_prompt
-from dds.apps.cli.common.links import find_link
+from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
 from dds.apps.cli.common.links import split_content as split_content
 from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.content.names import default_name as default_name
@@ -67,6 +67,7 @@ def get(
         ),
     ] = None,
     path: Annotated[str, typer.Option("--path", metavar="SUB/FILE", help="Download only this file or subdirectory.")] = "",
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
     force: Annotated[
         bool,
         typer.Option("--force", "-f", help="Overwrite existing files of the same names. Other files are left alone."),
@@ -144,7 +145,7 @@ def get(
     """
     session = replace(session, quiet=quiet)
     if everything:
-        if any((out, byte_range, path, force, max_size, region, grant, no_quote, exclude)):
+        if any((out, byte_range, path, at, force, max_size, region, grant, no_quote, exclude)):
             raise InputError("--all takes a directory, and none of the options for one object", hint="dds get --all DIR")
         if passphrase_file is not None and backup is None:
             raise InputError("--passphrase-file needs --backup")
@@ -154,7 +155,7 @@ def get(
         return
     if backup or passphrase_file or store or key:
         raise InputError("--backup, --passphrase-file, --store and --key need --all", hint="dds get --all DIR")
-    link = find_link(session, content, path)
+    link = find_link(session, content, path, at=at)
     root, inner = link.cid, link.path
     window = parse_range(byte_range) if byte_range is not None else None
     size_max = session.size(max_size) if max_size is not None else None
@@ -202,7 +203,7 @@ def get(
 
     sponsor = read_grant(grant) if grant is not None else b""
     try:
-        with exits.resumable(target is not None):
+        with exits.resumable(target is not None), pointing_to_versions(session, content, path):
             result = with_client(session, work, region=region, grant=sponsor)
     except DDSError as error:
         if isinstance(error, StorageError) and exits.is_reader_gone(error.__cause__):

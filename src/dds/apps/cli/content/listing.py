@@ -169,10 +169,9 @@ def _point_to_versions(session: Session, found: HomeList, *, is_opened: bool) ->
 
     for history in found.histories:
         see = command_hint(f"versions {shlex.quote(history.label)}", session)
-        if doubted := next((each for each in history.versions if each.doubt), None):
-            session.say(
-                f"warning: the version of {history.label} from {doubted.time} is suspicious: {doubted.doubt}; see: {see}"
-            )
+        if history.is_suspicious:
+            why = next(each.doubt or each.held for each in history.versions if each.doubt or each.held)
+            session.say(f"warning: a version of {history.label} is suspicious: {why}; see: {see}")
         elif is_opened and len(found.histories) == 1:
             session.say(f"to see what each version changed, run: {see}")
 
@@ -314,6 +313,8 @@ class _Table:
                 labels[each.content, history.name] = history.label
             for content in {each.content for each in history.versions if each.doubt}:
                 self._marks[content] = self._marks.get(content, "") + f" ({SUSPICIOUS})"
+            for content in {each.content for each in history.versions if each.held}:
+                self._marks[content] = self._marks.get(content, "") + " (held)"
         return [
             replace(row, name=label, names=tuple(name for name in row.names if name != row.name))
             if (label := labels.get((row.content, row.name)))

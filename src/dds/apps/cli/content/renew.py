@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -107,7 +108,8 @@ def renew(
 
     result, dates = with_client(session, work)
     failed = [row for row in result.contents if row.problem is not None]
-    session.result(fields(result), "\n".join(result_line(row, until=dates.get(row.content, "")) for row in result.contents))
+    lines = Counter(result_line(row, until=dates.get(row.content, "")) for row in result.contents)  # versions look alike
+    session.result(fields(result), "\n".join(line + f" [{count:,} objects]" * (count > 1) for line, count in lines.items()))
     session.say(summary(result))
     if any(row.repeated for row in result.contents):
         session.say("The interrupted renewal completed and was paid once. Run the command again to extend the term further.")

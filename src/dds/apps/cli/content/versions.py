@@ -69,7 +69,8 @@ def versions(
     found = with_client(session, work)
     session.result(found, describe(found))
     for row in found.versions:
-        for text in filter(None, (row.doubt and f"suspicious: {row.doubt}", row.problem)):
+        held = row.held and f"held, because a later version is suspicious: {row.held}"
+        for text in filter(None, (row.doubt and f"suspicious: {row.doubt}", held, row.problem)):
             session.say(f"{row.time}: {text}")
     if found.restore is not None:
         what = "to bring it back" if found.versions[0].change == "removed" else "to get the version before"
@@ -121,4 +122,4 @@ def _changes_text(row: VersionRow) -> str:
     if (found := row.changes) is not None and row.change != "metadata":
         counts = {"added": found.added, "changed": found.changed, "removed": found.removed, "touched": found.metadata}
         text = "about " * (not found.is_exact) + ", ".join(f"{count:,} {word}" for word, count in counts.items() if count)
-    return text + " (SUSPICIOUS)" * bool(row.doubt)
+    return text + " (SUSPICIOUS)" * bool(row.doubt) + " (held)" * bool(row.held)
