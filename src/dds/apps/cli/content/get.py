@@ -67,7 +67,6 @@ def get(
         ),
     ] = None,
     path: Annotated[str, typer.Option("--path", metavar="SUB/FILE", help="Download only this file or subdirectory.")] = "",
-    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
     force: Annotated[
         bool,
         typer.Option("--force", "-f", help="Overwrite existing files of the same names. Other files are left alone."),
@@ -134,6 +133,7 @@ def get(
             "--exclude", metavar="PATTERN", help="Do not download entries that match, in the syntax of .gitignore. Repeatable."
         ),
     ] = None,
+    at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
     """Download content and verify every byte.
 

@@ -156,13 +156,13 @@ def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = N
     return list(found.values())
 
 
-def given_names(session: Session, given: Sequence[str]) -> dict[CID, set[str]]:
-    """Return the objects that `given` means only by name, with those names."""
+def given_names(session: Session, named: Sequence[str]) -> dict[CID, set[str]]:
+    """Return the objects that `named` means only by name, with those names."""
     from dds.protocol.histories import LABEL_MARK
 
     whole = set[CID]()
     texts = set[str]()
-    for text in map(valid_name, given):
+    for text in map(valid_name, named):
         try:
             whole.add(whole_content(text))
         except InputError:
@@ -171,9 +171,9 @@ def given_names(session: Session, given: Sequence[str]) -> dict[CID, set[str]]:
     for note in _notes(session, with_held=True, among=sorted(texts)):
         if note.name in texts and note.cid not in whole:
             found.setdefault(note.cid, set()).add(note.name)
-    for named in histories_among(session, [text for text in texts if LABEL_MARK in text]).values():
-        for content in set(named.contents) - whole:
-            found.setdefault(content, set()).add(named.name)
+    for history in histories_among(session, [text for text in texts if LABEL_MARK in text]).values():
+        for content in set(history.contents) - whole:
+            found.setdefault(content, set()).add(history.name)
     return found
 
 
