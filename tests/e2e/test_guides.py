@@ -56,6 +56,7 @@ def village(tmp_path: Path) -> Iterator[Village]:
 def test_every_command_of_the_guides_does_what_they_say(village: Village) -> None:
     founder, node, others = found_a_network(village)
     laptop = publish(village, founder)
+    back_up_a_folder(village, others[1])
     store_through_s3(village, others[0])
     run_a_node(village, node, laptop)
     troubleshoot(village, node, laptop)
@@ -127,6 +128,26 @@ def publish(village: Village, founder: Machine) -> Machine:
     assert laptop.variables["NEW"] in listed(laptop) and laptop.variables["ID"] not in listed(laptop)
     laptop.words["CONTENTID"] = laptop.variables["NEW"]
     return laptop
+
+
+def back_up_a_folder(village: Village, machine: Machine) -> None:
+    page, photos = village.pages["back-up-a-folder"], machine.directory / "photos"
+    assert "keeps 1 version (--keep-last 3 --keep-daily 14" in page.follow(machine, "Make the first backup")
+    good = written(photos)
+    assert len(page.follow(machine, "Run it every night").split()) == 1, "a good night prints only the ContentID"
+    if shutil.which("systemd-analyze"):
+        machine.type("systemd-analyze verify ~/.config/systemd/user/photos-backup.*")
+    assert "100 % of its files were rewritten" in page.follow(machine, "After a bad night")
+    assert written(photos) == good
+    shown = page.follow(machine, "Get a file back")
+    assert written(photos) == good and "warning" not in shown
+    (link,) = re.findall(r"\bbaf\w+#\w+", page.follow(machine, "Share one photo"))
+    assert machine.dds.text("get", link, "-o", "-") == "the city\n"
+    machine.dds.run("backup", photos, "--yes")
+    new = village.machine("photo-laptop")
+    hand_over("backup-keys.age", machine, new)
+    assert "continued the history of photos" in page.follow(new)
+    assert written(new.directory / "photos") == good
 
 
 def store_through_s3(village: Village, machine: Machine) -> None:

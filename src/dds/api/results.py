@@ -61,10 +61,11 @@ class Stored:
     unread_files: int = 0  # taken as unchanged since an earlier put; reread=True reads them
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
+    unreadable: list[str] = field(default_factory=list)  # entries that a backup has left out for their permissions
 
 
 class PartlyStoredError(SourceChangedError):
-    """A folder is stored, but the entries in `stored.changed` may be torn, and those in `stored.vanished` are left out."""
+    """A folder is stored, but the entries in `stored.changed` may be torn, and `vanished` and `unreadable` are left out."""
 
     def __init__(self, message: str, stored: Stored) -> None:
         super().__init__(message, hint="the rest is stored (see this error's `stored`); keep the source and put it again")
@@ -287,6 +288,7 @@ def stored_of(result: core.PutResult) -> Stored:
         unread_files=result.unread_files,
         changed=result.changed,
         vanished=result.vanished,
+        unreadable=result.unreadable,
     )
 
 

@@ -134,6 +134,7 @@ class PutResult:
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
     fatal_losses: list[str] | None = None  # of "subnet", "operator", "region": losing one can lose data. None: not known
     history: bytes = b""  # the id of the history that has this version; empty for a stream
+    unreadable: list[str] = field(default_factory=list)  # entries that a backup has left out for their permissions
 
     @property
     def warnings(self) -> list[str]:
@@ -141,6 +142,7 @@ class PutResult:
         return [
             *(f"{printable(path)} changed while it was read, so its stored copy may be inconsistent" for path in self.changed),
             *(f"{printable(path)} vanished before it was read, and is not stored" for path in self.vanished),
+            *(f"{printable(path)} is not stored: permission denied; allow it, or exclude it" for path in self.unreadable),
         ]
 
 

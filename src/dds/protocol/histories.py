@@ -69,6 +69,11 @@ class History:
         return next((each for each in self.versions if each.note.retention is not None), None)
 
     @property
+    def beats_ms(self) -> tuple[int, ...]:
+        """The times of its recent backups."""
+        return next((note.beats_ms for _, note in self.versions if note.findings is not None), ())
+
+    @property
     def retention(self) -> Retention | None:
         return None if self.last_backup is None else self.last_backup.note.retention
 
@@ -188,6 +193,5 @@ def unverified_note(said: VersionNote, put_ms_max: int) -> VersionNote:
         sample=said.sample,
         kept_salt=said.kept_salt,
         doubt=said.doubt,
-        findings=said.findings,
         hold=said.hold,
     )

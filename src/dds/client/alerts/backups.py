@@ -73,7 +73,7 @@ def _suspicious(history: History, note: VersionNote, hold: Hold, more: int = 0) 
 
 
 def _stopped(history: History, now_ms: int) -> list[Finding]:
-    if (last := history.last_backup) is None or not has_stopped(last.note.beats_ms, last.note.last_put_ms, now_ms):
+    if (last := history.last_backup) is None or not has_stopped(history.beats_ms, last.note.last_put_ms, now_ms):
         return []
     found = f"the regular backup of {history.label} has not run since {date_text(last.note.last_put_ms)}"
     todo = f"check its scheduler and its disk; if it has ended on purpose, run: dds backup {shlex.quote(history.label)} --ended"

@@ -102,7 +102,7 @@ async def back_up(
         before = await _history_for(client, request)
         options = _options(request, before)
         stored = await _store(client, request, options, before, progress, confirm)
-        history = await asyncio.to_thread(_judge, client.catalog, stored, request.source, options, before)
+        history = await asyncio.to_thread(_judge, client.catalog, stored, request.source, options)
         await asyncio.to_thread(note_success, client.home, history)
         client.batching.changed()
         removed, extended, cost, problems = list[Version](), 0, 0, list[str]()
@@ -263,7 +263,7 @@ async def _store(
         return await client.put(request.source, options, progress, confirm=confirm or accept)
 
 
-def _judge(catalog: Catalog, stored: PutResult, source: Path, options: PutOptions, before: History | None) -> History:
+def _judge(catalog: Catalog, stored: PutResult, source: Path, options: PutOptions) -> History:
     """The probe is taken after the put, so that a version is never better than its probe says."""
     history = catalog.histories.get(stored.history)
     if history is None or history.newest.content != stored.content:
@@ -271,10 +271,10 @@ def _judge(catalog: Catalog, stored: PutResult, source: Path, options: PutOption
     changed = [history.newest]
     if history.newest.note.findings is None:
         probe = take_probe(source, SourceOptions.of(options))
-        changed = judged(history, probe, [*stored.changed, *stored.vanished])
+        changed = judged(history, probe, [*stored.changed, *stored.vanished, *stored.unreadable])
     content, note = changed.pop()
-    beats_ms = next((each.beats_ms for _, each in history.versions if each.findings is not None), ())
-    _record(catalog, [*changed, Version(content, structs.replace(note, beats_ms=with_beat(beats_ms, note.last_run_ms)))])
+    note = structs.replace(note, beats_ms=with_beat(history.beats_ms, note.last_run_ms))
+    _record(catalog, [*changed, Version(content, note)])
     return catalog.histories.get(history.id) or history
 
 

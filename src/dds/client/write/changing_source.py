@@ -32,4 +32,5 @@ def with_changes(result: PutResult, tree: BuiltTree) -> PutResult:
     notes = list(result.notes)
     if caveats.outdated.count:
         notes.append(f"directories changed during the put ({caveats.outdated}); put it again to store their new entries")
-    return replace(result, changed=changed, vanished=vanished, notes=notes)
+    unreadable = [*result.unreadable, *map(name_text, caveats.unreadable)]
+    return replace(result, changed=changed, vanished=vanished, unreadable=unreadable, notes=notes)

@@ -15,6 +15,7 @@ from dds.content.chunking import FIXED
 from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import InputError
+from dds.primitives.text import counted
 from dds.storage.trees._pattern_check import IGNORE_NAME, PatternUse
 from dds.storage.trees.caveats import EXAMPLES_MAX
 from dds.storage.trees.named_path import is_stream
@@ -95,6 +96,8 @@ def notes_on(tree: BuiltTree) -> list[str]:
     if ignored:
         what = "1 entry was" if ignored == 1 else f"{ignored:,} entries were"
         lines.append(f"{what} left out by --exclude or {IGNORE_NAME}")
+    if special := caveats.special.count:
+        lines.append(f"{counted(special, 'special file')} (sockets, pipes, devices) cannot be stored: {caveats.special}")
     if executables:
         what = "1 file is" if executables == 1 else f"{executables:,} files are"
         lines.append(

@@ -26,6 +26,7 @@ class SourceOptions:
     may_change: bool = False  # changes inside a directory become caveats, which the caller must report
     file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
     well_known: bool = False  # the root's .well-known does not count as hidden
+    may_leave_out: bool = False  # unreadable entries, sockets, pipes and devices become caveats, which the caller must report
 
     @classmethod
     def of(cls, chosen: Chosen) -> SourceOptions:
@@ -37,6 +38,7 @@ class SourceOptions:
             chosen.preserve_mode,
             chosen.preserve_mtime,
             well_known=getattr(chosen, "well_known", False),  # only a publication has it
+            may_leave_out=getattr(chosen, "retention", None) is not None,  # one file must not stop a nightly backup
         )
 
     def metadata_of(self, status: os.stat_result) -> Metadata | None:

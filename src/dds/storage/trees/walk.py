@@ -49,12 +49,17 @@ FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to on
 _KEY_SUFFIX: Final = KEY_SUFFIX.encode()
 _ALL_MAY_READ: Final = stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
+_KINDS: Final = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 _OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
 _OPEN_DIRECTORY = _OPEN | platforms.O_DIRECTORY
 
 
 class _Gone(Exception):
     """A listed entry no longer exists, or is now of another kind."""
+
+
+class _Unreadable(_Gone):
+    """A listed entry is left out, because its permissions forbid reading it."""
 
 
 class _Frame:
@@ -165,10 +170,11 @@ class Walk:
         try:
             if (leaf := self._entry(self._cwd, name, frame.entries[name])) is not None:
                 self._add(frame, name, leaf)
-        except _Gone:
-            if not self._may_change:
+        except _Gone as why:
+            is_unreadable = isinstance(why, _Unreadable)
+            if not (is_unreadable or self._may_change):
                 raise self._changed(name) from None
-            self._caveats.vanished.append(self._inside(name))
+            (self._caveats.unreadable if is_unreadable else self._caveats.vanished).append(self._inside(name))
             if frame.builder is not None:
                 frame.builder.drop(name)
 
@@ -291,6 +297,8 @@ class Walk:
         fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
         try:
             before = os.fstat(fd)
+            if self._may_leave_out(directory_fd) and not platforms.access(name, os.X_OK, dir_fd=directory_fd):
+                raise _Unreadable  # its names can be listed, but nothing in it can be opened
             self._exists()
             entries = self._list(fd, name)
             return_fd = self._way_back(directory_fd, name, before)
@@ -331,8 +339,10 @@ class Walk:
                             self._caveats.hidden.add(self._inside(at))
                     elif is_ignored is not None and is_ignored(entry.name, _is_directory(entry, self._options.follow_symlinks)):
                         self._ignored += 1
+                    elif (mode := _mode_of(entry, self._options.follow_symlinks)) in _KINDS or not self._options.may_leave_out:
+                        entries[entry_name] = mode
                     else:
-                        entries[entry_name] = _mode_of(entry, self._options.follow_symlinks)
+                        self._caveats.special.add(self._inside(at) if self._frames else entry_name)
                     if self._use is not None:
                         self._use.see(
                             inside + entry_name, _is_directory(entry, self._options.follow_symlinks), entry_name in entries
@@ -423,7 +433,13 @@ class Walk:
         except OSError as error:
             if error.errno in (errno.ELOOP, errno.ENOENT, errno.ENOTDIR) and directory_fd is not None:
                 raise _Gone from error
+            if isinstance(error, PermissionError) and self._may_leave_out(directory_fd):
+                raise _Unreadable from error
             raise self._refused(name, error) from error
+
+    def _may_leave_out(self, directory_fd: int | None) -> bool:
+        """Never the root."""
+        return self._options.may_leave_out and directory_fd is not None
 
     def _inside(self, name: bytes) -> bytes:
         """The path from the root to `name` in the innermost directory. Before the root is entered, `name` starts with it."""

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
+from contextlib import contextmanager, nullcontext
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
@@ -28,7 +28,7 @@ from dds.primitives.money import parse_tokens, short_tokens
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from dds.client.histories.backing_up import Backup, Request
     from dds.client.session import ClientSession
@@ -145,10 +145,28 @@ def backup(
     if dry_run:
         _preview(session, requests)
         return
-    with exits.resumable(True):
+    with exits.resumable(True), _without_routine_notes() if quiet else nullcontext():
         status = _run(session, requests, parse_tokens(max_cost) if "max_cost" in session.given else None, yes=yes)
     if status:
         raise typer.Exit(status)
+
+
+@contextmanager
+def _without_routine_notes() -> Iterator[None]:
+    """Cron mails whatever is printed, so a good night must print nothing."""
+    import logging
+
+    from dds.client.stores.catalog.sync import COST_NOTE
+    from dds.runtime.logs import TOLD
+
+    def is_news(record: logging.LogRecord) -> bool:
+        return record.msg != COST_NOTE
+
+    logging.getLogger(TOLD).addFilter(is_news)
+    try:
+        yield
+    finally:
+        logging.getLogger(TOLD).removeFilter(is_news)
 
 
 def _run(session: Session, requests: Sequence[Request], cost_max: int | None, *, yes: bool) -> int:

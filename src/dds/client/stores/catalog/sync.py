@@ -70,6 +70,7 @@ LOCK_WAIT_S: Final = 60.0
 READ_LOCK_WAIT_S: Final = 5.0  # for commands that only read
 UNATTENDED_S_MAX: Final = 120.0  # how long a command waits for an automatic synchronization
 SYNC_HINT: Final = "run 'dds catalog sync'"
+COST_NOTE: Final = "keeping the catalog on the network cost %s"
 REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
 
 log = logging.getLogger(__name__)
@@ -397,6 +398,6 @@ def _with_remedy(error: DDSError) -> str:
 
 def report(result: SyncResult) -> None:
     if result.spent:
-        told.warning("keeping the catalog on the network cost %s", format_tokens(result.spent))
+        told.warning(COST_NOTE, format_tokens(result.spent))
     for note in result.notes:
         told.warning("%s", note)

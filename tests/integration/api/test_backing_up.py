@@ -1,0 +1,69 @@
+"""Backups from Python and the command line, on real nodes without a ledger."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from dds.apps.cli.main import run
+
+SMALL = "--class", "custom", "-k", "1", "-m", "2"
+WITHOUT_ROOTS_POWER = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
+
+
+@pytest.fixture
+def home(world):
+    return str(world.reader.parent / "owner")
+
+
+def folder(path):
+    (path / "sub").mkdir(parents=True)
+    for name in ("a", "b", "sub/c"):
+        (path / name).write_text(f"{path.name} {name}")
+    return path
+
+
+def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world, home, tmp_path):
+    source = folder(tmp_path / "guarded")
+
+    def backup(*words):
+        command = [
+            *WITHOUT_ROOTS_POWER,
+            Path(sys.executable).with_name("dds"),
+            "backup",
+            source,
+            "--home",
+            home,
+            "--json",
+            *words,
+        ]
+        done = subprocess.run(command, capture_output=True, check=False)
+        assert done.stdout, done.stderr
+        return done.returncode, json.loads(done.stdout)
+
+    os.mkfifo(source / "pipe")
+    status, complete = backup("--keep-last", "1", *SMALL)
+    assert status == 0 and "1 special file" in str(complete["notes"]) and complete["files"] == 3
+    (source / "closed").mkdir(mode=0)
+    (source / "b").chmod(0)
+    (source / "sub").chmod(0o400)
+    status, partial = backup()
+    assert status == 1 and sorted(partial["unreadable"]) == ["b", "closed", "sub"]
+    assert partial["versions"] == 2 and [each["code"] for each in partial["alerts"]] == ["backup-suspicious"]
+    assert world.owner.read(f"{partial['link']}/a") == b"guarded a"
+    assert run(["backup", str(source), "--accept", "--home", home]) == 0
+
+
+def test_a_folder_that_fails_does_not_stop_the_others(home, tmp_path, capsys):
+    words = [str(tmp_path / "missing"), str(folder(tmp_path / "present")), *SMALL, "--home", home]
+    assert run(["backup", *words]) == 2
+    stored, said = capsys.readouterr()
+    assert stored.startswith("baf") and "#" not in stored + said
+    assert "missing was not backed up" in said and "dds key backup" in said
+    for wrong in (("--keep-last", "0"), ("--keep-within", "2w"), ("--name", "both"), ("--accept", "--dry-run")):
+        assert run(["backup", *words, *wrong]) == 2
+        assert not capsys.readouterr().out
+    assert run(["backup", "unknown", "--ended", "--home", home]) == 3
