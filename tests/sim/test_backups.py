@@ -10,6 +10,7 @@ from dds.client.alerts import channels
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.primitives.cid import cid_text
+from dds.primitives.money import format_tokens
 from dds.storage.client_state.catalog import Catalog
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -138,6 +139,37 @@ async def kept_versions_stay_paid_for_a_year_after_the_last_backup(world):
     assert await it.read(first["link"]) == photos
 
 
+async def a_night_is_quoted_for_its_change_and_expired_versions_are_revived(world):
+    it = await Owner().begin(world)
+    (it.folder / "film").write_bytes(it.random.randbytes(6_000_000))
+    first = await it.backup("--term", "30d")
+    await world.leap(DAY_S)
+    (it.folder / "0.jpg").write_text("edited")
+    limit = format_tokens(first["payment"]["rent"] // 2).split()[0]
+    await it.dds(it.home, "backup", it.folder, "--max-cost", limit)
+    last = await it.night(days=40)
+    assert last["extended"] == 2 and not last["problems"]
+    assert {row["term"] for row in (await it.dds(it.home, "list"))["contents"]} == {"paid"}
+
+
+async def content_that_returns_stays_until_its_last_version_goes(world):
+    it = await Owner().begin(world)
+
+    async def night(text, *words):
+        await world.leap(DAY_S)
+        (it.folder / "0.jpg").write_text(text)
+        return await it.backup(*words)
+
+    a = await night("a", "--keep-last", 2, "--no-preserve-mtime")
+    b = await night("b")
+    assert [each["content"] for each in (await night("a"))["removed"]] == [a["content"]]
+    assert it.kept() == [b["content"], a["content"]] and (await it.read(a["link"]))["0.jpg"] == b"a"
+    c = await night("c", "--new-key")
+    d = await night("d")
+    assert a["link"].partition("#")[2] != c["link"].partition("#")[2] == d["link"].partition("#")[2] and not d["alerts"]
+    assert {row["content"] for row in (await it.dds(it.home, "list"))["contents"]} == {c["content"], d["content"]}
+
+
 async def another_homes_daemon_tells_that_the_backup_has_stopped(world):
     it = await Owner().begin(world)
     for _ in range(3):
@@ -177,6 +209,8 @@ async def neither_a_wrong_clock_nor_a_new_policy_does_harm(world):
         options_are_repeated_in_any_home_and_only_the_backups_own_versions_go,
         a_bad_night_removes_nothing_and_is_told_without_a_daemon,
         kept_versions_stay_paid_for_a_year_after_the_last_backup,
+        a_night_is_quoted_for_its_change_and_expired_versions_are_revived,
+        content_that_returns_stays_until_its_last_version_goes,
         another_homes_daemon_tells_that_the_backup_has_stopped,
         neither_a_wrong_clock_nor_a_new_policy_does_harm,
     ],

@@ -43,6 +43,7 @@ class BackupOptions(TypedDict, total=False):
     chunker: str | None
     sealed: bool | None
     reread: bool | None
+    new_key: bool | None
     allow_empty: bool | None
 
 
@@ -71,10 +72,10 @@ def request_of(source: Path, name: str, options: BackupOptions) -> Request:
         raise InputError(f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(known))
     given: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
     rules = {key.removeprefix("keep_"): given.pop(key) for key in list(given) if key.startswith("keep_")}
-    allow_empty, reread = bool(given.pop("allow_empty", False)), bool(given.pop("reread", False))
+    for_once = {key: bool(given.pop(key, False)) for key in ("allow_empty", "reread", "new_key")}
     checked = put_options(cast("Options", given))
     settings = {key: getattr(checked, key) for key in (*given, *(("k", "m") if "class_name" in given else ()))}
-    return Request(source, name, parse_policy(rules) if rules else None, settings, allow_empty, reread)
+    return Request(source, name, parse_policy(rules) if rules else None, settings, **for_once)
 
 
 def backed_up_of(done: Backup) -> BackedUp:

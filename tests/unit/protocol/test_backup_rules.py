@@ -1,5 +1,6 @@
 """Retention, holds and the rhythm of a backup, over many nights of a folder in memory."""
 
+import itertools
 from random import Random
 
 import pytest
@@ -22,7 +23,7 @@ class Folder:
 
     def __init__(self, files=100, seed=1, **policy):
         self.random, self.policy = Random(seed), Retention(**policy or {"last": 1})
-        self.files, self.versions, self.day, self._names = {}, {}, 0, 0
+        self.files, self.versions, self.day, self._numbers = {}, {}, 0, itertools.count(1)
         self.add(files)
 
     @property
@@ -34,8 +35,7 @@ class Folder:
         return sorted(put_ms // DAY_MS for put_ms in self.versions)
 
     def add(self, count=1):
-        for self._names in range(self._names + 1, self._names + 1 + count):
-            self.files[b"IMG_%d.jpg" % self._names] = self.random.randbytes(8)
+        self.files |= {b"IMG_%d.jpg" % number: self.random.randbytes(8) for number in itertools.islice(self._numbers, count)}
 
     def pick(self, count):
         return self.random.sample([each for each in self.files if each.endswith(b".jpg")], count)

@@ -25,6 +25,7 @@ from dds.client.reader import silent
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.undo.watch import Watch
+from dds.client.write.job_keys import KEPT_NOTE
 from dds.ledger_client.spending import Priced
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
@@ -61,6 +62,7 @@ class Request:
     settings: Mapping[str, Any] = field(default_factory=dict)  # by the names of the fields of `Settings`
     allow_empty: bool = False
     reread: bool = False
+    new_key: bool = False  # for this version and the later ones
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,6 +124,7 @@ async def back_up(
         alerts = await asyncio.to_thread(backup_findings, client.catalog, client.network.now_ms())
     notes = [NO_KEY_BACKUP] * (not client.home.is_backed_up()) + [NO_CATALOG] * (not catalog_mode(client.home).is_on)
     is_new = before is None or before.newest.content != stored.content
+    stored = replace(stored, notes=[each for each in stored.notes if each != KEPT_NOTE])  # it is what a backup is
     return Backup(stored, history, is_new, removed, extended, cost, problems, alerts, notes)
 
 
@@ -235,7 +238,7 @@ def _options(request: Request, history: History | None) -> PutOptions:
     return PutOptions(
         **structs.asdict(settings) | {"term": settings.term or TERM},
         private=True,
-        keep_key=True,
+        keep_key=not request.new_key,
         reread=request.reread,
         name=request.name,
         allow_empty=request.allow_empty,

@@ -95,6 +95,9 @@ def backup(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quotes without asking.")] = False,
     allow_empty: Annotated[bool, typer.Option("--allow-empty", help="Store PATH even if it has become empty.")] = False,
     reread: RereadOption = False,
+    new_key: Annotated[
+        bool, typer.Option("--new-key", help="Change the key, so that earlier links open no later version. Sends all again.")
+    ] = False,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Show the options, the cost and what retention would remove. Changes nothing.")
     ] = False,
@@ -141,7 +144,7 @@ def backup(
         chosen = put_options(class_name or "auto", k, m, "fixed", "all", hidden=True, dedup="network")
         settings |= {"class_name": chosen.class_name, "k": k, "m": m}
     retention = parse_policy(rules) if rules else None
-    requests = [Request(Path(as_stored(path)), name, retention, settings, allow_empty, reread) for path in paths]
+    requests = [Request(Path(as_stored(path)), name, retention, settings, allow_empty, reread, new_key) for path in paths]
     if dry_run:
         _preview(session, requests)
         return
