@@ -17,6 +17,7 @@ import logging
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
+from dataclasses import replace
 from datetime import datetime
 from os import PathLike
 from pathlib import Path
@@ -27,7 +28,7 @@ from dds.api.arguments import Options as Options
 from dds.api.arguments import checked_term, content_id, put_options
 from dds.api.costs import accepting, read_consent
 from dds.api.file import File
-from dds.api.incoming import Source, as_path, file_name, local_path
+from dds.api.incoming import Source, as_path, file_name, history_name, local_path
 from dds.api.names import Version
 from dds.api.results import (
     Audited,
@@ -148,12 +149,14 @@ class Client:
         name: str = "",
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
+        allow_empty: bool = False,
         **options: Unpack[Options],
     ) -> Stored:
         """Store a path, bytes, a binary file, an iterator or an asynchronous stream. Returns once the network has it.
 
         Args:
-            name: what `list` calls bytes or a stream.
+            name: what `list` calls bytes or a stream; for a path, the history to continue or start.
+            allow_empty: store a path without data even if its last version had some.
             max_cost: the most to pay, as a string in tokens ("0.5") or an integer in base units (`Quote.cost`). Without it,
                 a paid put needs accept_quotes in config.toml.
 
@@ -169,7 +172,7 @@ class Client:
             options["preserve_mode"] = options["preserve_mtime"] = False  # they would be those of a temporary file
             if not name:  # unnamed data cannot be a new version of private content
                 options.setdefault("private", False)
-        chosen = put_options(options)
+        chosen = replace(put_options(options), name=history_name(source, name), allow_empty=allow_empty)
         async with self._paying(max_cost, "storing") as confirm:
             if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
                 return stored_of(posted)
@@ -260,7 +263,7 @@ class Client:
         if isinstance(source, str | PathLike):  # as in `put`: the daemon's puts are quoted in full
             options.setdefault("ack", home.client_config().ack)
         async with as_path(source, home.spool_dir, name, consume=False) as path:
-            found = await client.explain(path, put_options(options))
+            found = await client.explain(path, replace(put_options(options), name=history_name(source, name)))
         if found.no_offer:
             error = InputError(found.no_offer)
             await self._opened()[0].explain_empty_account(error)

@@ -53,6 +53,11 @@ def file_name(name: str) -> str:
     return name or NAME
 
 
+def history_name(source: Source, name: str) -> str:
+    """For a path, `name` is that of a history. Other sources have none."""
+    return name if isinstance(source, str | os.PathLike) else ""
+
+
 @asynccontextmanager
 async def as_path(source: Source, directory: Path, name: str, *, consume: bool = True) -> AsyncIterator[Path]:
     """`source` as a path. A temporary file is called `name` and is created under `directory`. A stream is used up only with
@@ -63,8 +68,6 @@ async def as_path(source: Source, directory: Path, name: str, *, consume: bool =
         StorageError: the temporary file cannot be written.
     """
     if isinstance(source, str | os.PathLike):
-        if name:
-            raise InputError("name= cannot be used with a path", hint="it is only for bytes and streams")
         if source == "":
             raise InputError("the path is empty", hint='use "." for the current directory')
         try:

@@ -222,10 +222,13 @@ class SyncClient:
         name: str = "",
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda progress: None,
+        allow_empty: bool = False,
         **options: Unpack[Options],
     ) -> Stored:
         """As `Client.put`; `progress` is called in another thread."""
-        return self._run(self._client.put(source, name=name, max_cost=max_cost, progress=progress, **options))
+        return self._run(
+            self._client.put(source, name=name, max_cost=max_cost, progress=progress, allow_empty=allow_empty, **options)
+        )
 
     def publish(
         self,

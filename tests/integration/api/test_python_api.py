@@ -111,7 +111,6 @@ async def test_what_is_given_to_be_stored_becomes_a_path(tmp_path: Path) -> None
         (io.StringIO("text"), "", "text, not bytes"),
         (17, "", "int cannot be stored"),
         (b"", "../up", "invalid file name"),
-        ("site", "other", "cannot be used with a path"),
     ):
         with pytest.raises(InputError, match=what):
             async with as_path(cast("Any", wrong), tmp_path / "spool", name):
