@@ -4,10 +4,12 @@ import asyncio
 import json
 import os
 import shutil
+from dataclasses import replace
 
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester.world import DAY_S
 from dds.runtime.dates import iso_text
+from dds.storage.homes.home import write_client_config
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_read_quotes import FILM
 from tests.sim.test_read_quotes import archive as small_allowances
@@ -100,8 +102,11 @@ def test_a_share_opens_only_its_part_and_is_erased_by_itself(tmp_path):
 async def public_content_is_shared(world):
     it, me = await begin(world)
     site = await it.dds(it.home, "put", folder := it.users.write(FILES, "site"), "--yes")
-    made = await it.dds(it.home, "share", f"{folder.name}/trip/a.jpg")
-    assert (made["link"], made["private"], made["erase"]) == (f"{site['content']}/trip/a.jpg", False, None)
+    home = it.home.home
+    write_client_config(home.config_file, replace(home.client_config(), public_gateways=("https://gateway.example",)))
+    made = await it.dds(it.home, "share", f"{folder.name}/trip/notes/day 1.txt")
+    assert (made["link"], made["private"], made["erase"]) == (f"{site['content']}/trip/notes/day 1.txt", False, None)
+    assert made["url"] == f"https://gateway.example/ipfs/{site['content']}/trip/notes/day%201.txt"
     assert not (await world.dds(it.home, "share", f"{folder.name}/no")).ok
     assert await me.names() == [folder.name]
 
