@@ -140,7 +140,7 @@ async def the_home_is_lost_and_its_key_revoked(world):
 
     await it.dds(it.home, "get --all", everything := it.users.write({}, "all"))
     paths = {each["name"]: each["path"] for each in json.loads((everything / "index.json").read_text())["files"]}
-    assert (everything / paths["share/photos/trip/a.jpg"]).read_bytes() == data(1)
+    assert paths["share/photos/trip/a.jpg"] == "shares/a.jpg" and (everything / "shares" / "a.jpg").read_bytes() == data(1)
     await me.rm("--erase", first["link"])
     assert not (await world.dds(stranger(world, "late"), "ls", first["link"])).ok
     assert await me.get("photos/trip/a.jpg") == data(1)
@@ -162,3 +162,21 @@ async def the_free_allowance_is_too_small(world):
 
 def test_reading_for_a_share_has_its_own_quote(tmp_path):
     play(the_free_allowance_is_too_small, tmp_path)
+
+
+async def retention_removes_the_original(world):
+    it, me = await begin(world)
+    folder = it.users.write({f"{number}.txt": data(number, 900) for number in range(20)}, "diary")
+    await it.dds(it.home, "backup --keep-last 1 --yes", folder)
+    whole = await it.dds(it.home, "share --yes", folder.name)
+    for night in (1, 2):
+        await world.leap(DAY_S)
+        (folder / "0.txt").write_text(f"night {night}")
+        await it.dds(it.home, "backup --yes", folder)
+    assert await me.names() == [folder.name, f"share/{folder.name}"]
+    assert key_of(await it.dds(it.home, "key link", folder.name)) != key_of(whole)
+    assert await me.get(f"{whole['link']}/0.txt", stranger(world)) == data(0, 900)
+
+
+def test_a_share_is_no_version_and_retention_leaves_it(tmp_path):
+    play(retention_removes_the_original, tmp_path)

@@ -18,6 +18,7 @@ from typing import Final, TypeVar
 
 from dds.client.buckets.reader import DEFAULT_STORE, ROOM_BYTES, Index, read_store
 from dds.client.links import link_text
+from dds.client.objects.shares import origin_of
 from dds.client.replicated.heads.holders import Poll
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import LeftOut, Progress
@@ -253,7 +254,9 @@ class Holdings:
             record: dict[str, object] = {"kind": kind, "name": reference.name, "date": iso_text(put_ms)}
             if notes := [each for each in stored.versions if each.name == reference.name]:
                 record["versions"] = [*map(_version_record, notes)]
-            yield self._object(("objects", reference.name or cid_text(content)), record, content, 0, reference.until_ms)
+            origin = origin_of(reference.name)
+            place = ("shares", origin.rpartition("/")[2]) if origin else ("objects", reference.name or cid_text(content))
+            yield self._object(place, record, content, 0, reference.until_ms)
         yield from self._versions()
         for name, store in self.stores.items():
             folder = ("buckets",) if name == DEFAULT_STORE else ("stores", name)

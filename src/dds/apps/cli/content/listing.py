@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import objects_named
 from dds.apps.cli.common.session import Session, command, command_hint, fields, plain, printable, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
@@ -147,6 +148,8 @@ def list_contents(
     _explain_sharing(session, found, is_opened=is_opened)
     _point_to_versions(session, found, is_opened=is_opened)
     _advise(session, found, damaged)
+    if any(row.private and row.kind == "directory" for row in found.contents):
+        tell_scope(session)
 
 
 def _unfinished(session: Session, selection: Selection) -> list[UnfinishedPut]:
