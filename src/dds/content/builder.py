@@ -266,6 +266,18 @@ class DirectoryBuilder:
         self._links += links
         self._below_bytes += sum(leaves.sizes)
 
+    def is_bucket(self, count: int) -> bool:
+        """Whether the next `count` entries have a shard to themselves, directly below the root."""
+        return self._shards is not None and self._shards.is_bucket(count)
+
+    def add_bucket(self, names: list[bytes], tsizes: Sequence[int], shard: Built) -> None:
+        """Like `add` for such entries, whose shard has just been emitted."""
+        assert self._shards is not None and names == self.order[self._next : self._next + len(names)]
+        self._next += len(names)
+        if self._basic_bytes <= BASIC_DIRECTORY_BYTES_MAX:  # beyond that, the amount decides nothing
+            self._basic_bytes += sum(map(link_bytes, map(len, names), tsizes))
+        self._shards.add_bucket(len(names), shard)
+
     def drop(self, name: bytes) -> None:
         """Leave out an entry. Call it before adding the preceding one, whose shard depends on its successor."""
         at = self.order.index(name, self._next)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 import mmh3
 
 from dds.content.block import Built
-from dds.content.dagpb import PBLink, PBNode, encode_node
+from dds.content.dagpb import PBNode, encode_entry, encode_node
 from dds.content.unixfs import MURMUR3_X64_64, NO_METADATA, DataType, Metadata, UnixFSData, encode_unixfs
 from dds.primitives.cid import DAG_PB
 from dds.primitives.errors import LimitError
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 FANOUT: Final = 256
 HASH_BITS: Final = 64
-_LEVELS = HASH_BITS // 8
+_Link = tuple[int, bytes, int]  # the bucket, the encoded link, and its Tsize
 
 
 def name_hash(name: bytes) -> bytes:
@@ -47,10 +47,10 @@ class ShardBuilder:
     def __init__(self, out: Output, names: list[bytes]) -> None:
         self._out = out
         self._names = list(names)
-        self._keys = [name_hash(name) for name in names]
+        self._keys = list(map(name_hash, names))
         self._next = 0
         self._path = b""  # buckets from the root to the innermost open shard
-        self._open: list[list[tuple[int, PBLink]]] = [[]]  # links of the open shards, root first
+        self._open: list[list[_Link]] = [[]]  # links of the open shards, root first
         for at in range(1, len(names)):
             if self._keys[at] == self._keys[at - 1]:
                 raise LimitError(
@@ -65,10 +65,21 @@ class ShardBuilder:
         while len(self._path) < max(before, behind):  # descend until the entry is alone in its bucket
             self._path += key[len(self._path) : len(self._path) + 1]
             self._open.append([])
-        bucket = key[len(self._path)]
-        self._open[-1].append((bucket, PBLink(child.cid, b"%02X%s" % (bucket, name), child.tsize)))
+        self._link(key[len(self._path)], name, child)
         while len(self._path) > behind:  # close now: the next entry's blocks must come after the shards that end here
             self._close()
+
+    def is_bucket(self, count: int) -> bool:
+        """Whether the next `count` entries, at least two, are all that one link of the root leads to."""
+        first, last = self._next, self._next + count - 1
+        bucket = self._keys[first][0]
+        is_last = last + 1 == len(self._keys) or self._keys[last + 1][0] != bucket
+        return count > 1 and not self._path and self._keys[last][0] == bucket and is_last
+
+    def add_bucket(self, count: int, shard: Built) -> None:
+        """Add such entries by their finished shard."""
+        self._link(self._keys[self._next][0], b"", shard)
+        self._next += count
 
     def drop(self, at: int) -> None:
         """See `DirectoryBuilder.drop`."""
@@ -80,10 +91,13 @@ class ShardBuilder:
     def _close(self) -> None:
         built = self._emit(self._open.pop())
         bucket, self._path = self._path[-1], self._path[:-1]
-        self._open[-1].append((bucket, PBLink(built.cid, b"%02X" % bucket, built.tsize)))
+        self._link(bucket, b"", built)
 
-    def _emit(self, links: list[tuple[int, PBLink]], metadata: Metadata = NO_METADATA) -> Built:
-        bits = sum(1 << bucket for bucket, _ in links)
+    def _link(self, bucket: int, name: bytes, child: Built) -> None:
+        self._open[-1].append((bucket, encode_entry(child.cid, b"%02X%s" % (bucket, name), child.tsize), child.tsize))
+
+    def _emit(self, links: list[_Link], metadata: Metadata = NO_METADATA) -> Built:
+        bits = sum(1 << bucket for bucket, _, _ in links)
         data = UnixFSData(
             DataType.HAMT_SHARD,
             data=bits.to_bytes((bits.bit_length() + 7) // 8, "big"),
@@ -91,10 +105,10 @@ class ShardBuilder:
             fanout=FANOUT,
             metadata=metadata,
         )
-        block = encode_node(PBNode(tuple(link for _, link in links), encode_unixfs(data)))
-        return Built(self._out.emit(block, DAG_PB), len(block) + sum(link.tsize or 0 for _, link in links), 0)
+        block = b"".join([link for _, link, _ in links]) + encode_node(PBNode((), encode_unixfs(data)))
+        return Built(self._out.emit(block, DAG_PB), len(block) + sum([tsize for _, _, tsize in links]), 0)
 
 
 def _shared(one: bytes, other: bytes) -> int:
     """How many leading bytes two hashes share."""
-    return next((at for at in range(_LEVELS) if one[at] != other[at]), _LEVELS)
+    return (HASH_BITS - (int.from_bytes(one) ^ int.from_bytes(other)).bit_length()) // 8

@@ -10,6 +10,7 @@ from dds import platforms
 from dds.client.write.private import PrivateSource
 from dds.content import builder
 from dds.content.block import UnreadBlock
+from dds.content.hamt import name_hash
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
 from dds.storage.trees import _file_cache, walk
@@ -76,10 +77,7 @@ def read_files(blocks):
 
 
 @pytest.mark.parametrize("options", [PLAIN, KEEPING, SourceOptions("fastcdc", preserve_mode=True)])
-@pytest.mark.parametrize("is_sharded", [False, True])
-def test_runs_give_the_same_tree_blocks_and_sizes(mixed, monkeypatch, looked_up, options, is_sharded):
-    if is_sharded:
-        monkeypatch.setattr(builder, "BASIC_DIRECTORY_BYTES_MAX", 500)
+def test_runs_give_the_same_tree_blocks_and_sizes(mixed, monkeypatch, looked_up, options):
     learn(mixed, options)
     looked_up.clear()
     tree, blocks = build(mixed, options)
@@ -89,6 +87,25 @@ def test_runs_give_the_same_tree_blocks_and_sizes(mixed, monkeypatch, looked_up,
     expected, expected_blocks = build(mixed, options, reread=True)
     assert tree == expected and measured == measure_dag(mixed, options)
     assert [(at, each.cid, each.data) for at, each in blocks] == [(at, each.cid, each.data) for at, each in expected_blocks]
+
+
+@pytest.mark.parametrize("options", [PLAIN, KEEPING])
+def test_buckets_of_a_sharded_directory_give_the_same_blocks_after_changes(mixed, monkeypatch, options):
+    monkeypatch.setattr(builder, "BASIC_DIRECTORY_BYTES_MAX", 500)
+    crowded = [name for number in range(9000) if name_hash((name := f"f{number}").encode())[0] in (0, 1, 255)]
+    for name in crowded[1:]:
+        (mixed / name).write_text(name)
+    for change in (lambda: overwrite(mixed / crowded[1]), (mixed / crowded[0]).touch, (mixed / crowded[2]).unlink):
+        learn(mixed, options)
+        change()
+        expected = []
+        tree = build_dag(mixed, options, lambda block, position, into=expected: into.append((position, block.cid, block.data)))
+        for _ in range(2):
+            found, blocks = build(mixed, options)
+            assert found == tree and [(at, each.cid, each.data) for at, each in blocks] == expected
+        unread = sum(isinstance(each, UnreadBlock) for _, each in blocks)
+        assert unread > tree.files, "shards come from the cache too"
+        assert measure_dag(mixed, options).root.tsize == tree.root.tsize
 
 
 def swap(path):
@@ -146,7 +163,7 @@ def test_the_rows_of_files_stay_while_only_their_run_is_used(folder, clock):
     learn(folder)
     for _ in range(3):
         clock.now_ns += (UNUSED_DAYS_MAX - 1) * DAY_NS
-        build(folder)
+        assert not read_files(build(folder)[1])
     overwrite(folder / "07")
     assert read_files(build(folder)[1]) == 1
 

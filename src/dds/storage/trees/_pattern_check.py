@@ -105,6 +105,8 @@ class PatternUse:
         name = entry.rpartition(b"/")[2]
         if name != IGNORE_FILE and _MISNAMED.fullmatch(name) and entry.rpartition(b"/")[0] not in self._files:
             self._misnamed.add(entry)
+        if not (self._typed.uses or self._files or self._above):
+            return
         may_be_missed = is_stored  # until a pattern includes it on purpose, which overrides all later ones here
         for source, path in self._in_force(entry):
             for use in source.concerned(path):

@@ -9,12 +9,15 @@ from __future__ import annotations
 import marshal
 import os
 import zlib
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
+from functools import cache as remembered
 from typing import Final, NamedTuple
 
 from dds import platforms
-from dds.content.block import Leaves
+from dds.content.block import Block, Built, Leaves
+from dds.content.builder import PostOrder
 from dds.content.chunking import FASTCDC_BYTES_MIN, FIXED
+from dds.content.hamt import ShardBuilder, name_hash
 from dds.content.leaves import leaf_bytes
 from dds.primitives.units import CHUNK_BYTES
 from dds.storage.trees._file_cache import CHUNK, FileCache
@@ -35,10 +38,19 @@ class Run(NamedTuple):
 
 
 def singles(
-    names: Iterable[bytes], chunker: str, status_of: Callable[[bytes], os.stat_result | None], take: Callable[[Run], bool]
+    names: list[bytes],
+    chunker: str,
+    status_of: Callable[[bytes], os.stat_result | None],
+    take: Callable[[Run], bool],
+    *,
+    is_sharded: bool,
 ) -> Iterator[bytes]:
     """Offer the runs among `names` to `take`, and yield all other names, in order. `status_of` is None except for a file."""
     bytes_max = CHUNK_BYTES if chunker == FIXED else FASTCDC_BYTES_MIN
+    if is_sharded:
+        ends = set({name_hash(name)[0]: name for name in names}.values())
+    else:
+        ends = {name for name in names if not zlib.crc32(name) % RUN_FILES_USUAL}
     run = Run([], [])
 
     def refused() -> list[bytes]:
@@ -49,7 +61,7 @@ def singles(
         if status is not None and 0 < status.st_size <= bytes_max:
             run.names.append(name)
             run.statuses.append(status)
-            if zlib.crc32(name) % RUN_FILES_USUAL and len(run.names) < RUN_FILES_MAX:
+            if name not in ends and len(run.names) < RUN_FILES_MAX:
                 continue
             yield from refused()
         else:
@@ -66,7 +78,7 @@ def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: Sour
     on_devices = dict(zip([each.st_dev for each in statuses], names, strict=True))
     if not all(cache.applies(directory + name, device) for device, name in on_devices.items()):
         return None
-    label = b"%s %d %d %s" % (chunker.encode(), options.preserve_mode, options.preserve_mtime, directory + names[0])
+    label = _label(directory, names, options)
     changed_ns = platforms.changed_ns
     states = [(each.st_size, each.st_ino, each.st_mtime_ns, changed_ns(NOT_OPEN, each), each.st_mode) for each in statuses]
     state = marshal.dumps((names, states), _MARSHAL_VERSION)
@@ -82,6 +94,31 @@ def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: Sour
         return cache.load(directory + names[at], chunker, size_bytes, 0, size_bytes, cids[at], metadata_of(statuses[at]))
 
     return Leaves(cids, sizes, load)
+
+
+def with_shards(cache: FileCache, directory: bytes, names: list[bytes], files: Leaves, options: SourceOptions) -> Leaves:
+    """All blocks of a sharded directory's bucket that has just these files. The last is the bucket's shard."""
+
+    @remembered
+    def blocks() -> list[Block]:
+        found = list[Block]()
+        out = PostOrder(lambda block, position: found.append(block))
+        shards = ShardBuilder(out, names)
+        for at, size_bytes in enumerate(files.sizes):
+            shards.add(Built(out.take(files.block(at)), size_bytes, 0))
+        return found
+
+    label = b"shards " + _label(directory, names, options)
+    state = marshal.dumps((names, b"".join(files.cids)), _MARSHAL_VERSION)
+    if not (row := cache.find_run(label, state)):
+        row = b"".join(CHUNK.pack(block.cid, block.size_bytes) for block in blocks())
+        cache.note_run(label, state, row)
+    cids, sizes = zip(*CHUNK.iter_unpack(row), strict=True)
+    return Leaves(cids, sizes, lambda at: blocks()[at].data)
+
+
+def _label(directory: bytes, names: list[bytes], options: SourceOptions) -> bytes:
+    return b"%s %d %d %s" % (options.chunker.encode(), options.preserve_mode, options.preserve_mtime, directory + names[0])
 
 
 def _joined_rows(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> bytes:

@@ -9,13 +9,13 @@ from __future__ import annotations
 import errno
 import os
 import stat
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds import platforms
-from dds.content.block import Built, Leaves, Output
+from dds.content.block import Built, Output
 from dds.content.builder import (
     DirectoryBuilder,
     PostOrder,
@@ -36,11 +36,12 @@ from dds.storage.trees._file_cache import PATH_BYTES_MAX, FileCache
 from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
 from dds.storage.trees.file_reader import FileReader
-from dds.storage.trees.file_runs import RUN_FILES_MIN, Run, singles, unchanged_leaves
+from dds.storage.trees.file_runs import RUN_FILES_MIN, Run, singles
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN
 from dds.storage.trees.named_path import kind_text, status_of
 from dds.storage.trees.source_types import BuiltTree, NotKept, SourceOptions
+from dds.storage.trees.walk_frame import Frame
 
 if TYPE_CHECKING:
     from dds.storage.trees._pattern_check import PatternUse
@@ -60,42 +61,6 @@ class _Gone(Exception):
 
 class _Unreadable(_Gone):
     """A listed entry is left out, because its permissions forbid reading it."""
-
-
-class _Frame:
-    """A directory that is being read: `todo` in the order that its builder wants, or any when only sizes count."""
-
-    __slots__ = ("before", "builder", "built", "entries", "is_cached", "last", "name", "path", "return_fd", "todo")
-
-    def __init__(self, name: bytes, before: os.stat_result, entries: dict[bytes, int], return_fd: int | None) -> None:
-        self.name = name
-        self.before = before
-        self.entries = entries  # name to the type bits of its mode
-        self.return_fd = return_fd  # the parent, if a symbolic link was followed and ".." does not lead back
-        self.builder: DirectoryBuilder | None = None
-        self.built: dict[bytes, Built] = {}
-        self.todo: Iterator[bytes] = iter(entries)
-        self.path = b""  # absolute, with a final slash, for the file cache; cut off where that no longer applies
-        self.is_cached = False
-        self.last: tuple[bytes, Built] | None = None  # not added to the builder until its successor is known to exist
-
-    def add_last(self) -> None:
-        """Call it before the next block is emitted."""
-        if self.builder is not None and self.last is not None:
-            self.builder.add(*self.last)
-            self.last = None
-
-    def add_leaves(self, out: PostOrder, names: list[bytes], leaves: Leaves) -> None:
-        """Emit and add files of one block each."""
-        assert self.builder is not None
-        if self.builder.is_sharded:
-            for at, name in enumerate(names):
-                self.add_last()
-                self.last = name, Built(out.take(leaves.block(at)), leaves.sizes[at], 0)
-        else:
-            self.add_last()
-            out.take_leaves(leaves)
-            self.builder.add_leaves(names, leaves)
 
 
 class Walk:
@@ -121,7 +86,7 @@ class Walk:
         self._measuring = isinstance(out, SizeOnly)
         self._may_change = options.may_change or self._measuring
         self._cwd = -1  # descriptor of the innermost frame's directory
-        self._frames: list[_Frame] = []
+        self._frames: list[Frame] = []
         self._files = self._directories = self._symlinks = self._content_bytes = 0
         self._ignored = self._executables = 0
         self._caveats = Caveats()
@@ -137,7 +102,7 @@ class Walk:
         not_kept = NotKept(self._caveats.hidden.count, self._ignored, self._executables, self._caveats)
         return BuiltTree(root, self._files, self._directories, self._symlinks, self._content_bytes, not_kept)
 
-    def tsizes_here(self, directory_fd: int, frame: _Frame, ignoring: Ignoring) -> list[tuple[bytes, int]]:
+    def tsizes_here(self, directory_fd: int, frame: Frame, ignoring: Ignoring) -> list[tuple[bytes, int]]:
         """Measure the entries of a directory that another walk is about to read."""
         self._ignoring = ignoring
         self._cwd = os.dup(directory_fd)
@@ -166,7 +131,7 @@ class Walk:
         assert built is not None
         return built
 
-    def _visit(self, frame: _Frame, name: bytes) -> None:
+    def _visit(self, frame: Frame, name: bytes) -> None:
         try:
             if (leaf := self._entry(self._cwd, name, frame.entries[name])) is not None:
                 self._add(frame, name, leaf)
@@ -183,7 +148,7 @@ class Walk:
         if self._frames:
             self._frames[-1].add_last()
 
-    def _add(self, frame: _Frame, name: bytes, built: Built) -> None:
+    def _add(self, frame: Frame, name: bytes, built: Built) -> None:
         if frame.builder is None:
             frame.built[name] = built
         else:
@@ -263,14 +228,11 @@ class Walk:
         """Add these files to the innermost directory, unless one of them must be read."""
         frame, out, options = self._frames[-1], self._out, self._options
         sizes = [each.st_size for each in run.statuses]
-        if frame.builder is None:
+        if not isinstance(out, PostOrder):
             for name, size_bytes, status in zip(run.names, sizes, run.statuses, strict=True):
                 frame.built[name] = measure_fixed_file(out, size_bytes, options.metadata_of(status))
-        elif (leaves := unchanged_leaves(self._reader.cache, frame.path, run, options)) is None:
+        elif not frame.add_run(out, self._reader.cache, run, options):
             return False
-        else:
-            assert isinstance(out, PostOrder)
-            frame.add_leaves(out, run.names, leaves)
         self._files += len(sizes)
         self._content_bytes += sum(sizes)
         if not options.preserve_mode:
@@ -308,7 +270,7 @@ class Walk:
         if self._cwd >= 0 and return_fd is None:
             os.close(self._cwd)
         self._cwd = fd
-        frame = _Frame(name, before, entries, return_fd)
+        frame = Frame(name, before, entries, return_fd)
         frame.path = (self._frames[-1].path + name if self._frames else self._real_path)[: PATH_BYTES_MAX + 1] + b"/"
         self._frames.append(frame)
         self._directories += 1
@@ -319,7 +281,10 @@ class Walk:
             )
             frame.todo = iter(list(frame.builder.order))
         if len(entries) >= RUN_FILES_MIN and (self._options.chunker == FIXED if self._measuring else frame.is_cached):
-            frame.todo = singles(frame.todo, self._options.chunker, self._file_status, self._take_run)
+            is_sharded = frame.builder is not None and frame.builder.is_sharded
+            frame.todo = singles(
+                list(frame.todo), self._options.chunker, self._file_status, self._take_run, is_sharded=is_sharded
+            )
 
     def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
         entries: dict[bytes, int] = {}
@@ -387,7 +352,7 @@ class Walk:
             raise InputError(f"{self._where(name)}: more than {FOLLOWED_DEPTH_MAX} levels of symbolic links")
         return self._cwd
 
-    def _is_sharded(self, frame: _Frame) -> bool:
+    def _is_sharded(self, frame: Frame) -> bool:
         """Decide on sharding before the entries are read, because it fixes their order. In the narrow band where it depends on
         their sizes, measure them first.
         """
@@ -395,7 +360,7 @@ class Walk:
         if decided is not None:
             return decided
         ahead = Walk(self._path, self._options, SizeOnly())
-        here = _Frame(frame.name, frame.before, frame.entries, None)
+        here = Frame(frame.name, frame.before, frame.entries, None)
         return needs_shards(ahead.tsizes_here(self._cwd, here, self._ignoring.copy()), self._metadata(frame.before))
 
     def _leave(self) -> Built:
@@ -414,7 +379,7 @@ class Walk:
         self._go_back(frame)
         return built
 
-    def _go_back(self, frame: _Frame) -> None:
+    def _go_back(self, frame: Frame) -> None:
         if not self._frames:
             return
         here, parent = self._cwd, self._frames[-1]
