@@ -116,6 +116,12 @@ def _second_put() -> Iterable[Row]:
     return second_put.run()
 
 
+def _nightly_backup() -> Iterable[Row]:
+    from benchmarks import nightly_backup
+
+    return nightly_backup.run()
+
+
 def _many_files() -> Iterable[Row]:
     from benchmarks import many_files
 
@@ -195,6 +201,7 @@ SUITES: dict[str, Callable[[], Iterable[Row]]] = {
     "versions": _versions,
     "second-put": _second_put,
     "many-files": _many_files,
+    "nightly-backup": _nightly_backup,
     "catalog": _catalog,
     "scale": _scale,
     "stored": _stored,

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from random import Random
-from typing import Final
+from typing import IO, Final
 
 from benchmarks.network import running_devnet
 from benchmarks.rows import Row, print_head, print_rows
@@ -27,6 +27,7 @@ FILES_PER_DIRECTORY: Final = 100
 FILE_BYTES: Final = range(1_000, 9_000)
 NODES: Final = 10
 CPU_RATIO_MAX: Final = 1.0
+DDS: Final = Path(sys.executable).with_name("dds")
 
 Command = Sequence[str | Path]
 
@@ -37,20 +38,16 @@ def run(files: int = FILES) -> Iterator[Row]:
         return
     with running_devnet("embedded", EPOCH_MS, production=True, nodes=NODES) as bench:
         folder = make_folder(bench.scratch / "folder", files)
-        env = os.environ | {
-            "DDS_HOME": str(bench.scratch / "home"),
-            "RESTIC_REPOSITORY": str(bench.scratch / "repository"),
-            "RESTIC_CACHE_DIR": str(bench.scratch / "cache"),
-            "RESTIC_PASSWORD": "benchmark",
-        }
+        env = environment(bench.scratch)
 
         def compare(what: str, ours: Command, theirs: Command) -> Iterator[Row]:
-            restic_s, restic_mb = _usage(["restic", *theirs], env)
-            dds_s, dds_mb = _usage([Path(sys.executable).with_name("dds"), *ours], env)
+            restic_s, restic_mb = usage(["restic", *theirs], env)
+            dds_s, dds_mb = usage([DDS, *ours], env)
             yield Row(f"{files:,} files, {what}: CPU against restic", dds_s, "s", restic_s, dds_s / restic_s, CPU_RATIO_MAX)
             yield Row(f"{files:,} files, {what}: peak memory", dds_mb, "MB", restic_mb)
 
-        _usage(["restic", "init"], env)
+        usage(["restic", "init"], env)
+        usage([DDS, "put", make_folder(bench.scratch / "warm-up", FILES_PER_DIRECTORY), "--yes"], env)
         yield from compare("first put", ["put", folder, "--yes"], ["backup", folder])
         (folder / "0" / "new").write_bytes(b"one more file")
         yield from compare("second put", ["put", folder, "--yes"], ["backup", folder])
@@ -62,18 +59,30 @@ def run(files: int = FILES) -> Iterator[Row]:
         assert compute_cid(copy) == content, "the copy differs"
 
 
-def make_folder(folder: Path, files: int) -> Path:
+def environment(scratch: Path) -> dict[str, str]:
+    """For both programs. Python keeps its compiled modules, as an installed DDS has them."""
+    return os.environ | {
+        "DDS_HOME": str(scratch / "home"),
+        "PYTHONDONTWRITEBYTECODE": "",
+        "PYTHONPYCACHEPREFIX": str(scratch / "bytecode"),
+        "RESTIC_REPOSITORY": str(scratch / "repository"),
+        "RESTIC_CACHE_DIR": str(scratch / "cache"),
+        "RESTIC_PASSWORD": "benchmark",
+    }
+
+
+def make_folder(folder: Path, files: int, per_directory: int = FILES_PER_DIRECTORY) -> Path:
     random = Random(1)
     for number in range(files):
-        directory = folder / str(number // FILES_PER_DIRECTORY)
+        directory = folder / str(number // per_directory)
         directory.mkdir(parents=True, exist_ok=True)
         (directory / f"{number}.dat").write_bytes(random.randbytes(random.choice(FILE_BYTES)))
     return folder
 
 
-def _usage(command: Command, env: dict[str, str]) -> tuple[float, float]:
+def usage(command: Command, env: dict[str, str], output: IO[bytes] | int = subprocess.DEVNULL) -> tuple[float, float]:
     """CPU seconds and peak MB. Linux never reports less memory than this process has."""
-    with subprocess.Popen(command, env=env, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE) as process:
+    with subprocess.Popen(command, env=env, stdout=output, stderr=subprocess.PIPE) as process:
         assert process.stderr is not None
         said = process.stderr.read()
         _, status, used = os.wait4(process.pid, 0)

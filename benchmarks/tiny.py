@@ -77,6 +77,7 @@ TINY: Final[dict[str, Call | str]] = {
     "links": "100/10/0 --megabytes 2 --nodes 4",
     "many_files": "--files 100",
     "network": Call("run", 32 * MIB, 4 * MIB, SMALL_FILES=10, SINGLES=2, PAIRS=1),
+    "nightly_backup": "--files 100 --nights 1",
     "placement": Call("run", CANDIDATES=500, RUNS=1),
     "posts": Call("run", 10, ALONE=1, APPENDS=8),
     "proofs": Call("run", FRAGMENTS=2),
