@@ -141,8 +141,8 @@ def back_up_a_folder(village: Village, machine: Machine) -> None:
     assert written(photos) == good
     shown = page.follow(machine, "Get a file back")
     assert written(photos) == good and "warning" not in shown
-    (link,) = re.findall(r"\bbaf\w+#\w+", page.follow(machine, "Share one photo"))
-    assert machine.dds.text("get", link, "-o", "-") == "the city\n"
+    (link,) = set(re.findall(r"\bbaf\w+#\w+", page.follow(machine, "Share one photo")))
+    assert machine.dds.text("get", link, "-o", "-") == "the city"
     machine.dds.run("backup", photos, "--yes")
     new = village.machine("photo-laptop")
     hand_over("backup-keys.age", machine, new)

@@ -26,6 +26,7 @@ from typing import Any, Final, Self, Unpack
 from dds.api import names, patrons
 from dds.api.arguments import Options as Options
 from dds.api.arguments import checked_term, content_id, put_options
+from dds.api.backups import BackedUp, BackupOptions, backed_up_of, request_of
 from dds.api.costs import accepting, read_consent
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, file_name, history_name, local_path
@@ -83,6 +84,14 @@ CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or 
 
 def _silent(progress: Progress) -> None:
     """The default progress callback."""
+
+
+def _complete(result: core.PutResult) -> Stored:
+    """A caller may delete its source once its call returns."""
+    if warnings := result.warnings:
+        more = f" (and {len(warnings) - 1:,} more)" if warnings[1:] else ""
+        raise PartlyStoredError(warnings[0] + more, stored_of(result))
+    return stored_of(result)
 
 
 class Client:
@@ -178,10 +187,47 @@ class Client:
                 return stored_of(posted)
             async with as_path(source, home.spool_dir, name) as path:
                 result = await client.put(path, chosen, progress, confirm=confirm)
-        if result.changed or result.vanished:  # a caller may delete its source once this returns
-            first, *others = result.warnings
-            raise PartlyStoredError(first + (f" (and {len(others):,} more)" if others else ""), stored_of(result))
-        return stored_of(result)
+        return _complete(result)
+
+    async def backup(
+        self,
+        source: str | PathLike[str],
+        *,
+        name: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = _silent,
+        **options: Unpack[BackupOptions],
+    ) -> BackedUp:
+        """Store a folder or file privately as the next version of its history, and apply its retention, as `dds backup` does.
+        Check the result's `warnings`. `max_cost` includes the extension of earlier versions.
+
+        Raises:
+            As `put`. Only with PartlyStoredError has a version been stored.
+        """
+        from dds.client.histories.backing_up import back_up
+
+        client, _ = self._opened()
+        request = request_of(local_path(source), name, options)
+        async with self._paying(max_cost, "backing up") as confirm:
+            done = await back_up(client, request, progress, confirm=confirm)
+        _complete(done.stored)
+        return backed_up_of(done)
+
+    async def accept_backup(self, name: str | PathLike[str]) -> int:
+        """Accept the suspicious versions of a backup, given by its name or path. Returns the number of versions that were held.
+
+        Raises:
+            NotFoundError: there is no such backup. InputError: there are several.
+        """
+        from dds.client.histories.backing_up import accept_changes
+
+        return (await accept_changes(self._opened()[0], str(local_path(name))))[1]
+
+    async def end_backup(self, name: str | PathLike[str]) -> None:
+        """Stop expecting regular runs of a backup. Its versions stay. Raises as `accept_backup`."""
+        from dds.client.histories.backing_up import end_backups
+
+        await end_backups(self._opened()[0], str(local_path(name)))
 
     async def publish(
         self,

@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
 from dds import platforms
+from dds.api.backups import BackedUp, BackupOptions
 from dds.api.client import Client, Options
 from dds.api.names import Version
 from dds.api.results import (
@@ -229,6 +230,26 @@ class SyncClient:
         return self._run(
             self._client.put(source, name=name, max_cost=max_cost, progress=progress, allow_empty=allow_empty, **options)
         )
+
+    def backup(
+        self,
+        source: str | os.PathLike[str],
+        *,
+        name: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda _: None,
+        **options: Unpack[BackupOptions],
+    ) -> BackedUp:
+        """As `Client.backup`; `progress` is called in another thread."""
+        return self._run(self._client.backup(source, name=name, max_cost=max_cost, progress=progress, **options))
+
+    def accept_backup(self, name: str | os.PathLike[str]) -> int:
+        """As `Client.accept_backup`."""
+        return self._run(self._client.accept_backup(name))
+
+    def end_backup(self, name: str | os.PathLike[str]) -> None:
+        """As `Client.end_backup`."""
+        self._run(self._client.end_backup(name))
 
     def publish(
         self,

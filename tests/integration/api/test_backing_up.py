@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from dds import InputError
 from dds.apps.cli.main import run
 
 SMALL = "--class", "custom", "-k", "1", "-m", "2"
@@ -55,6 +56,26 @@ def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world,
     assert partial["versions"] == 2 and [each["code"] for each in partial["alerts"]] == ["backup-suspicious"]
     assert world.owner.read(f"{partial['link']}/a") == b"guarded a"
     assert run(["backup", str(source), "--accept", "--home", home]) == 0
+
+
+def test_python_repeats_the_options_and_holds_the_version_before_a_loss(world, tmp_path):
+    source, client = folder(tmp_path / "notes"), world.owner
+    first = client.backup(source, keep_last=1, exclude=["*.tmp"], class_name="custom", k=1, m=2)
+    (source / "draft.tmp").write_text("left out")
+    second = client.backup(source)
+    assert (second.name, second.removed, second.doubt) == ("notes", [first.stored.content], None)
+    assert [each.name for each in client.ls(second.stored.link)] == ["a", "b", "sub"]
+    for name in ("a", "b", "sub/c"):
+        (source / name).unlink()
+    for wrong in ({}, {"keep": 1}, {"keep_daily": "x", "allow_empty": True}, {"term": 5, "allow_empty": True}):
+        with pytest.raises(InputError):
+            client.backup(source, **wrong)
+    empty = client.backup(source, allow_empty=True)
+    assert "shrunk" in empty.doubt and empty.versions == 2 and "--accept" in empty.warnings[-1]
+    assert client.accept_backup(source) == 1
+    client.end_backup("notes")
+    last = client.backup(source)
+    assert not last.is_new and last.removed == [second.stored.content]
 
 
 def test_a_folder_that_fails_does_not_stop_the_others(home, tmp_path, capsys):
