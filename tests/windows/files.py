@@ -26,7 +26,7 @@ from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
 from dds.platforms import windows
 from dds.platforms._mounts import file_system
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, FormatError, InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.storage.disk.removal import remove
 from dds.storage.homes.keyfile import create_key, load_key
 from dds.storage.trees._file_cache import FileCache
@@ -133,7 +133,7 @@ class Files(unittest.TestCase):
     def test_names_that_differ_only_by_case_write_nothing(self):
         for first in (b"1", {}):
             for second in (b"2", {}):
-                self.refused(FormatError, "exists twice", write, {b"Readme": first, b"README": second}, "out")
+                self.refused(DDSError, "cannot tell its name from", write, {b"Readme": first, b"README": second}, "out")
         assert os.listdir() == []
 
     def test_a_link_to_another_machine_or_drive_is_not_created(self):

@@ -17,19 +17,19 @@ from dds.storage.trees.sink import TreeWriter
 from tests.integration.client.test_get_merging import FILM, PRESERVING
 from tests.integration.client.test_get_output import OPTIONS, REF, client, work
 from tests.integration.client.test_get_resuming import damage, staged
-from tests.integration.storage.test_sink import fetch, snapshot
+from tests.integration.storage.test_sink import fetch, snapshot, write
 from tests.support.photo_archives import files_in, photos, write_files
-from tests.support.storage.mounts import exfat, mount
+from tests.support.storage.mounts import exfat, mount, sshfs
 
-__all__ = ["client", "exfat", "mount", "work"]
+__all__ = ["client", "exfat", "mount", "sshfs", "work"]
 
 BACKUP = replace(PRESERVING, private=True)
 PLAIN_AND_BACKUP = pytest.mark.parametrize("options", [OPTIONS, BACKUP], ids=["plain", "backup"])
 FITTING = {**photos(20, 3000), "A.jpg": b"upper", "Album/x": b"x", "empty": b"", "é": b"composed", "film.mp4": FILM}
 REFUSED = {
     "12:30.jpg": "does not allow ':'",
-    "a.JPG": "cannot tell it from 'A.jpg'",
-    "album": "cannot tell it from 'Album'",
+    "a.JPG": "cannot tell its name from 'A.jpg'",
+    "album": "cannot tell its name from 'Album'",
     "latest": "has no symbolic links",
     "sub/why?": "does not allow '?'",
     "sub/\udcff.txt": "not UTF-8",
@@ -85,6 +85,8 @@ async def test_exfat_gets_all_that_it_can_hold_and_the_rest_is_named(client, exf
         result.require_complete()
     with pytest.raises(StorageError, match="does not allow ':'"):
         await get(exfat, path="12:30.jpg")
+    with pytest.raises(StorageError, match="latest: this file system has no symbolic links"):
+        await get(exfat, path="latest")
     await get(exfat / "12.30.jpg", path="12:30.jpg")
     assert (exfat / "12.30.jpg").read_bytes() == b"1"
 
@@ -195,6 +197,16 @@ def test_every_long_name_is_named_and_the_rest_is_delivered(tmp_path):
     assert not os.listdir(tmp_path)
     fetch(tree, tmp_path / "out", keep_going=True)
     assert snapshot(tmp_path) == {"out": {}, "out/a": b"1", "out/m": {}, "out/m/n": b"3"}
+
+
+def test_a_path_that_is_too_long_for_a_file_server_is_left_out(sshfs):
+    deep = [*[OpenDirectory(b"d" * 200, REF)] * 25, *[CLOSE] * 25]
+    events = [OpenDirectory(b"", REF), *deep, OpenFile(b"z", 1, REF), Data(b"z"), CLOSE, CLOSE]
+    (nas := sshfs("nas")).joinpath("mine").touch()
+    with pytest.raises(StorageError, match="its path is too long"):
+        write(nas, events)
+    write(nas, events, keep_going=True)
+    assert sorted(os.listdir(nas)) == ["d" * 200, "mine", "z"]
 
 
 @pytest.mark.skipif(not shutil.which("mkfs.ext2"), reason="needs e2fsprogs")

@@ -4,7 +4,6 @@ import os
 import shutil
 import subprocess
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
@@ -28,7 +27,7 @@ from tests.support.storage.store_kit import open_store
 clock = test_file_cache.clock
 site = test_file_cache.site
 mount = mounts.mount
-SFTP_SERVER = "/usr/lib/openssh/sftp-server"
+sshfs = mounts.sshfs
 
 
 @pytest.mark.parametrize(
@@ -56,16 +55,12 @@ def test_a_link_is_followed_and_a_covered_mount_is_passed_over(tmp_path, mount):
     assert _mounts._by_path(outer, outer.stat().st_dev)[:2] == ("ramfs", str(outer)), "as on macOS"
 
 
-@pytest.mark.skipif(not (shutil.which("sshfs") and Path(SFTP_SERVER).exists()), reason="needs sshfs and sftp-server")
-def test_files_on_sshfs_are_read_again_and_the_rest_of_the_tree_is_not(tmp_path, site, mount, monkeypatch):
+def test_files_on_sshfs_are_read_again_and_the_rest_of_the_tree_is_not(site, sshfs, monkeypatch):
     def write(data):
         (nas / "vault").write_bytes(data)
         os.utime(nas / "vault", (1_700_000_000, 1_700_000_000))
 
-    (tmp_path / "nas").mkdir()
-    (tmp_path / "ssh").write_text(f"#!/bin/sh\nexec {SFTP_SERVER}\n")
-    (tmp_path / "ssh").chmod(0o700)
-    nas = mount(site / "nas", "sshfs", "-o", f"ssh_command={tmp_path}/ssh", f"localhost:{tmp_path}/nas")
+    nas = sshfs(site / "nas")
     write(b"old")
     with monkeypatch.context() as earlier_release:
         earlier_release.setattr(_mounts.FileSystem, "shows_changes", True)

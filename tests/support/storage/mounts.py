@@ -3,10 +3,13 @@
 import shutil
 import subprocess
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
 from dds.primitives.units import MIB
+
+SFTP_SERVER = "/usr/lib/openssh/sftp-server"
 
 
 @pytest.fixture
@@ -20,6 +23,17 @@ def mount():
 
     with ExitStack() as mounted:
         yield make
+
+
+@pytest.fixture
+def sshfs(tmp_path, mount):
+    """Mounts an empty directory at a path, which may be relative to `tmp_path`. No network is used."""
+    if not (shutil.which("sshfs") and Path(SFTP_SERVER).exists()):
+        pytest.skip("needs sshfs and sftp-server")
+    (tmp_path / "served").mkdir()
+    (tmp_path / "ssh").write_text(f"#!/bin/sh\nexec {SFTP_SERVER}\n")
+    (tmp_path / "ssh").chmod(0o700)
+    return lambda point: mount(tmp_path / point, "sshfs", "-o", f"ssh_command={tmp_path}/ssh", f"localhost:{tmp_path}/served")
 
 
 @pytest.fixture

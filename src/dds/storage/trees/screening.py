@@ -83,7 +83,7 @@ class Screen:
 
         Raises:
             DDSError: at the end of a tree that has failed; it is of the kind of the first refusal.
-            FormatError: a name that escapes the target. OSError: a disk error.
+            FormatError: a name occurs twice, or escapes the target. OSError: a disk error.
         """
         is_passing = not (self._open and self._open[-1].is_skipped)
         passed: Event | None = event
@@ -124,7 +124,7 @@ class Screen:
         if is_checked:
             try:
                 passed = self._admit(name, event)
-            except (InputError, StorageError, _TwinError) as error:
+            except (InputError, StorageError) as error:
                 self._note((*self.path, name), error)
                 passed = None
         if isinstance(event, OpenDirectory):
@@ -160,12 +160,10 @@ class Screen:
         form = folded(name.decode(errors="surrogateescape"))
         similar = self._open[-1].names.get(form, ())
         for other in similar:
-            if other == name or self._scratch.takes_for_one(other, name):
-                where = name_text(b"/".join((*self.path, name)))
-                raise _TwinError(
-                    f"the entry {where!r} exists twice on this file system, which cannot tell it from {name_text(other)!r}",
-                    hint=RENAMING_HINT,
-                )
+            if other == name:
+                raise FormatError(f"the entry {name_text(name)!r} exists twice in one directory")
+            if self._scratch.takes_for_one(other, name):
+                self._require(name, f"this file system cannot tell its name from {name_text(other)!r}")
         passed = self._place(name, event)
         self._open[-1].names[form] = (*similar, name)
         return passed
@@ -197,7 +195,9 @@ class Screen:
             raise unwritable(path_text(self._where, *self.path, name), why_not)
 
     def _note(self, path: Names, error: DDSError) -> None:
-        why = error.message.removeprefix(f"cannot write {path_text(self._where, *path)}: ")
+        where = path_text(self._where, *path)
+        why = error.message.removeprefix(f"cannot write {where}: ")
+        why = f"it {why.removeprefix(where).lstrip()}" if why.startswith(f"{where} ") else why
         self.refusals.append(Refusal(platforms.fsdecode(b"/".join(path)), why, error.with_traceback(None)))
         self._refused_paths.add(path)
 
@@ -210,18 +210,13 @@ class Screen:
         elif len(named) > 1:
             message = f"{len(named)} conflicts: {message}"
         hint = "; ".join(dict.fromkeys([*(each.hint for each in errors if each.hint), KEEP_GOING_HINT]))
-        kind = FormatError if isinstance(named[0], FormatError) else type(named[0])
-        return kind(
+        return type(named[0])(
             message,
             hint=hint,
             **named[0].fields,
             conflicts=[each.fields["path"] for each in named if "path" in each.fields],
             unwritable=[{"path": each.path, "what": each.why} for each in self.refusals],
         )
-
-
-class _TwinError(FormatError):
-    """Two entries would be one file. Any other FormatError means hostile content, and ends the get."""
 
 
 def unwritable(where: str, why: str) -> StorageError:

@@ -16,7 +16,7 @@ import errno
 import os
 import stat
 from collections.abc import Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, ExitStack, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -26,26 +26,20 @@ from dds import platforms
 from dds.content.events import Close, Data, Event, KeptFile, Missing, OpenDirectory, OpenFile, Symlink, TreeEntry
 from dds.content.names import name_text, spellings
 from dds.content.unixfs import NO_METADATA, Metadata
-from dds.primitives.errors import FormatError, InputError, StorageError
+from dds.primitives.errors import InputError, StorageError
 from dds.primitives.units import KIB
 from dds.storage.disk.fileops import FileOps
 from dds.storage.disk.parts import hold, new_part, old_of, sweep
 from dds.storage.disk.removal import remove, remove_at
-from dds.storage.trees.named_path import check_local_name, followed, takes_stream
+from dds.storage.trees.named_path import takes_stream
 from dds.storage.trees.output_file import OutputFile
 from dds.storage.trees.overlay import (
-    FORCE_HINT,
     OPEN_DIRECTORY,
     READ_ONLY_HINT,
     ConflictChecker,
-    DirectoryCursor,
-    Overlay,
-    appear,
-    check_place,
     entries_of,
     mode_at,
     path_text,
-    sync_replacement,
     writable,
 )
 from dds.storage.trees.patching import Patch
@@ -55,6 +49,7 @@ from dds.storage.trees.screening import KEEP_GOING_HINT, Screen, unwritable
 from dds.storage.trees.staging import DATA, SCRATCH, Staging, open_staging, remove_abandoned
 from dds.storage.trees.stream_output import StreamWriter as StreamWriter
 from dds.storage.trees.stream_output import disk_error
+from dds.storage.trees.target import Target
 
 if TYPE_CHECKING:
     from dds.storage.trees.local_blocks import LocalBlocks
@@ -62,6 +57,7 @@ if TYPE_CHECKING:
 KEPT_BYTES_MIN: Final = 256 * KIB  # less is not worth leaving behind for the next run
 _CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | platforms.O_NOFOLLOW
 _TAKEN: Final = "this file system cannot tell its name from another entry's"
+_Entry = OpenDirectory | OpenFile | KeptFile | Symlink
 
 
 class _EntryError(OSError):
@@ -76,7 +72,9 @@ def _creating() -> Iterator[None]:
     except OSError as error:
         if error.errno == errno.EEXIST:
             raise _EntryError(error.errno, _TAKEN) from error
-        if error.errno in (errno.ENAMETOOLONG, errno.EILSEQ, errno.EINVAL):
+        if error.errno in (errno.ENAMETOOLONG, errno.EBADMSG):  # sshfs reports the second
+            raise _EntryError(error.errno, "its path is too long for this file system") from error
+        if error.errno in (errno.EILSEQ, errno.EINVAL):
             raise _EntryError(error.errno, error.strerror) from error
         raise
 
@@ -104,9 +102,9 @@ class TreeWriter:
     Raises (from any method):
         InputError: something is in the way and `overwrite` is not set or does not extend to it, the parent is missing, or
             Windows cannot use a name.
-        FormatError: two entries that this file system cannot tell apart, or a name that escapes the target.
+        FormatError: a directory has one name twice, or a name that escapes the target.
         DiskFullError: no space.
-        StorageError: any other disk error.
+        StorageError: the file system cannot hold an entry, or any other disk error.
     """
 
     def __init__(
@@ -123,19 +121,11 @@ class TreeWriter:
     ) -> None:
         self._keep_going = keep_going
         self._is_range = is_range
-        self._target = followed(target)
-        self._was_link = target.is_symlink()
-        self._is_into = self._target.is_dir()
-        self._own_name = platforms.fsencode(name)
-        self._name = self._own_name if self._is_into else os.fsencode(self._target.name)
-        self._is_new_directory = into and not self._is_into
-        self._is_wrapped = False  # a file or link, in a directory that is made for it
+        self._target = Target(target, name, overwrite=overwrite, fsync=fsync, into=into)
         self._overwrite = overwrite
         self._fsync = fsync
-        self._base = self._target if self._is_into else self._target.parent
-        self._temporary = new_part(self._base)
+        self._temporary = new_part(self._target.base)
         self._old = old_of(self._temporary)
-        self._is_old_needed = False
         self._resume_key = resume_key
         self._staging: Staging | None = None
         self._earlier: list[dict[bytes, int]] = [{}]  # above the root, then per open directory: modes of unclaimed entries
@@ -144,7 +134,7 @@ class TreeWriter:
         self._is_committed = False
         self._is_present = False  # the root is a file that the destination has already
         self._closing = ExitStack()
-        self._base_fd = self._cwd = -1
+        self._cwd = -1
         self._held = -1  # the lock that marks the temporary name as in use
         self._file: OutputFile | Patch | None = None
         self._patched = NO_METADATA  # of the open file, if it is corrected in place
@@ -153,33 +143,24 @@ class TreeWriter:
         self.restorer = Restorer()
         self._directories: list[bytes] = []  # names of the open directories, root first
         self._links: list[list[Symlink]] = []  # per open directory: the symbolic links still to be created
-        if self._is_new_directory and os.path.lexists(self._target):
-            raise InputError(f"{self._target} is not a directory", hint="remove the trailing slash to write a file")
-        if not overwrite and not self._is_into and os.path.lexists(self._target):
-            raise self._exists()
 
     def __enter__(self) -> TreeWriter:
-        try:
-            self._base_fd = platforms.open(self._base, OPEN_DIRECTORY & ~platforms.O_NOFOLLOW)
-        except FileNotFoundError:
-            raise InputError(f"no such directory: {self._base}") from None
-        except OSError as error:
-            raise InputError(f"cannot write to {self._base}: {error.strerror}") from error
-        self._closing.callback(os.close, self._base_fd)
+        self._target.open()
+        self._closing.callback(os.close, self._target.base_fd)
         if self._resume_key:
-            key = self._resume_key + b"/" + (b"" if self._is_into else self._name)
+            key = self._resume_key + b"/" + (b"" if self._target.is_directory else self._target.name)
             with self._writable():
-                self._staging = open_staging(self._base, key)
+                self._staging = open_staging(self._target.base, key)
         if self._staging is None:
             self._closing.enter_context(self._writable())
-        self._cwd = os.dup(self._base_fd if self._staging is None else self._staging.fd)
+        self._cwd = os.dup(self._target.base_fd if self._staging is None else self._staging.fd)
         if self._staging is not None:
             self._temporary = self._staging.path / os.fsdecode(DATA)
             if (mode := mode_at(DATA, self._cwd)) is not None:
                 self._earlier = [{DATA: mode}]
-        self._scratch = Scratch(new_part(self._base) if self._staging is None else self._staging.path / SCRATCH)
-        self.screen = Screen(str(self._target), self._scratch, keep_going=self._keep_going)
-        sweep(self._base)
+        self._scratch = Scratch(new_part(self._target.base) if self._staging is None else self._staging.path / SCRATCH)
+        self.screen = Screen(str(self._target.path), self._scratch, keep_going=self._keep_going)
+        sweep(self._target.base)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
@@ -192,7 +173,7 @@ class TreeWriter:
             self._clean_up()
 
     def _writable(self) -> AbstractContextManager[None]:
-        return writable(self._base_fd, overwrite=self._overwrite)
+        return writable(self._target.base_fd, overwrite=self._overwrite)
 
     def _clean_up(self) -> None:
         if self._staging is None:
@@ -200,8 +181,8 @@ class TreeWriter:
         else:
             self._staging.close(keep=self.kept_path is not None)
             if self._is_committed:
-                remove_abandoned(self._base)
-        if not self._is_old_needed:
+                remove_abandoned(self._target.base)
+        if not self._target.is_old_needed:
             remove(self._old)
         if self._held >= 0:
             os.close(self._held)
@@ -217,15 +198,15 @@ class TreeWriter:
         """The trees that may have some of the content, while the writer is open: the destination, then earlier output."""
         staging = self._staging if self._staging is not None and self._staging.has_data else None
         file_name = self._replaced_file()
-        if staging is None and not self._is_into and not file_name:
+        if staging is None and not self._target.is_directory and not file_name:
             return []
         from dds.storage.trees.local_blocks import LocalBlocks  # most gets have neither
 
         found = []
-        if self._is_into and any(not name.startswith(".dds-") for name in os.listdir(self._base)):
-            found.append(LocalBlocks(self._base_fd, (), is_staged=False, file_name=file_name))
+        if self._target.is_directory and any(not name.startswith(".dds-") for name in os.listdir(self._target.base)):
+            found.append(LocalBlocks(self._target.base_fd, (), is_staged=False, file_name=file_name))
         elif file_name:
-            found.append(LocalBlocks(self._base_fd, (file_name,), is_staged=False))
+            found.append(LocalBlocks(self._target.base_fd, (file_name,), is_staged=False))
         if staging is not None:
             found.append(LocalBlocks(staging.fd, (DATA,), is_staged=True))
         return found
@@ -233,8 +214,8 @@ class TreeWriter:
     def _replaced_file(self) -> bytes:
         """The name of the file that a single file would replace."""
         with suppress(OSError, ValueError):
-            if self._name and self._replaced(self._name) is not None:
-                return self._name
+            if self._target.name and self._replaced(self._target.name) is not None:
+                return self._target.name
         return b""
 
     def is_refused(self) -> bool:
@@ -246,7 +227,7 @@ class TreeWriter:
 
     def room(self) -> Room:
         """Return the free space at the target."""
-        return Room(*platforms.free_space(self._base_fd))
+        return Room(*platforms.free_space(self._target.base_fd))
 
     def write(self, event: Event) -> None:
         """Take the next event."""
@@ -258,31 +239,33 @@ class TreeWriter:
 
     def _refuse(self, event: Event, error: OSError) -> None:
         """Leave out an entry that has failed although it passed the screen, if the reason concerns no other entry."""
-        is_entry = isinstance(event, OpenDirectory | OpenFile | KeptFile | Symlink)
-        name = event.name if isinstance(event, OpenDirectory | OpenFile | KeptFile | Symlink) else b""
+        name = event.name if isinstance(event, _Entry) else b""
         name = name if self._file is None else self._file_name
         is_too_large = error.errno == errno.EFBIG and isinstance(event, Data) and self._keep_going
-        if not self._links or not (is_too_large or (is_entry and isinstance(error, _EntryError))):
+        if not self._links or not (is_too_large or isinstance(error, _EntryError)):
             raise self._failed(name if self._links else b"", error) from error  # the root still has its temporary name
         if self._file is not None:
             self._give_up_file(self._file)
-        self.screen.refuse(event, unwritable(path_text(str(self._target), *self._directories[1:], name), error.strerror or ""))
+        self.screen.refuse(
+            event, unwritable(path_text(str(self._target.path), *self._directories[1:], name), error.strerror or "")
+        )
 
     def _write(self, event: Event) -> None:
-        name = self._name_of(event)
+        name = b""
+        if isinstance(event, _Entry):
+            name = event.name if self._links else os.fsencode(self._temporary.name)  # the root goes under a temporary name
+            if not self._links:
+                self._check_root(event)
         match event:
             case Data():
                 assert self._file is not None
                 self._file.write(event.data)
                 self._written_bytes += 0 if isinstance(self._file, Patch) else len(event.data)
             case OpenFile():
-                self._check_target(stat.S_IFREG, event.size)
                 self._start_file(name, event)
             case OpenDirectory():
-                self._check_target(stat.S_IFDIR)
                 self._enter(name, event.metadata)
             case KeptFile(is_staged=True):
-                self._check_target(stat.S_IFREG)
                 self._take_over_file(name, event.metadata)
             case KeptFile():
                 self._is_present = not self._links
@@ -294,7 +277,6 @@ class TreeWriter:
                 self._give_up_file(self._file)
             case Symlink():
                 self._claim(name, None)
-                self._check_target(stat.S_IFLNK)
                 self._symlink(name, event)
             case Close():
                 self._leave() if self._file is None else self._finish_file(self._file)
@@ -307,17 +289,18 @@ class TreeWriter:
         assert not self._links, "commit comes after the last event"
         try:
             with self._writable():
-                if self._is_wrapped:
-                    self._settle_wrapped()
-                elif self.screen.checker is not None:
-                    self._merge_into_target()
+                made = os.fsencode(self._temporary.name)
+                if self.screen.checker is not None:
+                    self._target.merge(made, self._cwd, self._old)
                 elif not self._is_present:
-                    self._settle()
+                    self._target.settle(made, self._cwd)
             self._is_committed = True
             self._apply_patches()
-            self.restorer.finish(self._base_fd, () if self._is_into else (self._name,), overwrite=self._overwrite)
+            self.restorer.finish(
+                self._target.base_fd, () if self._target.is_directory else (self._target.name,), overwrite=self._overwrite
+            )
             if self._fsync:
-                platforms.sync_file(self._base_fd)
+                platforms.sync_file(self._target.base_fd)
         except OSError as error:
             raise self._failed(b"", error) from error
 
@@ -325,19 +308,13 @@ class TreeWriter:
         """Last, because it cannot be undone."""
         for patch in self._patches:
             try:
-                patch.apply(self._base_fd)
+                patch.apply(self._target.base_fd)
             except OSError as error:
-                failure = disk_error(f"cannot correct {path_text(str(self._base), *patch.path)}", error)
+                failure = disk_error(f"cannot correct {path_text(str(self._target.base), *patch.path)}", error)
                 failure.hint = "the output is only partly written; run the same command again"
                 raise failure from error
 
     # --- entries ----------------------------------------------------------------------------------------------------------
-
-    def _name_of(self, event: Event) -> bytes:
-        """The entry's name where it is created: the root goes under the temporary name."""
-        if isinstance(event, (Data, Close, TreeEntry, Missing)):
-            return b""
-        return event.name if self._links else os.fsencode(self._temporary.name)
 
     def _claim(self, name: bytes, kind: int | None) -> bool:
         """Take over an earlier run's entry if it is of this kind, and otherwise remove it."""
@@ -364,14 +341,14 @@ class TreeWriter:
 
     def _path_of(self, name: bytes) -> tuple[bytes, ...]:
         """From the base to an entry's place in the destination."""
-        return (*self._directories[1:], name) if self._links else (self._name,)
+        return (*self._directories[1:], name) if self._links else (self._target.name,)
 
     def _replaced(self, name: bytes) -> tuple[bytes, int] | None:
         """The name and directory of the destination's file that an entry will replace."""
         if self._links:
             directory_fd = None if self.screen.checker is None else self.screen.checker.directory_fd
         else:
-            name, directory_fd = self._name, self._base_fd
+            name, directory_fd = self._target.name, self._target.base_fd
         if not self._overwrite or directory_fd is None or not stat.S_ISREG(mode_at(name, directory_fd) or 0):
             return None
         return name, directory_fd
@@ -508,95 +485,24 @@ class TreeWriter:
         os.close(self._cwd)
         self._cwd = fd
 
-    # --- the target -------------------------------------------------------------------------------------------------------
+    def _check_root(self, event: _Entry) -> None:
+        if isinstance(event, OpenDirectory) and self._target.is_directory:
+            self.screen.checker = ConflictChecker(self._target.base_fd, str(self._target.path), overwrite=self._overwrite)
+        elif isinstance(event, OpenDirectory):
+            self._target.check(stat.S_IFDIR, self._scratch, "")
+        elif isinstance(event, Symlink):
+            self._target.check(stat.S_IFLNK, self._scratch, self._scratch.why_not_link(event.target))
+        elif isinstance(event, OpenFile) or event.is_staged:
+            self._target.check(stat.S_IFREG, self._scratch, self._scratch.why_not_size(0 if self._is_range else event.size))
 
-    def _check_target(self, mode: int, size_bytes: int = 0) -> None:
-        """If an entry is the root, check it before its bytes are fetched."""
-        if self._links:
-            return
-        if self._is_into and stat.S_ISDIR(mode):
-            self.screen.checker = ConflictChecker(self._base_fd, str(self._target), overwrite=self._overwrite)
-            return
-        if self._is_new_directory and not stat.S_ISDIR(mode):
-            check_local_name(self._own_name)
-            self._is_wrapped = True
-            mode = stat.S_IFDIR
-        if not self._name:
-            raise InputError(f"{self._target} is a directory, but the content is not", hint="give the path of a file inside it")
-        check_local_name(self._name)
-        if self._was_link and not self._is_into and stat.S_ISLNK(mode):
-            raise InputError(
-                f"cannot replace the target of a link with a symbolic link: {self._target}", hint="remove the link first"
-            )
-        where = self._target / platforms.fsdecode(self._own_name) if self._is_into or self._is_wrapped else self._target
-        why_not = self._scratch.why_not_name(self._own_name if self._is_wrapped else self._name)
-        if why_not := why_not or self._scratch.why_not_size(0 if self._is_range else size_bytes):
-            raise StorageError(f"cannot write {where}: {why_not}", hint="choose another path with -o", path=str(where))
-        if self._is_into and mode_at(self._name, self._base_fd) is not None:
-            with closing(DirectoryCursor(self._base_fd)) as cursor:
-                cursor.check_spelling(self._name, str(where))
-        self._check_root(mode)
-
-    def _check_root(self, mode: int) -> int | None:
-        """Check that the target may be replaced, and return its mode."""
-        there = mode_at(self._name, self._base_fd)
-        check_place(path_text(str(self._base), self._name), there, mode, overwrite=self._overwrite)
-        return there
-
-    def _settle(self) -> None:
-        """Move the root into place in one step."""
-        made = os.fsencode(self._temporary.name)
-        if self._check_root(platforms.lstat(made, dir_fd=self._cwd).st_mode) is None:
-            appear(made, self._cwd, self._name, self._base_fd)
-        else:
-            sync_replacement(made, self._cwd)
-            platforms.replace(made, self._name, src_dir_fd=self._cwd, dst_dir_fd=self._base_fd)
-
-    def _settle_wrapped(self) -> None:
-        platforms.mkdir(self._name, dir_fd=self._base_fd)
-        fd = platforms.open(self._name, OPEN_DIRECTORY, dir_fd=self._base_fd)
-        try:
-            appear(os.fsencode(self._temporary.name), self._cwd, self._own_name, fd)
-            if self._fsync:
-                platforms.sync_file(fd)
-        except OSError:
-            platforms.rmdir(self._name, dir_fd=self._base_fd)
-            raise
-        finally:
-            os.close(fd)
-
-    def _merge_into_target(self) -> None:
-        platforms.mkdir(self._old.name, 0o700, dir_fd=self._base_fd)
-        tree_fd = platforms.open(self._temporary.name, OPEN_DIRECTORY, dir_fd=self._cwd)
-        old_fd = platforms.open(self._old.name, OPEN_DIRECTORY, dir_fd=self._base_fd)
-        overlay = Overlay(tree_fd, self._base_fd, old_fd, str(self._target), overwrite=self._overwrite, fsync=self._fsync)
-        try:
-            overlay.run()
-        except (OSError, InputError) as error:
-            if overlay.is_undone:
-                raise
-            raise StorageError(
-                f"{self._target} is only partly written: {error}", hint=f"the replaced files are in {self._old}"
-            ) from error
-        finally:
-            self._is_old_needed = not overlay.is_undone
-            os.close(tree_fd)
-            os.close(old_fd)
-
-    def _exists(self) -> InputError:
-        return InputError(f"{self._target} already exists", hint=FORCE_HINT)
-
-    def _failed(self, name: bytes, error: OSError) -> FormatError | InputError | StorageError:
-        if error.errno == errno.EEXIST:
-            if self._links:
-                return FormatError(
-                    f"the entry {name_text(name)!r} exists twice on this file system",
-                    hint="it may differ from another name only by case; get it separately with --path and -o",
-                )
-            return self._exists()
+    def _failed(self, name: bytes, error: OSError) -> InputError | StorageError:
+        if error.errno == errno.EEXIST and not self._links:
+            return self._target.exists()
         path = "/".join(map(name_text, [*self._directories[1:], name]))
-        failure = disk_error(f"cannot write {path} of {self._target}" if name else f"cannot write {self._target}", error)
-        if error.errno == errno.EACCES and not self._overwrite and not os.fstat(self._base_fd).st_mode & stat.S_IWUSR:
+        failure = disk_error(
+            f"cannot write {path} of {self._target.path}" if name else f"cannot write {self._target.path}", error
+        )
+        if error.errno == errno.EACCES and not self._overwrite and not os.fstat(self._target.base_fd).st_mode & stat.S_IWUSR:
             failure.hint = READ_ONLY_HINT
         if error.errno == errno.EFBIG and name:
             failure.hint = KEEP_GOING_HINT
