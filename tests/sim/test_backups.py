@@ -184,7 +184,11 @@ async def another_homes_daemon_tells_that_the_backup_has_stopped(world):
         await asyncio.sleep(130)
         return [each for each in told if each[0].startswith("backup")]
 
-    assert await after(2) == []
+    await other.daemon.stop()
+    for _ in range(4):
+        await it.night()
+    assert await Objects(it.users).start_daemon(other)
+    assert await after(2) == [], "its catalog was out of date"
     assert await after(1) == [("backup-stopped", "problem")] and await it.doctor() == ["backup-stopped"]
     await it.dds(it.home, "backup", it.folder, "--ended")
     assert (await after(1))[1:] == [("backup-stopped", "resolved")]

@@ -13,7 +13,7 @@ from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Final
 
-from dds.client.alerts.backups import backup_sources
+from dds.client.alerts.backups import STOPPED, backup_sources
 from dds.client.alerts.channels import channels_of, home_settings
 from dds.client.alerts.delivery import EVENTS, Alerts
 from dds.client.alerts.notices import read_notices
@@ -68,6 +68,7 @@ class Watch:
         self._client = client
         self._content_ms = 0
         self._ahead_ms = 0
+        self._read_ms = 0  # of the catalog, for the backups
         self._ahead: dict[str, list[Finding]] = {}  # by source, until it is delivered
         self._release_ms = 0  # not before then
         self._removals: object = None  # their stamp at the last look
@@ -144,10 +145,25 @@ class Watch:
             alerts = Alerts(home.alerts_dir, sender)
             alerts.failures = self._failures
             ahead = self._ahead
-            await alerts.tell(settings, await asyncio.to_thread(self._findings, catalog, now_ms) | ahead)
+            backups = await self._backup_sources(catalog, now_ms)
+            await alerts.tell(settings, await asyncio.to_thread(self._findings, catalog, now_ms) | backups | ahead)
             self._failures = alerts.failures
             if not self._failures and ahead is self._ahead:  # another program of the home may have a newer forecast soon
                 self._ahead = {}
+
+    async def _backup_sources(self, catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
+        """After a sleep, this home lacks the other homes' runs. So only a catalog that was just read shows a stop."""
+        sources = await asyncio.to_thread(backup_sources, catalog, now_ms)
+        has_stopped = any(each.code == STOPPED for found in sources.values() for each in found)
+        if not has_stopped or abs(now_ms - self._read_ms) < CONTENT_EVERY_MS or not catalog_mode(self._home).is_on:
+            return sources
+        try:
+            async with self._client() as client:
+                await client.catalog_sync.pull()
+        except DDSError:  # without their common source, nothing is reported as over
+            return {name: found for name, found in sources.items() if any(each.code != STOPPED for each in found)}
+        self._read_ms = now_ms
+        return await asyncio.to_thread(backup_sources, catalog, now_ms)
 
     async def _look_ahead(self, catalog: Catalog, now_ms: int) -> None:
         """Forecast money and space, if that is due and somebody listens."""
@@ -185,7 +201,6 @@ class Watch:
             for each in read_notices(self._home, now_ms)
         }
         found["check"] = _check_findings(catalog, now_ms)
-        found |= backup_sources(catalog, now_ms)
         if self._failures or abs(now_ms - self._content_ms) >= CONTENT_EVERY_MS:
             self._content_ms = now_ms
             found["content"] = _content_findings(self._home, catalog, now_ms)
