@@ -8,7 +8,7 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
 
 from dds.client.discovery.network import Network
-from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, Compaction
+from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX, Compaction
 from dds.client.objects._settling import relying
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
@@ -169,15 +169,22 @@ class Lifecycle:
         await give_up(self._home, self.network, put_again)
         if plan.shared and self._home.client_config().auto_compact:
             near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
-            plan = replace(plan, compaction=await self._compact_near(near, progress, confirm_repack))
+            versions = await asyncio.to_thread(self._catalog.histories.notes, contents)
+            is_retention = any(note.is_forgotten for notes in versions.values() for note in notes)  # nobody waits for it
+            bytes_max = DAEMON_BYTES_MAX if is_retention else AFTER_REMOVAL_BYTES_MAX
+            plan = replace(plan, compaction=await self._compact_near(near, bytes_max, progress, confirm_repack))
         return plan
 
     async def _compact_near(
-        self, near: set[SegmentID], progress: Callable[[Progress], None], confirm: Callable[[CompactionResult], bool]
+        self,
+        near: set[SegmentID],
+        bytes_max: int,
+        progress: Callable[[Progress], None],
+        confirm: Callable[[CompactionResult], bool],
     ) -> CompactionResult:
         """Compact after a removal, which has succeeded whatever happens here."""
         compaction = self._compaction(progress)
-        compaction.bytes_max = AFTER_REMOVAL_BYTES_MAX
+        compaction.bytes_max = bytes_max
         try:
             with unattended(self._catalog.path, "repacking") as spending, quoted(confirm, may_pay_for_reads=True) as limiting:
                 compaction.pay = await spending.optional()

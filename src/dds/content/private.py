@@ -42,10 +42,10 @@ REVOKED_SECRETS: Final = b"revoked"  # in the catalog: the seeds of earlier work
 _HEAD: Final = struct.Struct(">36sIH")  # the root's CID, the number of blocks, the name's length
 _ENTRY: Final = re.compile(rb"dds-private-([1-9][0-9]{0,3})-([0-9a-f]{48})")
 _SALT_OWN_BYTES: Final = 16  # followed by an 8-byte tag by which a home recognizes its own salt
-_SMALL_BACKUP_BYTES: Final = 64 * MIB  # a larger one would have so many of the smallest chunks that every night gets slower
-_SMALL_BACKUP: Final = b"bak\x00\x01"  # these begin the salt of a key that a backup has started
-_LARGE_BACKUP: Final = b"bak\x00\x02"
-_SMALL_CHUNKS: Final = {_SMALL_BACKUP: (64 * KIB, 256 * KIB), _LARGE_BACKUP: (256 * KIB,)}
+_BACKUP: Final = b"bak\x00"  # begins the salt of a key that a backup has started; the next byte is its scale
+_BACKUP_SCALES: Final = 4  # each doubles the size of small chunks
+_BACKUP_BYTES: Final = 64 * MIB  # below this the scale is 0. It grows with the folder, since every chunk costs time every night
+_SMALL_CHUNKS: Final = {256 * KIB: 32 * KIB, MIB: 128 * KIB}  # at scale 0
 
 
 def _derive(secret: bytes, purpose: bytes, data: bytes = b"") -> bytes:
@@ -66,11 +66,12 @@ class Keys:
 
     def backup_salt_for(self, what: bytes, size_bytes: int) -> bytes:
         """Like `salt_for`, for a key whose versions are to share as much as possible. `size_bytes`: of the first one."""
-        return self._beginning(_SMALL_BACKUP if size_bytes < _SMALL_BACKUP_BYTES else _LARGE_BACKUP, what)
+        scale = min((size_bytes // _BACKUP_BYTES).bit_length(), _BACKUP_SCALES - 1)
+        return self._beginning(_BACKUP + bytes([scale]), what)
 
     def salt_after(self, salt: bytes) -> bytes:
         """The next salt of the same kind."""
-        return self._beginning(salt[: len(_SMALL_BACKUP)] if small_chunks(salt) else b"", salt)
+        return self._beginning(salt[: len(_BACKUP) + 1] if small_chunks(salt) else b"", salt)
 
     def _beginning(self, prefix: bytes, what: bytes) -> bytes:
         return self._marked(prefix + self.salt_for(what))
@@ -97,12 +98,14 @@ class Keys:
         return own + _derive(self._secret, b"mark", own)[:8]
 
 
-def small_chunks(salt: bytes) -> tuple[int, ...]:
-    """The maximum sizes of chunks among small blocks, ascending. Empty unless a backup has started the key.
+def small_chunks(salt: bytes) -> dict[int, int]:
+    """Maps a size to the maximum of a chunk, where no piece within that many bytes is larger. The first that applies counts.
 
-    The salt decides, so that every home cuts every version alike.
+    It is empty unless a backup has started the key. The salt decides, so that every home cuts every version alike.
     """
-    return _SMALL_CHUNKS.get(salt[: len(_SMALL_BACKUP)], ())
+    if not salt.startswith(_BACKUP) or (scale := salt[len(_BACKUP)]) >= _BACKUP_SCALES:
+        return {}
+    return {piece_bytes: chunk_bytes << scale for piece_bytes, chunk_bytes in _SMALL_CHUNKS.items()}
 
 
 def bequest(keys: Keys, salts: Iterable[bytes], *, is_exposed: bool) -> dict[bytes, bytes]:

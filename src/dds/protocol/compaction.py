@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes
 from dds.ledger.params import Params
@@ -28,6 +28,16 @@ SMALL_SEGMENTS_MAX: Final = 4  # per object: each costs a reader two requests pe
 SEGMENT_OVERHEAD_BYTES: Final = MIB  # one more segment costs a reader about as much as this much data
 OVERLAP_EPOCHS: Final = 2  # in which both the old and the new segment are paid, besides the notice period
 PAYBACK_NOTICES: Final = 6  # renewed data is repacked if that pays off within so many notice periods after its term
+
+
+class Thresholds(NamedTuple):
+    waste_part: int = WASTE_PART
+    waste_left_part: int = WASTE_LEFT_PART
+    small_segments_max: int = SMALL_SEGMENTS_MAX
+
+
+# A backup is paid for long and seldom read, and a repack sends a new manifest for each of its versions.
+BACKUP_THRESHOLDS: Final = Thresholds(waste_part=10, waste_left_part=25, small_segments_max=32)
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,6 +65,7 @@ class Terms:
     renews: bool
     keeps_end: bool = False  # rules 10: a repack need not buy a whole term
     notice_epochs: int = 0  # for which the sources stay paid
+    thresholds: Thresholds = field(default=Thresholds(), kw_only=True)
 
     def fragment_bytes(self, live_bytes: int) -> int:
         """The space that a segment with this much live data takes on the nodes."""
@@ -102,7 +113,7 @@ class CompactionResult:
 
 
 def plan_repacks(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> list[Repack]:
-    """Plan repacks for the segments of one object under one contract. No repack copies more than `bytes_max`."""
+    """Plan repacks for the segments of one object or backup under one contract. No repack copies more than `bytes_max`."""
     bytes_max = min(bytes_max, terms.geometry.segment_bytes - SEGMENT_FRAME_BYTES)
     bands: dict[int, list[Candidate]] = {}  # segments paid for years are not mixed with those paid for weeks
     for each in candidates:
@@ -124,7 +135,7 @@ def _choose(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> li
     small = [each for each in candidates if each not in taken and _is_small(each, bytes_max)]
     small.sort(key=lambda each: (each.live_bytes, each.segment_id))
     for at, each in enumerate(small):
-        if len(small) - at + bool(chosen) <= SMALL_SEGMENTS_MAX and each.live_bytes > size:
+        if len(small) - at + bool(chosen) <= terms.thresholds.small_segments_max and each.live_bytes > size:
             break
         chosen.append(each)
         size += each.live_bytes
@@ -140,9 +151,10 @@ def _wasteful(candidates: Sequence[Candidate], terms: Terms, bytes_max: int) -> 
     waste = {each: max(0, each.paid_bytes - terms.fragment_bytes(each.live_bytes)) for each in candidates}
     paid, left = sum(each.paid_bytes for each in candidates), sum(waste.values())
     chosen: list[Candidate] = []
-    if left * WASTE_PART > paid:
+    part, left_part, _ = terms.thresholds
+    if left * part > paid:
         for each in sorted(candidates, key=lambda each: (-waste[each] * MIB // each.paid_bytes, each.segment_id)):
-            if left * WASTE_LEFT_PART <= paid or waste[each] * WASTE_LEFT_PART <= each.paid_bytes:
+            if left * left_part <= paid or waste[each] * left_part <= each.paid_bytes:
                 break
             if each.live_bytes <= bytes_max:
                 chosen.append(each)

@@ -24,7 +24,7 @@ def folder_of(root, files, size_bytes):
     return folder
 
 
-@pytest.mark.parametrize(("salt", "new_bytes_max"), [(SMALL, 256 * KIB), (LARGE, MIB)])
+@pytest.mark.parametrize(("salt", "new_bytes_max"), [(SMALL, 160 * KIB), (LARGE, MIB)])
 async def test_a_changed_small_file_costs_small_chunks_and_no_padding(tmp_path, salt, new_bytes_max):
     folder = folder_of(tmp_path, 500, 33_500)  # just over 16 MiB, where padding takes up to 512 KiB
     _, before, _ = await encrypt(folder, tmp_path / "spool", salt=salt)

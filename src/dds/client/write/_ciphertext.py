@@ -10,7 +10,7 @@ small piece never makes one, or chunks would show where large files end. Source:
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 
@@ -34,8 +34,10 @@ class _Piece:
 class Ciphertext:
     """`write` and `defer` are for `Encrypting`. `limits`: from `small_chunks`."""
 
-    def __init__(self, key: bytes, cache: FileCache, out: PostOrder, limits: Sequence[int] = ()) -> None:
-        self._limits = limits
+    def __init__(self, key: bytes, cache: FileCache, out: PostOrder, limits: Mapping[int, int] | None = None) -> None:
+        self._limits = limits or {}
+        self._large = {limit: deque[range]() for limit in self._limits}  # the places of the pieces that exceed each
+        self._added_bytes = 0
         self._key, self._cache, self._out, self._file = key, cache, out, FileBuilder(out)
         self._pieces = deque[_Piece]()
         self._offset = self._uncut_bytes = 0  # the offset is in the first piece
@@ -53,6 +55,10 @@ class Ciphertext:
 
     def _add(self, piece: _Piece) -> None:
         self._pieces.append(piece)
+        for limit, places in self._large.items():
+            if piece.size_bytes > limit:
+                places.append(range(self._added_bytes, self._added_bytes + piece.size_bytes))
+        self._added_bytes += piece.size_bytes
         self._uncut_bytes += piece.size_bytes
         while self._uncut_bytes >= FASTCDC_BYTES_MAX:
             self._cut()
@@ -66,10 +72,14 @@ class Ciphertext:
             self._offset -= self._pieces.popleft().size_bytes
 
     def _window(self) -> tuple[Sequence[_Piece], int]:
-        """The pieces that decide the next chunk, and its maximum size: the first limit within which no piece exceeds it."""
-        for bytes_max in self._limits:
-            if window := _small_pieces(self._pieces, self._offset, bytes_max):
-                return window, bytes_max
+        """The pieces that decide the next chunk, and its maximum size."""
+        at = self._added_bytes - self._uncut_bytes
+        for places in self._large.values():
+            while places and places[0].stop <= at:
+                places.popleft()
+        for limit, bytes_max in self._limits.items():
+            if not self._large[limit] or self._large[limit][0].start >= at + limit:
+                return _first_pieces(self._pieces, self._offset + bytes_max), bytes_max
         return tuple(self._pieces), FASTCDC_BYTES_MAX
 
     def _next_chunk(self, window: Sequence[_Piece], bytes_max: int) -> Block:
@@ -85,18 +95,14 @@ class Ciphertext:
         return block
 
 
-def _small_pieces(pieces: Iterable[_Piece], offset: int, bytes_max: int) -> list[_Piece]:
-    """Those that hold the next `bytes_max` bytes; none if one of them is larger than that."""
-    window = []
-    left_bytes = offset + bytes_max
+def _first_pieces(pieces: Iterable[_Piece], size_bytes: int) -> list[_Piece]:
+    first = []
     for piece in pieces:
-        if piece.size_bytes > bytes_max:
-            return []
-        window.append(piece)
-        left_bytes -= piece.size_bytes
-        if left_bytes <= 0:
+        first.append(piece)
+        size_bytes -= piece.size_bytes
+        if size_bytes <= 0:
             break
-    return window
+    return first
 
 
 def _load(pieces: Sequence[_Piece], offset: int, size_bytes: int, cid: CID) -> bytes:

@@ -14,7 +14,7 @@ from dds.client.discovery.segments import Segment, stripes_of
 from dds.client.payment.put_plan import Missing
 from dds.client.results import PutOptions
 from dds.client.write.dedup import SEGMENTS_AHEAD_MAX
-from dds.client.write.folding import ends_earlier_version, segments_to_fold
+from dds.client.write.folding import BACKUP_PIECES_MAX, PIECES_MAX, ends_earlier_version, segments_to_fold
 from dds.client.write.manifest_bodies import ROW_BYTES_MAX, RUN_BYTES_MAX
 from dds.client.write.repeats import ADDED_BYTES_MAX
 from dds.client.write.reuse_paid import cached_segment, choose_copies
@@ -110,7 +110,8 @@ def _missing(
     copies = choose_copies(stored, reusable, bytes_without(shared.values()), whole_cost, is_replacing=is_replacing)
     is_new_version = survey.blocks > sum(each.blocks for each in shared.values())
     pieces = {at: each.live_bytes for at, each in shared.items() if each.ends_version}
-    folded = segments_to_fold(pieces) if is_new_version and not options.version_name else []  # sites are compacted instead
+    may_fold = is_new_version and not options.version_name  # sites are compacted instead
+    folded = segments_to_fold(pieces, PIECES_MAX if options.retention is None else BACKUP_PIECES_MAX) if may_fold else []
     for segment, rows in reusable() if copies or folded else ():
         if segment.segment_id in folded:
             assert segment.entries is not None

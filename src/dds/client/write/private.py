@@ -58,8 +58,9 @@ def encrypted_dag_max(tsize: int, blocks: int, name: str, salt: bytes = b"") -> 
     """Return the maximum bytes and blocks stored for a plaintext DAG of this size."""
     size = encrypted_bytes(tsize, blocks, os.fsencode(name), salt)
     chunks = size // FASTCDC_BYTES_MIN + 1
-    if limits := small_chunks(salt):  # a small chunk begins in a piece that is no larger than its limit
-        chunks += min(size // limits[0] + 1, blocks + END_PIECES) * FASTCDC_BYTES_MAX // FASTCDC_BYTES_MIN
+    for piece_bytes, chunk_bytes in small_chunks(salt).items():  # such a chunk begins in a piece of at most that size
+        small_bytes = min(size, (blocks + END_PIECES) * piece_bytes)
+        chunks += small_bytes // (chunk_bytes * FASTCDC_BYTES_MIN // FASTCDC_BYTES_MAX) + 1
     return size + chunks * LINK_BYTES_MAX + ROOT_BYTES_MAX, 2 * chunks
 
 

@@ -31,7 +31,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol._replacement import Form, form_of, needed_end, obstacle, payers_of, paying
-from dds.protocol.compaction import Candidate, Repack, Terms, plan_repacks
+from dds.protocol.compaction import BACKUP_THRESHOLDS, Candidate, Repack, Terms, Thresholds, plan_repacks
 from dds.protocol.contract_choice import DEFAULT_NAMES
 from dds.protocol.quote import put_quote
 from dds.protocol.terms import LedgerSnapshot
@@ -64,6 +64,7 @@ class Survey:
     manifest_bytes: dict[CID, int] = field(default_factory=dict)  # body sizes of the manifests that were read
     meta: set[SegmentID] = field(default_factory=set)  # segments of manifest sections, replaced with their manifests
     ends: dict[CID, int] = field(default_factory=dict)  # from `needed_ends`
+    backups: dict[CID, bytes] = field(default_factory=dict, kw_only=True)  # the history of each version of a backup
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +114,7 @@ async def survey(
                 bits[segment] = bits.get(segment, 0) | rows
 
     def read_noted() -> None:
+        result.backups = {version.content: each.id for each in catalog.histories.backups() for version in each.versions}
         for cid, note in notes.items():
             result.contracts[cid] = contract_of(catalog, network.key.public, note)
             if (manifest := parse_stored(catalog.care.manifest(cid))) is None:
@@ -242,12 +244,12 @@ def needed_ends(catalog: Catalog, books: LedgerSnapshot, needs: HomeNeeds) -> di
 
 
 def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection[SegmentID] = ()) -> list[Job]:
-    """Plan jobs that copy at most `bytes_max` in total. A segment is merged only with others of its newest object. The
-    `purged` ones are repacked even if that saves nothing.
+    """Plan jobs that copy at most `bytes_max` in total. A segment is merged only with others of its newest object, or
+    of that object's backup. The `purged` ones are repacked even if that saves nothing.
     """
     books = found.books
     assert books is not None, "somebody pays"
-    families: dict[tuple[CID, Form], list[Candidate]] = {}
+    families: dict[tuple[bytes, Form], list[Candidate]] = {}
     for segment_id, live in seen.live.items():
         if (entry := books.segments.get(segment_id)) is None or _obstacle(books, seen, segment_id):
             continue
@@ -262,9 +264,10 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
             candidate = Candidate(
                 segment_id, live.size_bytes, live.blocks, paid, sponsor.price, left, segment_id in purged, needed
             )
-            families.setdefault((seen.users[segment_id][0].cid, form), []).append(candidate)
+            newest = seen.users[segment_id][0].cid
+            families.setdefault((seen.backups.get(newest, newest), form), []).append(candidate)
     jobs, order = [], {note.cid: at for at, note in enumerate(found.notes)}
-    for (_, form), candidates in families.items():
+    for (family, form), candidates in families.items():
         contract = books.contracts[form.contracts[0]]
         price = books.chain.lane(form.role).price
         terms = Terms(
@@ -275,6 +278,7 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
             contract.renews,
             books.rules >= Rules.V10,
             books.notice_epochs,
+            thresholds=BACKUP_THRESHOLDS if family in seen.backups.values() else Thresholds(),
         )
         for repack in plan_repacks(candidates, terms, bytes_max):
             if repack.live_bytes <= bytes_max:
