@@ -130,7 +130,7 @@ class HomeList:
     live_bytes: int | None = None  # the part of `paid_bytes` that is in use; both as stored, without parity
     paid_bytes: int | None = None
     renew_limit: int | None = None  # the renewal budget's limit; None if there is none or the ledger was not queried
-    histories: list[HistoryRow] = field(default_factory=list)  # see history_rows.py
+    histories: list[HistoryRow] = field(default_factory=list, compare=False)  # derived from the rows (history_rows.py)
 
 
 def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool = False) -> HomeTerms:

@@ -145,7 +145,7 @@ def list_contents(
         session.say(f"unfinished put of {printable(job.path)}: {done}; {todo}")
     if lines == [empty] and _has_removed(session):
         session.say(f"to see what was removed, run: {command_hint('list --removed', session)}")
-    _explain_sharing(session, found, is_opened=is_opened)
+    _explain_sharing(session, found)
     _point_to_versions(session, found, is_opened=is_opened)
     _advise(session, found, damaged)
     if any(row.private and row.kind == "directory" for row in found.contents):
@@ -179,10 +179,8 @@ def _point_to_versions(session: Session, found: HomeList, *, is_opened: bool) ->
             session.say(f"to see what each version changed, run: {see}")
 
 
-def _explain_sharing(session: Session, found: HomeList, *, is_opened: bool) -> None:
-    hidden = set() if is_opened else {each.content for history in found.histories for each in history.versions}
+def _explain_sharing(session: Session, found: HomeList) -> None:
     rows = [row for row in found.contents if row.rent_month and row.unshared_rent_month is not None and not _group_name(row)]
-    rows = [row for row in rows if row.content not in hidden]
     if rows:
         session.say(
             "note: shared data is billed once, and its cost is split among the rows. Removing just one saves per month:"
