@@ -191,7 +191,7 @@ async def a_program_uses_names(world):
             with pytest.raises(InputError):
                 await client.read("post")
             assert {each.content for each in await client.renew("photos", max_cost="1")} == set(contents)
-            with pytest.raises(InputError, match="3 versions"):
+            with pytest.raises(InputError, match="all_versions=True"):
                 await client.remove("photos")
             await client.remove("photos", at=found[0].at)
             assert (await client.stat("photos")).content == contents[1]

@@ -152,11 +152,16 @@ async def payable(client: ClientSession, text: str) -> Sequence[CID | str]:
 
 
 async def removable(client: ClientSession, texts: Sequence[str], which: Which) -> Erasable:
-    """What a removal takes for ContentIDs and the names of histories."""
+    """What a removal takes for ContentIDs and, with a choice of versions, for the names of histories."""
     from dds.client.takedowns import Erasable, with_versions
 
     contents, histories = [], []
     for text in texts:
+        if which.at is None and not which.all_versions and is_name(text):
+            try:
+                content_id(text)
+            except InputError as error:
+                raise InputError(error.message, hint=f"to remove by a name, {which.hint}") from None
         if (found := await _whole(client, text, None)) and found.named.history:
             histories.append(found.named)
         else:

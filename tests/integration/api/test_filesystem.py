@@ -68,6 +68,18 @@ def system(world) -> DDSFileSystem:
     return fsspec.filesystem("dds", home=world.reader)
 
 
+def test_a_name_follows_its_history_unless_a_time_is_given(world, tmp_path):
+    def system(**options):
+        return fsspec.filesystem("dds", home=world.reader.parent / "owner", **options)
+
+    (folder := tmp_path / "tables").mkdir()
+    for text in ("old", "new"):
+        (folder / "a.csv").write_text(text)
+        world.put(folder)
+        assert system().cat("tables/a.csv") == text.encode()
+    assert system(at=world.owner.versions("tables")[1].at).cat("tables/a.csv") == b"old"
+
+
 class TestFsspecsOwnReadTests(abstract.AbstractGetTests, abstract.AbstractFixtures):
     """Content cannot change, so the scenarios are stored beforehand."""
 
