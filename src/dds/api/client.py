@@ -265,6 +265,7 @@ class Client:
         self,
         content: str,
         *,
+        at: When | None = None,
         term: str = "",
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
@@ -274,6 +275,7 @@ class Client:
 
         Args:
             content: NAME/PATH, CONTENTID/PATH or LINK/PATH. Without a key in it, this home's keys are used.
+            at: use the name's version of that time.
             max_cost: as in `put`; it also covers reading beyond the free allowance.
 
         Raises:
@@ -282,11 +284,19 @@ class Client:
         from dds.client.sharing import share
 
         (client, _), term = self._opened(), checked_term(term)
-        link = await self._find(content, "now" if names.is_name(content) else None)
+        link = await self._find(content, "now" if at is None and names.is_name(content) else at)
         async with self._paying(max_cost, "sharing") as confirm:
             consent = read_consent(max_cost)
             made = await share(
-                client, link.cid, link.path, key=link.key, term=term, confirm=confirm, consent=consent, progress=progress
+                client,
+                link.cid,
+                link.path,
+                key=link.key,
+                given=content,
+                term=term,
+                confirm=confirm,
+                consent=consent,
+                progress=progress,
             )
         return shared_of(made)
 

@@ -274,12 +274,13 @@ class SyncClient:
         self,
         content: str,
         *,
+        at: When | None = None,
         term: str = "",
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda _: None,
     ) -> Shared:
         """As `Client.share`; `progress` is called in another thread."""
-        return self._run(self._client.share(content, term=term, max_cost=max_cost, progress=progress))
+        return self._run(self._client.share(content, at=at, term=term, max_cost=max_cost, progress=progress))
 
     def shares(self, source: str = "") -> list[Shared]:
         """As `Client.shares`."""
