@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
@@ -30,6 +30,16 @@ class RemovedContent:
 
 
 @dataclass(frozen=True, slots=True)
+class EarlierVersion:
+    """A name's version of the given time. `restore` does not roll it back: read it with `get(name, at=time)`."""
+
+    name: str
+    content: str
+    time: datetime | None
+    newer: int  # versions
+
+
+@dataclass(frozen=True, slots=True)
 class Restored:
     """The result of `restore`; with `dry_run`, its plan."""
 
@@ -39,6 +49,7 @@ class Restored:
     notes: list[str]
     problems: list[str]  # what does not come back, and why
     buckets: dict[str, int]  # the number of objects that come back in each
+    earlier_versions: list[EarlierVersion] = field(default_factory=list)
 
 
 def time_ms_of(at: str | datetime | None, now_ms: int) -> int | None:
@@ -56,4 +67,6 @@ def removed_of(row: RemovedRow) -> RemovedContent:
 
 def restored_of(done: Restore) -> Restored:
     sites = {each.site: cid_text(each.content) for each in done.sites}
-    return Restored([*map(removed_of, done.objects)], sites, done.total, done.notes, done.problems, done.buckets.buckets)
+    earlier = [EarlierVersion(each.name, cid_text(each.content), moment(each.put_ms), each.newer) for each in done.earlier]
+    contents = [*map(removed_of, done.objects)]
+    return Restored(contents, sites, done.total, done.notes, done.problems, done.buckets.buckets, earlier)

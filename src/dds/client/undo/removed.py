@@ -22,6 +22,7 @@ from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES
 from dds.protocol._keeping import is_leaving
 from dds.protocol._references import Role
+from dds.protocol.histories import History, Version
 from dds.protocol.restoring import is_outdated, reference_of, restorable_until, site_of, tombstones_of
 from dds.protocol.terms import epoch_begins_ms, is_unpaid
 from dds.storage.client_state._selection import Selection
@@ -76,11 +77,13 @@ class Names:
         self._tombstones = tombstones
         self._index = dict[str, list[Tombstone]]()
         for each in tombstones:
-            for name in {each.entry.name, site_of(each), cid_text(CID(each.content))} - {""}:
+            content = CID(each.content)
+            labels = (History((Version(content, note),)).full_label for note in each.entry.versions)
+            for name in {each.entry.name, site_of(each), cid_text(content), *labels} - {""}:
                 self._index.setdefault(name, []).append(each)
 
     def called(self, text: str) -> list[Tombstone]:
-        """Those with this name, site or ContentID."""
+        """Those with this name, label, site or ContentID."""
         return self._index.get(valid_name(text).rstrip("/"), [])
 
     def matching(self, pattern: str) -> list[Tombstone]:

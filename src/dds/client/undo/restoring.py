@@ -7,6 +7,7 @@ or removed. The tombstones go last, so an interrupted restore can be repeated. S
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, field, replace
@@ -29,6 +30,7 @@ from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, change_site, find_site
 from dds.client.undo.choosing import Choice, SiteChange
+from dds.client.undo.histories import EarlierVersion, earlier_versions, outlived
 from dds.client.undo.manifests import publish_again
 from dds.client.undo.removed import RemovedRow, find_removed
 from dds.ledger.versions import Rules
@@ -39,9 +41,11 @@ from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.moments import Span
 from dds.primitives.money import short_tokens
+from dds.primitives.text import counted
 from dds.protocol._keeping import running
 from dds.protocol._references import Role, version_of
 from dds.protocol.buckets.restoring import Selection
+from dds.protocol.histories import Version
 from dds.protocol.restoring import restored_entry
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.uploads import STORE_NAME
@@ -63,6 +67,7 @@ class Restore:
     notes: list[str]
     problems: list[str]  # what cannot come back, or has not
     buckets: BucketRestore = field(default_factory=BucketRestore)
+    earlier: list[EarlierVersion] = field(default_factory=list)  # of the names that have changed since, and stay so
 
     @property
     def has_changes(self) -> bool:
@@ -88,6 +93,7 @@ async def restore(
     """Undo the last removal of each name, ContentID or pattern. With `at_ms`, undo all their removals since, or the whole
     home's, and publish the sites' versions of that time. Each object gets its former date back, or else `term`.
     The whole home includes the identity's buckets. Of a `Span`, removals count from its start, and versions until its end.
+    A file or folder keeps its newest version: `Restore.earlier` names the one of that time.
 
     Raises:
         InputError: a name is unknown or erased, the account has too little, or the plan was declined. Nothing has changed.
@@ -101,7 +107,7 @@ async def restore(
     first_ms, last_ms = (at_ms.first_ms, at_ms.last_ms) if isinstance(at_ms, Span) else (at_ms, at_ms)
     choice = Choice(client, await find_removed(client, with_unfinished=True), first_ms, erased, last_ms=last_ms)
     await choice.make(names)
-    work = _Restoring(client, choice, term)
+    work = _Restoring(client, choice, term, is_whole_home=not names)
     async with AsyncExitStack() as stack:
         buckets = None
         if not names:
@@ -138,27 +144,30 @@ class _Restoring:
     client: ClientSession
     choice: Choice
     term: str
+    is_whole_home: bool
     _tombstones: dict[CID, list[Tombstone]] = field(default_factory=dict)
     _ends_ms: dict[CID, int] = field(default_factory=dict)  # of all that is to come back
     _problems: list[str] = field(default_factory=list)
     _has_erased_neighbours: bool = False
+    _outlived: list[Version] = field(default_factory=list)
 
     async def plan(self) -> Restore:
+        self._outlived = await asyncio.to_thread(outlived, self.client.catalog, self.choice.tombstones)
         for each in self.choice.tombstones:
             self._tombstones.setdefault(CID(each.content), []).append(each)
         self._ends_ms = {cid: max(each.entry.promised_ms for each in some) for cid, some in self._tombstones.items()}
         for site in self.choice.sites.values():
             self._ends_ms[site.content] = max(site.until_ms, self._ends_ms.get(site.content, 0))
         if not self._ends_ms or self.client.network.configured_ledger() is None:
-            return self._outcome(0)
+            return await self._outcome(0)
         offer = await self._quote()
         if offer is None:
-            return self._outcome(0)
+            return await self._outcome(0)
         quoted_ms = {row.content: row.after_ms or 0 for row in offer.contents}
         for content in sorted(self._ends_ms.keys() - quoted_ms.keys()):
             self._fail(content, "too few of its holders answer, or they have deleted it")
         self._ends_ms = quoted_ms
-        return self._outcome(offer.total, offer.shortens_others)
+        return await self._outcome(offer.total, offer.shortens_others)
 
     async def _quote(self) -> RenewalOffer | None:
         client = self.client
@@ -198,7 +207,7 @@ class _Restoring:
             catalog.deleted.drop, [each for each in self._left() if each.is_erased or not each.published_ms]
         )
         client.batching.changed()
-        return self._outcome(paid.rent + paid.fee + paid.reserve, *paid.notes)
+        return await self._outcome(paid.rent + paid.fee + paid.reserve, *paid.notes)
 
     async def purge_erased(self) -> list[str]:
         """An erased object's bytes must not stay because something in the same segment came back. Returns notes."""
@@ -214,10 +223,12 @@ class _Restoring:
     def _entries(self) -> dict[CID, Entry]:
         """Omits a version that only a build key lists."""
         entries = SyncState(self.client.catalog.database).entries(self._ends_ms)
+        kept = {each.note.key for each in self._outlived}  # or the next backup would remove them again
         for content in self._ends_ms.keys() & self._tombstones.keys():
             entry = restored_entry(entries.get(content), self._tombstones[content])
             other_names_ms = entry.promised_ms if content in entries else 0
-            entries[content] = structs.replace(entry, promised_ms=max(other_names_ms, self._ends_ms[content]))
+            notes = tuple(structs.replace(each, is_retained=False) if each.key in kept else each for each in entry.versions)
+            entries[content] = structs.replace(entry, promised_ms=max(other_names_ms, self._ends_ms[content]), versions=notes)
         return entries
 
     def _relist(self, books: LedgerSnapshot | None, erased: dict[SegmentID, int]) -> None:
@@ -297,13 +308,24 @@ class _Restoring:
     def _left(self) -> list[Tombstone]:
         return [each for each in self.choice.tombstones if each.content in self._ends_ms]
 
-    def _outcome(self, total: int, *notes: str) -> Restore:
+    async def _outcome(self, total: int, *notes: str) -> Restore:
         choice = self.choice
+        earlier: list[EarlierVersion] = []
+        unchanged: list[str] = []
+        if choice.at is not None and (choice.asked or self.is_whole_home):
+            catalog = self.client.catalog
+            earlier, unchanged = await asyncio.to_thread(earlier_versions, catalog, choice.asked, self._left(), choice.at)
+        kept = [
+            f"retention will not remove {counted(count, 'restored version')} of {name} again; "
+            "each stays until its term ends, or until you remove it with 'dds rm NAME --at TIME'"
+            for name, count in Counter(each.note.name for each in self._outlived if each.content in self._ends_ms).items()
+        ]
         return Restore(
             choice.removed.rows(self._left()),
             [each for each in choice.sites.values() if each.content in self._ends_ms],
             total,
             {content: end_ms for content, end_ms in self._ends_ms.items() if end_ms},
-            [*dict.fromkeys(filter(None, [*choice.removed.notes, *choice.notes, *notes]))],
-            [*choice.problems, *self._problems],
+            [*dict.fromkeys(filter(None, [*choice.removed.notes, *choice.notes, *unchanged, *kept, *notes]))],
+            [*dict.fromkeys([*choice.problems, *self._problems])],
+            earlier=earlier,
         )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from dds.primitives.cid import cid_text
@@ -33,7 +34,30 @@ def effect_lines(plan: Restore) -> list[str]:
     if more := plan.objects[OBJECTS_SHOWN_MAX:]:
         lines.append(f"and {counted(len(more), 'more object')}, {human_bytes(sum(row.size_bytes for row in more))}")
     lines += bucket_lines(plan.buckets)
-    return lines + [f"the site {each.site} goes back to its version of {each.published}" for each in plan.sites]
+    rollback = "the site {} goes back to its version of {}: its visitors no longer see what was published since"
+    return lines + [rollback.format(each.site, each.published) for each in plan.sites]
+
+
+def earlier_lines(restore: Restore, hint: Callable[[str], str] = str) -> list[str]:
+    """Say what a restore does not bring back, and how to get it. `hint` adapts a command."""
+    lines = []
+    for each in restore.earlier[:OBJECTS_SHOWN_MAX]:
+        lines += [
+            f"{each.name} is not rolled back: it has {counted(each.newer, 'newer version')}. "
+            f"Its version of {each.time} is {cid_text(each.content)}",
+            f"to get {each.path or 'it'} as it was then, run: {hint(each.command)}",
+        ]
+    if more := len(restore.earlier[OBJECTS_SHOWN_MAX:]):
+        lines.append(f"and {counted(more, 'more name')} with newer versions; for each: dds get NAME --at TIME -o DIR")
+    return lines
+
+
+def whole_home_warning(plan: Restore) -> list[str]:
+    """For a plan that was given no name, if it replaces anything."""
+    parts = [f"the site {each.site}" for each in plan.sites]
+    parts += [f"{counted(plan.buckets.replaced, 'key')} in buckets"] * bool(plan.buckets.replaced)
+    how = "For an overwritten file you need no restore: dds get NAME/PATH --at TIME -o FILE"
+    return [f"warning: this goes back in the whole home, and rolls back {', '.join(parts)}. {how}"] * bool(parts)
 
 
 def quote_line(plan: Restore) -> str:
@@ -45,14 +69,16 @@ def plan_lines(plan: Restore) -> list[str]:
     return [*effect_lines(plan), quote_line(plan)] if plan.has_changes else [NOTHING]
 
 
-def result_lines(done: Restore) -> list[str]:
+def result_lines(done: Restore, hint: Callable[[str], str] = str) -> list[str]:
     lines = [f"restored {cid_text(row.content)}  {title(row)}" for row in done.objects]
-    lines += [f"the site {each.site} shows its version of {each.published} again" for each in done.sites]
-    lines += bucket_lines(done.buckets)
+    for each in done.sites:
+        lines.append(f"the site {each.site} shows its version of {each.published} again")
+        lines += [f"to undo that: {hint(each.undo)}"] * bool(each.undo)
+    lines += bucket_lines(done.buckets, hint=hint)
     return [*lines, f"it cost {short_tokens(done.total) if done.total else 'nothing'}{_prepaid(done)}"] if lines else [NOTHING]
 
 
-def bucket_lines(restore: BucketRestore, path: str = "") -> list[str]:
+def bucket_lines(restore: BucketRestore, path: str = "", hint: Callable[[str], str] = str) -> list[str]:
     """Describe a plan or a result. `path`: what --bucket has selected."""
     verb = "to restore" if restore.started_ms is None else "restored"
     lines = [
@@ -65,7 +91,7 @@ def bucket_lines(restore: BucketRestore, path: str = "") -> list[str]:
     if restore.started_ms is not None and restore.replaced:
         moment = exact_text(restore.started_ms)
         for each in [path] if path else restore.buckets:
-            lines.append(f"to get the later versions back: dds restore --bucket {shlex.quote(each)} --at {moment}")
+            lines.append("to get the later versions back: " + hint(f"dds restore --bucket {shlex.quote(each)} --at {moment}"))
     return lines
 
 

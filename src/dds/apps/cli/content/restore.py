@@ -13,6 +13,7 @@ from dds.apps.cli.content import restore_bucket
 from dds.apps.cli.content.restore_bucket import BucketOption, PublicOption, UploadsOption
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.moments import AT_EXAMPLES, parse_span
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text, span_text
 
@@ -33,9 +34,7 @@ def restore(
     ] = None,
     at: Annotated[
         str | None,
-        typer.Option(
-            "--at", metavar="TIME", help="Go back to this time: '2 hours ago', 'yesterday 18:00', '2027-01-16 14:05'."
-        ),
+        typer.Option("--at", metavar="TIME", help=f"Go back to this time: {AT_EXAMPLES}."),
     ] = None,
     bucket: BucketOption = None,
     public: PublicOption = False,
@@ -52,13 +51,14 @@ def restore(
     A name undoes its last removal. --at undoes all removals since that time, and publishes each site's version of that time
     again: for the given names, or for the whole home. No content is uploaded, and nothing newer is removed.
 
+    It does not roll back a file or folder. For an overwritten file, use 'dds get NAME/PATH --at TIME'.
+
     --bucket brings back its deleted keys, and with --at also undoes overwrites. Stop 'dds s3 run' first.
 
     'dds list --removed' shows what can come back, and until when. For expired objects use 'dds renew'.
     """
     from dds.client.undo import restoring
-    from dds.client.undo.wording import plan_lines, result_lines
-    from dds.primitives.moments import parse_span
+    from dds.client.undo.wording import earlier_lines, plan_lines, result_lines, whole_home_warning
     from dds.storage.disk.clock import wall_clock_ms
 
     span = None if at is None else parse_span(at, wall_clock_ms())
@@ -71,8 +71,14 @@ def restore(
                 shown.add(line)
                 session.say(printable(line))
 
+    def hint(line: str) -> str:
+        return command_hint(line.removeprefix("dds "), session)
+
+    def described(plan: Restore) -> list[str]:
+        return [*plan_lines(plan), *earlier_lines(plan, hint), *(() if names else whole_home_warning(plan))]
+
     def confirm(plan: Restore) -> bool:
-        for line in plan_lines(plan):
+        for line in described(plan):
             session.say(printable(line))
         show_notes(plan)
         return yes or (not session.json and sys.stdin.isatty() and ask_yes("Restore?"))
@@ -101,12 +107,14 @@ def restore(
         "restored": done.objects,
         "sites": done.sites,
         "buckets": done.buckets,
+        "earlier_versions": done.earlier,
         "cost": done.total,
         "ends_ms": {cid_text(content): end_ms for content, end_ms in done.ends_ms.items()},
         "notes": done.notes,
         "problems": done.problems,
     }
-    session.result(data, [*map(printable, plan_lines(done) if dry_run else result_lines(done))])
+    lines = described(done) if dry_run else [*result_lines(done, hint), *earlier_lines(done, hint)]
+    session.result(data, [*map(printable, lines)])
     show_notes(done)
     if done.problems and not dry_run:
         raise UnavailableError("not everything came back", hint="repeating the command is safe")

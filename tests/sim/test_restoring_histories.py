@@ -1,0 +1,63 @@
+"""`dds restore` names a folder's earlier version, and does not pretend to roll it back."""
+
+import asyncio
+import re
+import shlex
+
+from msgspec.structs import replace
+
+from dds.primitives.cid import cid_text
+from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_own_terms import publish
+from tests.sim.test_restore import data, now, page_of
+from tests.support.virtual_time import play
+
+NAME = "my photos"
+
+
+async def put_version(it, folder, text):
+    (folder / "captions.txt").write_text(text)
+    content = (await it.dds(it.home, "put", folder, "--keep-key", "--yes"))["content"]
+    return content, await now(it.world)
+
+
+async def follow(it, said):
+    """Run the command that a restore has printed, into a new place."""
+    *words, output, home_option, _ = shlex.split(re.search(r"as it was then, run: dds (.*)", said)[1])
+    assert home_option == "--home"
+    await it.dds(it.home, *words, out := it.users.write({}, output))
+    return out
+
+
+async def a_file_is_overwritten(world):
+    it, _ = await begin(world)
+    folder = it.users.write({"photo": data(1)}, "disk") / NAME
+    folder.mkdir()
+    (folder / "photo").write_bytes(data(1))
+    site = await publish(it, 1)
+    too_early = await now(world)
+    good, before = await put_version(it, folder, "good")
+    _, after = await put_version(it, folder, "ruined")
+    await publish(it, 2)
+
+    said = await say(it, "restore", NAME, "--at", before)
+    assert good in said
+    assert "is not rolled back" in said
+    assert (await follow(it, said) / "captions.txt").read_text() == "good"
+    assert (await follow(it, await say(it, "restore", f"{NAME}/captions.txt", "--at", before))).read_text() == "good"
+    assert "the same now as at that time" in await say(it, "restore", NAME, "--at", after)
+    assert "no version that old" in await say(it, "restore", NAME, "--at", too_early)
+    assert "dds versions 'my photos/captions.txt'" in await say(it, "restore", f"{NAME}/captions.txt", status=2)
+
+    plan = await say(it, "restore --at", before, status=2)
+    assert "rolls back the site blog" in plan
+    assert good in plan
+    assert await page_of(it, site) == data(2)
+    undo = re.search(r"to undo that: dds (.*) --home", await say(it, "restore --yes --at", before))[1]
+    assert await page_of(it, site) == data(1)
+    await it.dds(it.home, *shlex.split(undo), "--yes")
+    assert await page_of(it, site) == data(2)
+
+
+def test_a_restore_names_the_version_that_has_an_overwritten_file(tmp_path):
+    play(a_file_is_overwritten, tmp_path)
