@@ -75,12 +75,12 @@ def earlier_versions(
     returning = {each.note.name for each in versions_in(restored)}
     names = returning | {each.name for name, _ in asked for each in catalog.histories.named(name)}
     histories = with_restored([each for name in names for each in catalog.histories.named(name)], restored)
-    wanted = [
-        (of_history(each), path) for name, path in asked for each in histories if name in (each.name, each.full_label)
-    ]
+    wanted = [(of_history(each), path) for name, path in asked for each in histories if name in (each.name, each.full_label)]
     versions = {each.content for history in histories for each in history.versions}
     for name, path in asked:  # such as streams, which have only their name in common
-        others = [NamedVersion(note.cid, note.put_ms, note.size_bytes) for note in catalog.called(name) if note.cid not in versions]
+        others = [
+            NamedVersion(note.cid, note.put_ms, note.size_bytes) for note in catalog.called(name) if note.cid not in versions
+        ]
         if len(others) > 1:
             wanted.append((Named(name, name, sorted(others, key=lambda each: -each.put_ms)), path))
     earlier = []
@@ -92,7 +92,9 @@ def earlier_versions(
             oldest = named.time_text(named.versions[-1])
             notes.append(f"{shown(named.label)} has no version that old; the oldest is from {oldest}")
         else:
-            notes.append(f"{shown(named.label)} is the same now as at that time; for its versions: {named.command('versions', path)}")
+            notes.append(
+                f"{shown(named.label)} is the same now as at that time; for its versions: {named.command('versions', path)}"
+            )
     return earlier, notes
 
 
@@ -108,4 +110,6 @@ def _earlier(named: Named, path: str, at: Span) -> EarlierVersion | None:
         command = f"dds get {shlex.quote(f'{cid_text(version.content)}/{path}'.rstrip('/'))}"
     output = OUTPUT_PREFIX + (path.rstrip("/") or named.name).rpartition("/")[2]
     newer = named.versions.index(version)
-    return EarlierVersion(named.label, path, version.content, version.put_ms, time, newer, f"{command} -o {shlex.quote(output)}")
+    return EarlierVersion(
+        named.label, path, version.content, version.put_ms, time, newer, f"{command} -o {shlex.quote(output)}"
+    )

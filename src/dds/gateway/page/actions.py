@@ -6,7 +6,7 @@ Each action asks for consent before it changes anything (changes.py).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dds.client import _removing as removing
@@ -30,6 +30,8 @@ from dds.protocol._references import Role, foremost
 if TYPE_CHECKING:
     from dds.client.objects.removal import RemovalPlan
     from dds.client.objects.renewal import RenewalOffer, Renewed
+    from dds.primitives.moments import Span
+    from dds.protocol.histories import Version
 
 REMOVED_SHOWN_MAX: Final = 200  # rows
 
@@ -61,6 +63,13 @@ async def remove(client: ClientSession, content: CID, consent: Consent) -> list[
     return await _remove(client, [content], await own_sites(client), [], consent)
 
 
+async def remove_named(
+    client: ClientSession, name: str, contents: list[CID], repeats: Sequence[Version], effect: str, consent: Consent
+) -> list[str]:
+    """Take only this name from the objects. `repeats`: as in `removing.remove`."""
+    return await _remove(client, contents, [], [effect], consent, names=dict.fromkeys(contents, (name,)), repeats=repeats)
+
+
 async def remove_site(client: ClientSession, name: str, consent: Consent) -> list[str]:
     """Remove the site's address, and the versions that were stored for it and that no other site keeps."""
     every = await own_sites(client)
@@ -79,7 +88,14 @@ async def remove_site(client: ClientSession, name: str, consent: Consent) -> lis
 
 
 async def _remove(
-    client: ClientSession, going: list[CID], every: list[OwnSite], effects: list[str], consent: Consent, *whole: str
+    client: ClientSession,
+    going: list[CID],
+    every: list[OwnSite],
+    effects: list[str],
+    consent: Consent,
+    *whole: str,
+    names: Mapping[CID, Collection[str]] | None = None,
+    repeats: Sequence[Version] = (),
 ) -> list[str]:
     effects = [*effects, *(line for own in every for line in removal_effects(own, going))]
 
@@ -99,7 +115,15 @@ async def _remove(
 
     force = [Role.VERSION]  # the dialog has named the effects on sites
     plan = await removing.remove(
-        client, going, how_to_force="run: dds rm --force", force=force, sites=whole, confirm=confirm, progress=consent.progress
+        client,
+        going,
+        how_to_force="run: dds rm --force",
+        force=force,
+        sites=whole,
+        confirm=confirm,
+        progress=consent.progress,
+        names=names,
+        repeats=repeats,
     )
     problems = [] if plan.compaction is None else plan.compaction.problems
     return ["Removed.", *_refund_lines(plan), *(f"Not compacted: {each}. See: dds compact" for each in problems)]
@@ -113,6 +137,7 @@ async def list_removed(client: ClientSession) -> dict[str, object]:
             "title": wording.title(row),
             "size_bytes": row.size_bytes,
             "erased": row.erased,
+            "put_ms": row.put_ms,
             "removed_ms": row.removed_ms,
             "until_ms": row.restorable_until_ms,
         }
@@ -122,17 +147,28 @@ async def list_removed(client: ClientSession) -> dict[str, object]:
 
 
 async def restore(
-    client: ClientSession, names: Sequence[str], consent: Consent, *, at_ms: int | None = None, erased: bool = False
+    client: ClientSession, names: Sequence[str], consent: Consent, *, at_ms: int | Span | None = None, erased: bool = False
 ) -> list[str]:
     def confirm(plan: restoring.Restore) -> bool:
         effects = [*wording.effect_lines(plan), *plan.problems]
-        return consent.require(Proposal(plan.total, effects, [wording.quote_line(plan), *plan.notes]))
+        return consent.require(Proposal(plan.total, effects, [wording.quote_line(plan), *_not_rolled_back(plan), *plan.notes]))
 
     done = await restoring.restore(client, names, at_ms=at_ms, erased=erased, confirm=confirm)
     if done.problems:
         raise UnavailableError(f"not restored: {'; '.join(done.problems)}", hint="trying again is safe")
     changes = counted(len(done.objects) + done.buckets.objects or len(done.sites), "object")
-    return [f"Restored {changes}." if done.has_changes else "There is nothing to restore.", *done.notes]
+    return [
+        f"Restored {changes}." if done.has_changes else "There is nothing to restore.",
+        *_not_rolled_back(done),
+        *done.notes,
+    ]
+
+
+def _not_rolled_back(restore: restoring.Restore) -> list[str]:
+    return [
+        f"{each.name} is not rolled back. Select it in the list to open its version of {each.time}."
+        for each in restore.earlier[: wording.OBJECTS_SHOWN_MAX]
+    ]
 
 
 async def roll_back(client: ClientSession, name: str, number: int, consent: Consent) -> list[str]:

@@ -11,7 +11,8 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
-from dds.client.objects.listing import ContentRow
+from dds.client.objects.history_rows import folded
+from dds.client.objects.listing import ContentRow, HistoryRow
 from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import until_text
 from dds.client.overview import NodeRow, Observer
@@ -25,6 +26,7 @@ from dds.ledger.records import NUMBERS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import about_tokens, format_tokens, largest
+from dds.primitives.text import valid_name
 from dds.protocol._space_report import Space
 from dds.storage.homes.home import Home
 
@@ -106,7 +108,11 @@ class Figures:
         found = await self._client.contents()
         held = len(notes_of(await asyncio.to_thread(held_here, self._home)))
         now_ms, unit_of = self._client.network.now_ms(), largest([found.rent_month])
+        versions = {version.content for each in found.histories for version in each.versions}
+        beside = [row for row, history in folded(found) if history is None and row.content in versions]
         return {
+            "histories": [_history(each, now_ms, unit_of) for each in found.histories],
+            "beside": [_row(row, now_ms, unit_of) for row in beside],  # versions that have another name too
             "contents": [_row(row, now_ms, unit_of) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
             "gateway": self._home.client_config().public_url(""),
             "size_bytes": found.size_bytes,
@@ -138,6 +144,16 @@ def _space(space: Space, rows: Sequence[NodeRow]) -> Json:
 def _segment(segment: SegmentStat) -> Json:
     holders = [{**asdict(holder), "node": id_text(holder.node)} for holder in segment.holders]
     return {"id": id_text(segment.segment), "k": segment.k, "n": segment.n, "live": segment.live, "holders": holders}
+
+
+def _history(history: HistoryRow, now_ms: int, unit_of: int) -> Json:
+    return {
+        "id": history.id.hex(),
+        "label": history.label,
+        "path": valid_name(history.path),
+        "versions": [{**asdict(each), "content": cid_text(each.content)} for each in history.versions],
+        "summary": _row(history.summary, now_ms, unit_of),
+    }
 
 
 def _row(row: ContentRow, now_ms: int, unit_of: int) -> Json:

@@ -28,7 +28,7 @@ from dds.gateway.address import names_of
 from dds.gateway.bodies import invite_body
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Contents, Refused, RouteHandler
-from dds.gateway.page import actions, assets, shares
+from dds.gateway.page import actions, assets, histories, shares
 from dds.gateway.page._moderation import Moderation
 from dds.gateway.page._my_node import my_node
 from dds.gateway.page.changes import Action, Changes
@@ -39,6 +39,7 @@ from dds.gateway.page.uploads import Uploads
 from dds.primitives.cid import CID
 from dds.primitives.foreign_cid import read_spelled_cid
 from dds.primitives.ids import parse_id
+from dds.primitives.moments import parse_span
 from dds.primitives.units import MIB
 from dds.runtime.proxies import Origin
 from dds.runtime.tasks import cancel_all, within
@@ -138,6 +139,9 @@ class _PageRoutes:
             case "GET", ["entries", content]:
                 async with asyncio.timeout(PATIENCE_S):
                     return await shares.entries(self._client, self._served(content), request.query.get("path", ""))
+            case "GET", ["histories", history, version] if (put_ms := _decimal(version)) is not None:
+                async with asyncio.timeout(PATIENCE_S):
+                    return await histories.compared(self._client, history, put_ms)
             case "GET", ["sites"]:
                 async with asyncio.timeout(PATIENCE_S):
                     return {"sites": [site_json(each) for each in await own_sites(self._client, SITES_SHOWN_MAX)]}
@@ -146,7 +150,7 @@ class _PageRoutes:
                     return await actions.list_removed(self._client)
             case "GET", ["blobs"] if self.moderation is not None:
                 return await self.moderation.listing(request.query.get("q", ""))
-            case "POST", ["contents" | "sites" | "blobs" | "keys" | "times", *_]:
+            case "POST", ["contents" | "histories" | "sites" | "blobs" | "keys" | "times", *_]:
                 action, title = self._action(names, request.query), request.query.get("title", "")
                 async with asyncio.timeout(PATIENCE_S):
                     return (await self._changes.propose(title[:TITLE_CHARS_MAX], action)).status
@@ -167,6 +171,15 @@ class _PageRoutes:
                 return partial(shares.erase, self._client, read_spelled_cid(content)[0])
             case ["contents", content, "restore" | "restore-erased" as how]:
                 return partial(actions.restore, self._client, [content], erased=how != "restore")
+            case ["histories", history, "renew"]:
+                return partial(histories.renew, self._client, history, term)
+            case ["histories", history, "remove"]:
+                return partial(histories.remove, self._client, history, None)
+            case ["histories", history, version, "remove"] if (put_ms := _decimal(version)) is not None:
+                return partial(histories.remove, self._client, history, put_ms)
+            case ["times", "restore"]:
+                at = parse_span(query.get("at", ""), self._client.network.now_ms())
+                return partial(actions.restore, self._client, [], at_ms=at)
             case ["times", time, "restore"] if (at_ms := _decimal(time)) is not None:
                 return partial(actions.restore, self._client, [], at_ms=at_ms)
             case ["blobs", digest, "take-down"] if self.moderation is not None:

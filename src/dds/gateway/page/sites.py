@@ -19,6 +19,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.money import short_tokens
 from dds.protocol._references import Role
+from dds.runtime.dates import date_texts
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.fileops import disk_errors
 from dds.wire.heads import anchor_block
@@ -69,8 +70,9 @@ def site_json(own: OwnSite) -> dict[str, object]:
     known = {"name": own.name, "anchors": [cid_text(each) for each in own.anchors]}
     if not isinstance(site := own.found, Site):
         return {**known, "versions": [], "error": {"message": site.message, "hint": site.hint}}
+    times = date_texts(each.published_ms for each in site.versions)
     versions = [
-        {"content": cid_text(CID(each.content))}
+        {"content": cid_text(CID(each.content)), "time": times[each.published_ms]}
         | {name: getattr(each, name) for name in ("number", "size_bytes", "published_ms", "restores")}
         for each in site.versions
     ]

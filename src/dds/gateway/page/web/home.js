@@ -7,7 +7,11 @@ const HEALTH = { healthy: ["good", "healthy"], expired: ["warn", "expired"], "at
   "no-manifest": ["bad", "no manifest"], partial: ["warn", "partial"], unknown: ["q", "unknown"] };
 
 const ask = async (path) => (await request(`/page/${path}`)).json();
-const timeText = (ms) => new Date(ms).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
+// As `2027-01-16 14:05 UTC+01:00`, which --at reads in any language and zone.
+function timeText(ms) {
+  const minutes = -new Date(ms).getTimezoneOffset(), clock = (at) => new Date(at).toISOString().slice(0, 16).split("T");
+  return `${clock(ms + 60_000 * minutes).join(" ")} UTC${minutes ? (minutes > 0 ? "+" : "-") + clock(60_000 * Math.abs(minutes))[1] : ""}`;
+}
 const marked = (kind, words) => el("span", { class: kind }, words);
 const sum = (rows, name) => rows.reduce((all, row) => all + (row[name] ?? 0), 0);
 const tiles = (...pairs) =>
@@ -19,19 +23,24 @@ function byRegion(rows) {
 }
 
 // Draws `place` now, and again while it is in view: only when something has changed, and the keyboard stays where it was.
+// Returns a function that shows other children in that way.
 async function keepDrawn(place, everyMs, make) {
   const said = el("div"), drawn = el("div", null, await make());
   let begun = 0;
+  const show = (children) => {
+    const made = el("div", null, children), controls = () => [...drawn.querySelectorAll("a, button, input, summary")];
+    if (made.isEqualNode(drawn)) return;
+    const at = controls().indexOf(document.activeElement);
+    fill(drawn, ...made.childNodes);
+    controls()[at]?.focus({ preventScroll: true });
+  };
   const again = async () => {
     try {
       const turn = ++begun;
-      const made = el("div", null, await make()), controls = () => [...drawn.querySelectorAll("a, button, input, summary")];
+      const children = await make();
       if (turn !== begun) return; // a later answer is on its way
       fill(said);
-      if (made.isEqualNode(drawn)) return;
-      const at = controls().indexOf(document.activeElement);
-      fill(drawn, ...made.childNodes);
-      controls()[at]?.focus({ preventScroll: true });
+      show(children);
     } catch (error) {
       fill(said, problem(error));
     }
@@ -42,6 +51,7 @@ async function keepDrawn(place, everyMs, make) {
     while ((await pause(everyMs), place.isConnected)) if (!document.hidden) await again();
     removeEventListener("stored", again);
   })();
+  return show;
 }
 
 async function drawOpen(place) {
@@ -73,30 +83,31 @@ function termText({ term, stored_text, in_grace, todo }) {
   return [in_grace ? marked("warn", stored_text) : stored_text, todo && el("div", { class: "q" }, "ends unless renewed")];
 }
 
-const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace;
+const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace
+  || !!row.history?.versions.some((each) => each.doubt);
 const healthText = ({ health, live, fragments }) => {
   const [level, text] = HEALTH[health];
   return marked(level, text + (live == null ? "" : ` ${live}/${fragments}`));
 };
 
 function contentRow(row, shared) {
-  const name = shown(row.name);
+  const name = shown(row.name), { history } = row, path = history ? `histories/${history.id}` : `contents/${row.content}`;
   const share = async () => {
     const { link, opens } = row.private ? await askHome(`links/${row.content}`) : { link: row.content };
     fill(shared, el("div", { class: "card" }, el("b", { class: "n" }, name), shareRow(`/ipfs/${link}`), opens && quiet(shown(opens)))).querySelector("input").focus();
   };
   return [
-    [el("a", { href: `#/content/${row.content}` }, name), el("div", { class: "q" }, bytesText(row.size_bytes), row.private && ", private"),
+    [el("a", { href: history ? `#/history/${history.id}` : `#/content/${row.content}` }, name), el("div", { class: "q" }, bytesText(row.size_bytes), row.private && ", private"),
       ...(row.names ?? []).filter((each) => each !== row.name).map((each) => el("div", { class: "q" }, `also ${shown(each)}`)),
-      el("div", { class: "q" }, `stored ${timeText(row.put_ms)}`)],
+      el("div", { class: "q" }, `stored ${history?.versions[0].time ?? timeText(row.put_ms)}`), history && historyFacts(history)],
     healthText(row),
     termText(row),
     row.rent_month ?? "",
     el("div", { class: "actions" },
       el("button", { "aria-label": `Link to ${name}`, onclick: () => share().catch((error) => fill(shared, problem(error))) }, "Link"),
       shareButton(row, name),
-      ["paid", "unknown"].includes(row.term) && changeButton("Renew", name, `contents/${row.content}/renew`),
-      changeButton("Remove", name, `contents/${row.content}/remove`)),
+      ["paid", "unknown"].includes(row.term) && changeButton("Renew", name, `${path}/renew`),
+      changeButton("Remove", name, `${path}/remove`)),
   ];
 }
 
@@ -115,11 +126,13 @@ const signedIn = (title, draw) => async (place) => {
 async function drawMine(place) {
   const list = el("div"), shared = el("div");
   await keepDrawn(list, CONTENTS_MS, async () => {
-    const [{ contents, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
+    const [{ contents, histories, beside, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
     publicGateway = gateway;
-    const byContent = new Map(contents.map((row) => [row.content, row])), others = contents.filter((row) => !sites.some((site) => isOfSite(row, site)));
+    const byContent = new Map(contents.map((row) => [row.content, row])), versions = new Set(histories.flatMap((each) => each.versions.map(({ content }) => content)));
+    const others = [...contents.filter((row) => !versions.has(row.content)), ...beside].filter((row) => !sites.some((site) => isOfSite(row, site)))
+      .concat(histories.map((history) => ({ ...history.summary, history })));
     fill(siteNames, sites.map(({ name }) => el("option", { value: name })));
-    const rows = others.sort((one, other) => needsCare(other) - needsCare(one)).slice(0, ROWS_MAX).map((row) => contentRow(row, shared));
+    const rows = others.sort((one, other) => needsCare(other) - needsCare(one) || other.put_ms - one.put_ms).slice(0, ROWS_MAX).map((row) => contentRow(row, shared));
     return [
       quiet(contents.length ? `${count(contents.length, "object")}, ${bytesText(size_bytes)}${rent_month ? `, ${rent_month} a month` : ""}` : "Nothing is stored yet."),
       sites.length > 0 && [el("h2", null, "Sites"), ...sites.map((site) => siteCard(site, byContent))],
@@ -198,7 +211,7 @@ about.then(({ uploads: limits, has_node, only_node }) => {
   for (const link of document.querySelectorAll("header a")) link.hidden = !(offered[link.hash] ?? !only_node);
 });
 
-const VIEWS = new Map(Object.entries({ mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads),
+const VIEWS = new Map(Object.entries({ mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads), history: signedIn("Versions", drawHistory),
   "my-node": signedIn("My node", drawMyNode), network: drawNetwork, content: drawContent, node: drawNode }));
 
 showByAddress(async (place) => {

@@ -1,8 +1,8 @@
 // What was removed and can still come back (actions.py). It is loaded when its section is opened.
 
-function removedRow({ content, title, size_bytes, erased, removed_ms, until_ms }) {
+function removedRow({ content, title, size_bytes, erased, put_ms, removed_ms, until_ms }) {
   return [
-    [shown(title), el("div", { class: "q" }, bytesText(size_bytes))],
+    [shown(title), el("div", { class: "q" }, bytesText(size_bytes), `, stored ${timeText(put_ms)}`)],
     timeText(removed_ms),
     until_ms ? timeText(until_ms) : "",
     changeButton("Restore", shown(title), `contents/${content}/${erased ? "restore-erased" : "restore"}`),
@@ -21,9 +21,9 @@ function removedSection() {
   }).catch((error) => fill(place, problem(error)));
   const time = el("input", { type: "datetime-local", step: "1", required: "" });
   const goBack = () => {
-    const ms = new Date(time.value).getTime();
-    new Change(`Go back to ${timeText(ms)}`, `times/${ms}/restore`, "Restore").propose();
+    const written = `${time.value.replace("T", " ")} ${timeText(new Date(time.value).getTime()).split(" ")[2]}`;
+    new Change(`Go back to ${written}`, "times/restore", "Restore", { at: written }).propose();
   };
   return el("details", { ontoggle: () => place.firstChild || draw() }, el("summary", null, "Recently removed"), place,
-    form(goBack, el("label", null, "Files, sites and buckets as they were at ", time), el("button", null, "Go back")));
+    form(goBack, el("label", null, "Undo removals, and roll back sites and buckets, to ", time), el("button", null, "Go back")));
 }

@@ -7,7 +7,7 @@ function versionRow(site, version, rows) {
   return [
     [el("a", { href: `/ipfs/${content}`, target: "_blank" }, `Version ${number}`), version === site.versions[0] && marked("good", " current"),
       el("div", { class: "q" }, bytesText(version.size_bytes), restores > 0 && `, rollback to ${restores}`)],
-    timeText(version.published_ms),
+    version.time,
     row ? el("a", { href: `#/content/${content}` }, healthText(row)) : marked("q", "not in this home"),
     row ? termText(row) : "",
     isShown ? "" : el("div", { class: "actions" },
