@@ -1,12 +1,8 @@
 """`dds restore` names a folder's earlier version, and does not pretend to roll it back."""
 
-import asyncio
 import re
 import shlex
 
-from msgspec.structs import replace
-
-from dds.primitives.cid import cid_text
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import publish
 from tests.sim.test_restore import data, now, page_of
