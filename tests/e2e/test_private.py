@@ -4,9 +4,11 @@ Screenshots of the pages are left in each test's directory.
 """
 
 import json
+import re
 import shutil
 import signal
 import subprocess
+from datetime import datetime
 from http.client import HTTPConnection
 
 import fsspec
@@ -27,7 +29,7 @@ pytestmark = [pytest.mark.e2e]
 WORDS = "we meet at the old lighthouse"
 MARKUP = "<img src=x onerror=alert(1)> 100% ü#.txt"
 OWNER_ROUTES = ("contents", "contents/x/remove", "sites", "sites/blog/renew", "changes", "changes/x/confirm")
-OWNER_ROUTES += ("entries/x", "contents/x/share", "contents/x/erase")
+OWNER_ROUTES += ("entries/x", "contents/x/share", "contents/x/erase", "histories/x/1", "histories/x/remove")
 POLICY = '[[rule]]\nclass = "custom"\nk = 4\nm = 2\n'
 
 
@@ -469,3 +471,51 @@ async def test_a_person_shares_a_photo_on_the_page_and_erases_it(dds, link, albu
     await page.goto(f"http://localhost:{port}/#/mine")
     await confirm(page, "Erase share", "The original and your other shares stay", "Erased.", tmp_path)
     assert stranger.attempt("ls", url) and MARKUP in stranger.text("ls", link)
+
+
+# -- histories ----------------------------------------------------------------------------------------------------------------
+
+
+async def test_a_history_is_one_row_that_opens_into_its_versions(dds, port, page, tmp_path):
+    (diary := tmp_path / "diary").mkdir()
+    for night in range(10):
+        (diary / "today.txt").write_text(f"night {night}")
+        (diary / (MARKUP if night == 1 else f"{night}.txt")).write_text("a page")
+        if night == 9:
+            (diary / "0.txt").unlink()
+        with SyncClient(dds.home) as client:
+            client.put(diary, keep_key=True, max_cost="1")
+    await page.goto(f"http://localhost:{port}/#/mine")
+    await page.get_by_label("Token").fill(dds.text("gateway", "token"))
+    await page.keyboard.press("Enter")
+    row = page.get_by_role("row").filter(has_text="diary")
+    await expect(row).to_contain_text("10 versions")
+    await page.screenshot(path=tmp_path / "list.png", full_page=True)
+    await confirm(page, "Renew diary", "costs at most", "Renewed", tmp_path)
+
+    await row.get_by_role("link", name="diary").click()
+    versions = page.locator("tbody tr")
+    await expect(versions.last).to_contain_text("oldest version")
+    await expect(versions.first).to_contain_text("1 added, 1 changed, 1 removed")
+    await expect(versions.nth(8)).to_contain_text(MARKUP)
+    await page.screenshot(path=tmp_path / "versions.png", full_page=True)
+    time = (await versions.nth(6).locator("td").first.inner_text()).splitlines()[0]
+    assert dds.text("get", "diary/today.txt", "--at", time, "-o", "-") == "night 3"
+    await page.get_by_role("button", name=f"Open diary of {time}").click()
+    await page.get_by_role("link", name="today.txt").click()
+    await expect(page.locator("pre")).to_have_text("night 3")
+    await page.goto(f"http://localhost:{port}/#/mine")
+    await row.get_by_role("link", name="10 versions").click()
+    await confirm(page, f"Remove diary of {time}", f"the version of diary from {time}", "Removed.", tmp_path)
+    await expect(versions).to_have_count(9)
+
+    await page.goto(f"http://localhost:{port}/#/mine")
+    await page.get_by_text("Recently removed").click()
+    removed = page.locator("details").get_by_role("row").filter(has_text="diary").locator("td").nth(1)
+    assert dds.json("restore", "diary", "--at", await removed.inner_text(), "--yes")["restored"]
+    await page.get_by_label("Undo removals").fill(datetime.now().strftime("%Y-%m-%dT%H:%M"))
+    await page.get_by_role("button", name="Go back").click()
+    await expect(page.get_by_role("dialog")).to_contain_text(re.compile("nothing to restore|quote:"))
+    await page.keyboard.press("Escape")
+    await confirm(page, "Remove diary", "all of diary: 10 versions", "Removed.", tmp_path)
+    await expect(page.get_by_role("link", name="diary")).to_have_count(0)

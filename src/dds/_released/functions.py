@@ -27,6 +27,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import SegmentID
+from dds.primitives.moments import When, parse_span
 from dds.protocol import group
 from dds.protocol.discovery import VALUES_MAX
 from dds.protocol.heads import Replica
@@ -44,6 +45,10 @@ EAGER_EPOCH_MS: Final = 60_000
 def at_end(close: Callable[[], None]) -> None:
     process = os.getpid()
     shutdown.at_end(lambda: close() if os.getpid() == process else None, set())
+
+
+def time_ms_of(at: When | None, now_ms: int) -> int | None:
+    return None if at is None else parse_span(at, now_ms).first_ms
 
 
 def build_image(data: Buffer) -> image.Image:

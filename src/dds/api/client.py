@@ -18,7 +18,6 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 from dataclasses import replace
-from datetime import datetime
 from os import PathLike
 from pathlib import Path
 from typing import Any, Final, Self, Unpack
@@ -31,6 +30,8 @@ from dds.api.costs import accepting, read_consent
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, file_name, history_name, local_path
 from dds.api.names import Version
+from dds.api.incoming import Source, as_path, file_name, local_path
+from dds.api.names import Version, span_of
 from dds.api.results import (
     Audited,
     Compacted,
@@ -60,7 +61,7 @@ from dds.api.results import (
 )
 from dds.api.shares import Shared, shared_of
 from dds.api.shutdown import abandon
-from dds.api.undo import RemovedContent, Restored, removed_of, restored_of, time_ms_of
+from dds.api.undo import RemovedContent, Restored, removed_of, restored_of
 from dds.client import session as core
 from dds.client.links import Link, link_text, parse_path
 from dds.client.named_links import find_name
@@ -415,7 +416,7 @@ class Client:
     async def restore(
         self,
         *names: str,
-        at: str | datetime | None = None,
+        at: When | None = None,
         erased: bool = False,
         term: str = "",
         dry_run: bool = False,
@@ -424,6 +425,7 @@ class Client:
         """Undo the last removal of each name, site, ContentID or pattern. With `at` ("2 hours ago"), undo all their removals
         since, or the whole home's, and publish the sites' versions of that time. `erased` includes erased objects. Each gets
         its former date back, or else `term`. What fails is reported in `Restored.problems`; repeating the call is safe.
+        A file or folder is not rolled back: `Restored.earlier_versions` names its version of that time.
 
         Raises:
             InputError: a name is unknown or erased, or the price is not accepted. NotFoundError: it is too late for a name.
@@ -431,7 +433,7 @@ class Client:
         from dds.client.undo.restoring import restore
 
         client, _ = self._opened()
-        at_ms = time_ms_of(at, client.network.now_ms())
+        at_ms = span_of(client, at)
         async with self._paying(max_cost, "restoring") as confirm:
             done = await restore(
                 client,
@@ -448,7 +450,7 @@ class Client:
         self,
         path: str,
         *,
-        at: str | datetime | None = None,
+        at: When | None = None,
         public: bool = False,
         dry_run: bool = False,
         max_cost: str | int | None = None,
@@ -462,7 +464,7 @@ class Client:
         from dds.client.buckets.restoring import planning, select
 
         client, _ = self._opened()
-        async with planning(client, select(path, time_ms_of(at, client.network.now_ms()), public=public)) as restore:
+        async with planning(client, select(path, names.span_of(client, at), public=public)) as restore:
             done = restore.planned
             async with self._paying(max_cost, "restoring") as confirm:
                 if not dry_run and (not done.cost or confirm(done)):

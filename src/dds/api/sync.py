@@ -15,7 +15,6 @@ import os
 import threading
 from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Sequence
 from contextlib import suppress
-from datetime import datetime
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
@@ -326,7 +325,7 @@ class SyncClient:
     def restore(
         self,
         *names: str,
-        at: str | datetime | None = None,
+        at: When | None = None,
         erased: bool = False,
         term: str = "",
         dry_run: bool = False,
@@ -339,7 +338,7 @@ class SyncClient:
         self,
         path: str,
         *,
-        at: str | datetime | None = None,
+        at: When | None = None,
         public: bool = False,
         dry_run: bool = False,
         max_cost: str | int | None = None,

@@ -1,4 +1,4 @@
-"""The results of `Client.removed` and `Client.restore`, and their `at` argument."""
+"""The results of `Client.removed` and `Client.restore`."""
 
 from __future__ import annotations
 
@@ -7,9 +7,8 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from dds.api.results import moment
+from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import cid_text
-from dds.primitives.errors import InputError
-from dds.primitives.moments import parse_moment
 
 if TYPE_CHECKING:
     from dds.client.undo.removed import RemovedRow
@@ -52,10 +51,7 @@ class Restored:
     earlier_versions: list[EarlierVersion] = field(default_factory=list)
 
 
-def time_ms_of(at: str | datetime | None, now_ms: int) -> int | None:
-    if not isinstance(at, str | datetime | None):
-        raise InputError("at must be a string or a datetime", hint='for example at="2 hours ago"')
-    return None if at is None else parse_moment(at if isinstance(at, str) else at.isoformat(timespec="milliseconds"), now_ms)
+time_ms_of = forwarded("functions:time_ms_of")
 
 
 def removed_of(row: RemovedRow) -> RemovedContent:

@@ -92,9 +92,8 @@ def earlier_versions(
             oldest = named.time_text(named.versions[-1])
             notes.append(f"{shown(named.label)} has no version that old; the oldest is from {oldest}")
         else:
-            notes.append(
-                f"{shown(named.label)} is the same now as at that time; for its versions: {named.command('versions', path)}"
-            )
+            command = named.command("versions", path)
+            notes.append(f"{shown(named.label)} is the same now as at that time; for its versions, run: {command}")
     return earlier, notes
 
 

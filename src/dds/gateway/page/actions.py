@@ -64,10 +64,10 @@ async def remove(client: ClientSession, content: CID, consent: Consent) -> list[
 
 
 async def remove_named(
-    client: ClientSession, name: str, contents: list[CID], repeats: Sequence[Version], effect: str, consent: Consent
+    client: ClientSession, names: Mapping[CID, Collection[str]], repeats: Sequence[Version], effect: str, consent: Consent
 ) -> list[str]:
-    """Take only this name from the objects. `repeats`: as in `removing.remove`."""
-    return await _remove(client, contents, [], [effect], consent, names=dict.fromkeys(contents, (name,)), repeats=repeats)
+    """Take only these names from the objects. `repeats`: as in `removing.remove`."""
+    return await _remove(client, [*names], [], [effect], consent, names=names, repeats=repeats)
 
 
 async def remove_site(client: ClientSession, name: str, consent: Consent) -> list[str]:

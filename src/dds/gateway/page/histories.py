@@ -46,8 +46,8 @@ async def remove(client: ClientSession, history: str, put_ms: int | None, consen
     """Remove one version, or else all."""
     named = await _named(client, history, put_ms)
     at = None if put_ms is None else Span(put_ms, put_ms)
-    contents, repeats = await asyncio.to_thread(removal_of, client.catalog, named, Which(at, all_versions=at is None))
+    names, repeats = await asyncio.to_thread(removal_of, client.catalog, [named], Which(at, all_versions=at is None))
     what = f"all of {named.label}: {counted(len(named.versions), 'version')}"
     if at is not None:
         what = f"the version of {named.label} from {named.time_text(named.at(at))}"
-    return await actions.remove_named(client, named.name, contents, repeats, f"This removes {what}.", consent)
+    return await actions.remove_named(client, names, repeats, f"This removes {what}.", consent)
