@@ -39,16 +39,18 @@ REMOVED_SHOWN_MAX: Final = 200  # rows
 async def renew(
     client: ClientSession, contents: Sequence[CID], term: str, consent: Consent, *, adopt: bool = False
 ) -> list[str]:
+    """Says once what holds for several versions."""
+
     def confirm(offer: RenewalOffer) -> bool:
         failing = [_term_line(client, row) for row in offer.contents if row.problem is not None]
-        ends = [_term_line(client, row, "will be") for row in offer.contents if row.problem is None]
+        ends = dict.fromkeys(_term_line(client, row, "will be") for row in offer.contents if row.problem is None)
         return consent.require(Proposal(offer.total, failing, [*_quote_lines(offer), *ends]))
 
     result = await (
         renew_with_sites(client, contents, (), term, confirm) if adopt else client.renew(contents, term, confirm=confirm)
     )
     dates = await stored_until(client, result.ends_ms)
-    lines = [_term_line(client, row, until=dates.get(row.content, "")) for row in result.contents]
+    lines = dict.fromkeys(_term_line(client, row, until=dates.get(row.content, "")) for row in result.contents)
     spent = result.rent + result.fee + result.reserve
     if failed := [row for row in result.contents if row.problem is not None]:
         raise UnavailableError(" ".join(lines), hint=failed[0].hint)
