@@ -517,5 +517,20 @@ async def test_a_history_is_one_row_that_opens_into_its_versions(dds, port, page
     await page.get_by_role("button", name="Go back").click()
     await expect(page.get_by_role("dialog")).to_contain_text(re.compile("nothing to restore|quote:"))
     await page.keyboard.press("Escape")
-    await confirm(page, "Remove diary", "all of diary: 10 versions", "Removed.", tmp_path)
+
+    dds.run("backup", diary, "--yes")
+    for file in sorted(diary.iterdir())[1:]:
+        file.unlink()
+    assert dds.json("backup", diary, "--yes")
+    await page.reload()
+    await expect(row.first).to_contain_text("has a suspicious version")
+    await row.get_by_role("link", name="diary").click()
+    await expect(page.get_by_role("alert")).to_contain_text("is suspicious")
+    await expect(versions.first).to_contain_text("9 removed")
+    await expect(versions.last).to_contain_text("oldest version")
+    await page.screenshot(path=tmp_path / "suspicious.png")
+    await page.set_viewport_size({"width": 360, "height": 700})
+    assert await page.evaluate("document.documentElement.scrollWidth") <= 360
+    await page.go_back()
+    await confirm(page, "Remove diary", "all of diary: 12 versions", "Removed.", tmp_path)
     await expect(page.get_by_role("link", name="diary")).to_have_count(0)

@@ -5,7 +5,7 @@ import shlex
 
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import publish
-from tests.sim.test_restore import data, now, page_of
+from tests.sim.test_restore import data, now, page_of, wait_days
 from tests.support.virtual_time import play
 
 NAME = "my photos"
@@ -57,3 +57,42 @@ async def a_file_is_overwritten(world):
 
 def test_a_restore_names_the_version_that_has_an_overwritten_file(tmp_path):
     play(a_file_is_overwritten, tmp_path)
+
+
+async def retention_has_removed_a_version(world):
+    it, _ = await begin(world)
+    folder = it.users.write({"photo": data(1)}, "photos")
+
+    async def back_up(text):
+        (folder / "captions.txt").write_text(text)
+        await it.dds(it.home, "backup", folder, "--keep-last", "2", "--yes")
+        return await now(world)
+
+    async def captions():
+        versions = (await it.dds(it.home, "versions", folder.name))["versions"]
+        for each in versions:
+            await it.dds(
+                it.home, "get", f"{folder.name}/captions.txt", "--at", each["time"], "-o", out := it.users.write({}, "out")
+            )
+            yield out.read_text()
+
+    times = [await back_up(text) for text in "abcd"]
+    assert [each async for each in captions()] == [*"dc"]
+    said = await say(it, "restore", f"{folder.name}/captions.txt", "--at", times[0], "--yes")
+    assert "retention will not remove 1 restored version" in said
+    assert (await follow(it, said)).read_text() == "a"
+    await back_up("e")
+    assert [each async for each in captions()] == [*"eda"]
+
+    await it.dds(it.home, "rm", folder.name, "--all-versions", "--yes")
+    assert "retention will not" not in await say(it, "restore", folder.name, "--yes")
+    await back_up("f")
+    assert [each async for each in captions()] == [*"fea"]
+
+    await wait_days(world, 16)
+    assert "the time to restore it is over" not in await say(it, "restore", folder.name, "--at", times[0], "--yes")
+    assert "the time to restore it is over" in await say(it, "restore", folder.name, "--at", times[1], "--yes", status=4)
+
+
+def test_a_restored_version_outlasts_the_next_backup(tmp_path):
+    play(retention_has_removed_a_version, tmp_path)

@@ -51,17 +51,17 @@ def removed_version(listed: Sequence[History], tombstones: Sequence[Tombstone], 
 
 
 def outlived(catalog: Catalog, tombstones: Sequence[Tombstone]) -> list[Version]:
-    """The versions among these that retention could remove at once: they went while a newer one stayed. Blocks."""
+    """The versions among these that retention could remove at once: it has done so, or they went while a newer one stayed. Blocks."""
     removed_ms = {note.key: each.removed_ms for each in tombstones for note in each.entry.versions}
     names = {note.name for each in tombstones for note in each.entry.versions if note.is_retained}
     listed = [history for name in names for history in catalog.histories.named(name)]
     return [
         each
         for history in with_restored(listed, tombstones)
-        for each in history.versions[1:]
+        for each in history.versions
         if each.note.is_retained
         and each.note.key in removed_ms
-        and removed_ms[each.note.key] != removed_ms.get(history.newest.note.key)
+        and (each.note.is_forgotten or removed_ms[each.note.key] != removed_ms.get(history.newest.note.key))
     ]
 
 

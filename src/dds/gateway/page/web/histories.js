@@ -85,6 +85,7 @@ async function drawHistory(place, id) {
     compare();
     return draw();
   });
+  if (!document.querySelector("dialog")) await Change.takeUp();
   fill(place, list, said);
   compare();
 }

@@ -111,10 +111,10 @@ function contentRow(row, shared) {
   ];
 }
 
-const signedIn = (title, draw) => async (place) => {
+const signedIn = (title, draw) => async (place, what) => {
   if (!token()) return drawSignIn(place, title);
   try {
-    await draw(place);
+    await draw(place, what);
   } catch (error) {
     if (error.status !== 401) throw error;
     sessionStorage.removeItem("token");
