@@ -29,8 +29,6 @@ from dds.api.backups import BackedUp, BackupOptions, backed_up_of, request_of
 from dds.api.costs import accepting, read_consent
 from dds.api.file import File
 from dds.api.incoming import Source, as_path, file_name, history_name, local_path
-from dds.api.names import Version
-from dds.api.incoming import Source, as_path, file_name, local_path
 from dds.api.names import Version, span_of
 from dds.api.results import (
     Audited,

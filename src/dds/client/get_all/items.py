@@ -40,7 +40,7 @@ from dds.protocol._references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role
 from dds.protocol.catalog import merge, promised_ms, references_of
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.uploads import STORE_NAME, Owners, subject_of
-from dds.runtime.dates import iso_text
+from dds.runtime.dates import exact_text, iso_text
 from dds.runtime.tasks import finished
 from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.disk.fileops import disk_errors
@@ -251,7 +251,7 @@ class Holdings:
         for put_ms, reference, content in sorted(named, reverse=True):
             stored = self.objects[content]
             kind = "post" if stored.is_logged else "object"
-            record: dict[str, object] = {"kind": kind, "name": reference.name, "date": iso_text(put_ms)}
+            record: dict[str, object] = {"kind": kind, "name": reference.name, "date": exact_text(put_ms)}
             if notes := [each for each in stored.versions if each.name == reference.name]:
                 record["versions"] = [*map(_version_record, notes)]
             origin = origin_of(reference.name)
@@ -280,7 +280,7 @@ class Holdings:
             common = {"kind": "site", "name": name, "address": address and ADDRESS_PREFIX + address}
             for each in site.history.versions:
                 is_live = each is site.history.versions[0]
-                record = common | {"version": each.number, "live": is_live, "date": iso_text(each.published_ms)}
+                record = common | {"version": each.number, "live": is_live, "date": exact_text(each.published_ms)}
                 yield self._object((*folder(name), str(each.number)), record, CID(each.content), each.size_bytes)
                 written.add((name, each.content))
             if site.live is not None and (name, site.live) not in written:
@@ -370,7 +370,7 @@ def _bucket_items(store: Index, folder: tuple[str, ...]) -> Iterator[Item]:
     for name in store.buckets():
         yield Item((*folder, name), {}, "", 0, None)
     for bucket, key, found in store.objects():
-        record: dict[str, object] = {"kind": "bucket", "bucket": bucket, "name": key, "date": iso_text(found.modified_ms)}
+        record: dict[str, object] = {"kind": "bucket", "bucket": bucket, "name": key, "date": exact_text(found.modified_ms)}
         record |= {"size_bytes": found.size, "etag": found.etag, "metadata": found.meta}
         identity = sha256(repr((found.modified_ms, found.extents)).encode()).hex()
         if key.endswith("/") and not found.size:  # how S3 clients make a folder
