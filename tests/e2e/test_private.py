@@ -531,6 +531,8 @@ async def test_a_history_is_one_row_that_opens_into_its_versions(dds, port, page
     await page.screenshot(path=tmp_path / "suspicious.png")
     await page.set_viewport_size({"width": 360, "height": 700})
     assert await page.evaluate("document.documentElement.scrollWidth") <= 360
+    await confirm(page, "Accept the changes", "it has shrunk", "Accepted.", tmp_path)
+    await expect(page.get_by_role("alert")).to_have_count(0)
     await page.go_back()
     await confirm(page, "Remove diary", "all of diary: 12 versions", "Removed.", tmp_path)
     await expect(page.get_by_role("link", name="diary")).to_have_count(0)

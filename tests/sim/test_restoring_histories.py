@@ -78,7 +78,8 @@ async def retention_has_removed_a_version(world):
 
     times = [await back_up(text) for text in "abcd"]
     assert [each async for each in captions()] == [*"dc"]
-    said = await say(it, "restore", f"{folder.name}/captions.txt", "--at", times[0], "--yes")
+    *_, stored_on = re.findall(r"B +(\d{4}-.*?)  ", await say(it, "list --removed"))
+    said = await say(it, "restore", f"{folder.name}/captions.txt", "--at", stored_on, "--yes")
     assert "retention will not remove 1 restored version" in said
     assert (await follow(it, said)).read_text() == "a"
     await back_up("e")

@@ -25,6 +25,7 @@ from dds.protocol._references import Role
 from dds.protocol.histories import History, Version
 from dds.protocol.restoring import is_outdated, reference_of, restorable_until, site_of, tombstones_of
 from dds.protocol.terms import epoch_begins_ms, is_unpaid
+from dds.runtime.dates import date_texts
 from dds.storage.client_state._selection import Selection
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
@@ -89,6 +90,16 @@ class Names:
     def matching(self, pattern: str) -> list[Tombstone]:
         selection = Selection(pattern=pattern)
         return [each for each in self._tombstones if selection.matches(each.entry.name, each.entry.kind)]
+
+
+def put_times(catalog: Catalog, rows: Iterable[RemovedRow]) -> dict[str, dict[int, str]]:
+    """By name, texts for their `put_ms` that `--at` tells from the name's other versions. Blocks."""
+    times_ms = dict[str, list[int]]()
+    for row in rows:
+        times_ms.setdefault(row.name, []).append(row.put_ms)
+    for name, some in times_ms.items():
+        some += (each.note.put_ms for history in catalog.histories.named(name) for each in history.versions)
+    return {name: date_texts(some) for name, some in times_ms.items()}
 
 
 async def find_removed(client: ClientSession, *, with_unfinished: bool = False) -> Removed:

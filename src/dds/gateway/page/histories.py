@@ -6,12 +6,13 @@ import asyncio
 from dataclasses import asdict, replace
 from typing import Final
 
+from dds.client.histories.backing_up import accept_changes
 from dds.client.own_names import Named, Which, of_history, removal_of
 from dds.client.session import ClientSession
 from dds.client.versions import list_versions
 from dds.gateway.errors import Refusal
 from dds.gateway.page import actions
-from dds.gateway.page.changes import Consent
+from dds.gateway.page.changes import Consent, Proposal
 from dds.primitives.cid import cid_text
 from dds.primitives.moments import Span
 from dds.primitives.text import counted
@@ -40,6 +41,19 @@ async def compared(client: ClientSession, history: str, put_ms: int) -> dict[str
 
 async def renew(client: ClientSession, history: str, term: str, consent: Consent) -> list[str]:
     return await actions.renew(client, (await _named(client, history)).contents, term, consent)
+
+
+async def accept(client: ClientSession, history: str, consent: Consent) -> list[str]:
+    """The proposal names each doubt, so one that arises meanwhile is asked about again."""
+    named = await _named(client, history)
+    assert named.history is not None
+    times = named.time_texts()
+    effects = [f"You accept the version of {times[each.put_ms]}: {each.doubt}." for each in named.versions if each.doubt]
+    consent.require(
+        Proposal(0, effects, ["The next backup may then remove the earlier versions that were kept because of it."])
+    )
+    await accept_changes(client, named.history.full_label)
+    return ["Accepted."]
 
 
 async def remove(client: ClientSession, history: str, put_ms: int | None, consent: Consent) -> list[str]:

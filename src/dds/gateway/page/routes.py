@@ -173,6 +173,8 @@ class _PageRoutes:
                 return partial(actions.restore, self._client, [content], erased=how != "restore")
             case ["histories", history, "renew"]:
                 return partial(histories.renew, self._client, history, term)
+            case ["histories", history, "accept"]:
+                return partial(histories.accept, self._client, history)
             case ["histories", history, "remove"]:
                 return partial(histories.remove, self._client, history, None)
             case ["histories", history, version, "remove"] if (put_ms := _decimal(version)) is not None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import sys
 from typing import TYPE_CHECKING, Annotated
 
@@ -122,15 +123,19 @@ def restore(
 
 def list_removed(session: Session, selection: Selection) -> None:
     from dds.apps.cli.common.ledger_text import table
-    from dds.client.undo.removed import Removed, find_removed
+    from dds.client.undo.removed import Removed, find_removed, put_times
     from dds.client.undo.wording import title
     from dds.storage.client_state._selection import EVERYTHING
+
+    times = dict[str, dict[int, str]]()
 
     async def work(client: ClientSession) -> tuple[Removed, restore_bucket.BucketListing]:
         buckets = restore_bucket.BucketListing()
         if selection == EVERYTHING:
             await buckets.read(client)
-        return await find_removed(client), buckets
+        found = await find_removed(client)
+        times.update(await asyncio.to_thread(put_times, client.catalog, found.rows(found.tombstones)))
+        return found, buckets
 
     found, buckets = with_client(session, work)
     rows = found.select(selection)
@@ -138,7 +143,7 @@ def list_removed(session: Session, selection: Selection) -> None:
         [
             printable(title(row)),
             human_bytes(row.size_bytes),
-            date_text(row.put_ms),
+            times[row.name][row.put_ms],
             date_text(row.removed_ms),
             "?" if row.restorable_until_ms is None else date_text(row.restorable_until_ms),
             cid_text(row.content),

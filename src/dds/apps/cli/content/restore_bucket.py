@@ -13,7 +13,7 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
-from dds.apps.cli.common.session import Session, fields, printable, with_client
+from dds.apps.cli.common.session import Session, command_hint, fields, printable, with_client
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
@@ -106,7 +106,7 @@ def restore_bucket(session: Session, path: str, at_ms: int | Span | None, *, pub
             return await restore.run()
 
     done = with_client(session, work)
-    lines = bucket_lines(done, path)
+    lines = bucket_lines(done, path, lambda line: command_hint(line.removeprefix("dds "), session))
     if not done.buckets:
         lines.append("nothing to restore" + ("; --at TIME also undoes overwrites" if at_ms is None else ""))
     elif dry_run:

@@ -42,16 +42,17 @@ function historyVersionRow(history, version, row, compared, said) {
   ];
 }
 
-function doubtCard({ versions }) {
+function doubtCard({ id, label, versions }) {
   const at = versions.findLastIndex((each) => each.doubt), good = versions[at + 1];
   return at >= 0 && el("div", { class: "card", role: "alert" },
     el("p", { class: "bad" }, `The version of ${versions[at].time} is suspicious: ${shown(versions[at].doubt)}.`),
     good && el("p", null, `The last version before it is that of ${good.time}.`),
-    quiet("If you made this change, accept it with ", el("code", null, "dds backup --accept NAME"), ". Until then, retention keeps the version before it."));
+    el("div", { class: "row" }, changeButton("Accept", `the changes of ${shown(label)}`, `histories/${id}/accept`),
+      marked("q", "Until you accept the change, retention keeps the version before it.")));
 }
 
 async function drawHistory(place, id) {
-  const list = el("div"), said = el("div"), comparisons = new Map();
+  const list = el("div", { class: "versions" }), said = el("div"), comparisons = new Map();
   let listing, limit = VERSIONS_SHOWN, isComparing = false;
   const history = () => listing.histories.find((each) => each.id === id);
   // A comparison holds as long as the version before stays the same.
