@@ -51,7 +51,7 @@ def removed_version(listed: Sequence[History], tombstones: Sequence[Tombstone], 
 
 
 def outlived(catalog: Catalog, tombstones: Sequence[Tombstone]) -> list[Version]:
-    """The versions among these that retention could remove at once: it has done so, or they went while a newer one stayed. Blocks."""
+    """The versions among these that retention has removed, or that went while a newer one stayed. Blocks."""
     removed_ms = {note.key: each.removed_ms for each in tombstones for note in each.entry.versions}
     names = {note.name for each in tombstones for note in each.entry.versions if note.is_retained}
     listed = [history for name in names for history in catalog.histories.named(name)]
