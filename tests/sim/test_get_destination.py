@@ -3,6 +3,7 @@
 import json
 import os
 
+from dds import Client
 from tests.sim.test_read_quotes import FILM, archive, refusal
 from tests.sim.test_small_networks import village
 from tests.support.photo_archives import files_in, write_files
@@ -51,6 +52,12 @@ async def what_is_excluded_is_not_quoted(world):
         assert "--yes" in (await refusal(world, it.home, *get))["hint"]
         result = await it.dds(it.home, *get, "--exclude", "*.mov")
         assert (result["paid"], result["excluded"], files_in(get[-1])) == (0, 1, {"2026/notes.txt": b"notes"})
+
+    async def program():
+        async with Client(it.home.home.root) as client:
+            return await client.get(link, world.root / "python", exclude="*.mov")
+
+    assert files_in(await world.embed(it.home, "program").call(program())) == {"2026/notes.txt": b"notes"}
 
 
 def test_what_is_excluded_is_not_quoted(tmp_path):

@@ -47,6 +47,14 @@ _OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
 }
 
 
+def patterns(exclude: str | Iterable[str] | None) -> tuple[str, ...]:
+    """One pattern or several. Raises InputError for anything else."""
+    try:
+        return (exclude,) if isinstance(exclude, str) else tuple(map(os.fsdecode, exclude or ()))
+    except TypeError:
+        raise InputError(f"exclude must be a list of patterns, not {exclude!r:.40}") from None
+
+
 def put_options(options: Options) -> PutOptions:
     """Convert the options. Raises InputError if one is unknown or of the wrong type."""
     unknown = sorted(set(options) - set(Options.__annotations__))
@@ -56,8 +64,7 @@ def put_options(options: Options) -> PutOptions:
         kind, what = _OPTION_TYPES.get(name, (object, ""))
         if value is not None and not isinstance(value, kind):
             raise InputError(f"{name} must be {what}, not {value!r:.40}")
-    exclude = options.get("exclude") or ()
-    given: dict[str, Any] = {**options, "exclude": (exclude,) if isinstance(exclude, str) else tuple(map(os.fsdecode, exclude))}
+    given: dict[str, Any] = {**options, "exclude": patterns(options.get("exclude"))}
     given["term"] = checked_term(options.get("term", ""))
     if (other := options.get("key_of")) is not None:
         given["key_of"] = content_id(other)

@@ -24,7 +24,7 @@ from typing import Any, Final, Self, Unpack
 
 from dds.api import names, patrons
 from dds.api.arguments import Options as Options
-from dds.api.arguments import checked_term, content_id, put_options
+from dds.api.arguments import checked_term, content_id, patterns, put_options
 from dds.api.backups import BackedUp, BackupOptions, backed_up_of, request_of
 from dds.api.costs import accepting, read_consent
 from dds.api.file import File
@@ -689,6 +689,7 @@ class Client:
         overwrite: bool = False,
         follow_symlinks: bool = False,
         keep_going: bool = False,
+        exclude: str | Sequence[str] = (),
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = _silent,
     ) -> Path:
@@ -696,8 +697,11 @@ class Client:
         directory, the file or the directory's entries go into it. `follow_symlinks` applies to the path in `content`; symbolic
         links below it are always written as links. `max_cost`: the most to pay beyond the free allowance, as in `put`.
 
-        The same call resumes an interrupted one. With `keep_going`, all available files of a directory are written before
-        UnavailableError is raised; its `fields["missing"]` has the paths of the others.
+        The same call resumes an interrupted one. `exclude`: patterns of entries that are not fetched, as in `put`.
+
+        If `out` cannot take some entries, nothing is written, and the error's `fields["unwritable"]` has the `path` of each and
+        `what` is wrong. With `keep_going`, all other files are written before StorageError is raised, or UnavailableError if
+        some were unavailable; its `fields["missing"]` has their paths.
 
         Raises:
             InputError: a file exists and `overwrite` is not set, or the quote is above `max_cost`.
@@ -723,6 +727,7 @@ class Client:
             key=key,
             quoter=quoter,
             keep_going=keep_going,
+            exclude=patterns(exclude),
         )
         result.require_complete()
         return target / name if is_into and result.kind != "directory" else target

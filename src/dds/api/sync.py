@@ -461,6 +461,7 @@ class SyncClient:
         overwrite: bool = False,
         follow_symlinks: bool = False,
         keep_going: bool = False,
+        exclude: str | Sequence[str] = (),
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda progress: None,
     ) -> Path:
@@ -472,6 +473,7 @@ class SyncClient:
             overwrite=overwrite,
             follow_symlinks=follow_symlinks,
             keep_going=keep_going,
+            exclude=exclude,
             max_cost=max_cost,
             progress=progress,
         )
