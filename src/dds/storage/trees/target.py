@@ -1,7 +1,6 @@
 """The path that a get was given: where the root of its output goes, whether it may, and the move that puts it there.
 
-sink.py writes that output, and overlay.py merges a directory into another. Source: docs/manual/storing.md, "Where dds get
-writes".
+sink.py writes that output, and overlay.py merges a directory into another. Source: docs/manual/storing.md.
 """
 
 from __future__ import annotations
