@@ -365,8 +365,8 @@ class Client:
         upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
         and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
         says by when its bytes leave their disks. Content that was put under several names loses all, or only `name`.
-        An erasure also takes names, sites and links, and covers their removed versions. The name of a history with several
-        versions needs `at` for one of them, or `all_versions`.
+        An erasure also takes names, sites and links, and covers their removed versions. A history's name takes `at` for one
+        version, or `all_versions`; only the erasure of a sole version needs neither.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
