@@ -14,6 +14,7 @@ TYPE_CHECKING = False  # true for type checkers; importing `typing` would take l
 if TYPE_CHECKING:
     from importlib.machinery import ModuleSpec
 
+    from dds.api.backups import BackedUp
     from dds.api.client import Client
     from dds.api.everything import GetAllResult, get_all
     from dds.api.file import File
@@ -68,10 +69,10 @@ if TYPE_CHECKING:
 __version__ = "0.3.0"
 
 __all__ = [
-    "AuditProblem", "Audited", "Change", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError", "DiskFullError",
-    "Endowed", "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError", "IntegrityError",
-    "LedgerRefused", "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments", "NotEnoughNodes",
-    "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
+    "AuditProblem", "Audited", "BackedUp", "Change", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError",
+    "DiskFullError", "Endowed", "Entry", "Erased", "File", "FormatError", "GetAllResult", "HomeContent", "InputError",
+    "IntegrityError", "LedgerRefused", "LimitError", "LinkDown", "LocalError", "Moved", "NoEntryError", "NotEnoughFragments",
+    "NotEnoughNodes", "NotFoundError", "PartlyStoredError", "PaymentRequired", "PrivateError", "Progress", "Published", "Quote",
     "RemoteError", "RemovedContent", "Renewed", "Repaired", "Restored", "Shared", "SourceChangedError", "Sponsorship", "Stat",
     "StorageError", "Stored", "SyncClient", "SyncFile", "UnavailableError", "UnfinishedPut", "UnsupportedVersion",
     "Version", "__version__", "get_all",
@@ -79,8 +80,8 @@ __all__ = [
 
 # Searched in this order, the cheapest import first.
 _MODULES = (
-    "primitives.errors", "api.results", "api.undo", "api.shares", "client.results", "api.file", "api.client", "api.sync",
-    "api.names", "api.everything",
+    "primitives.errors", "api.results", "api.undo", "api.shares", "api.backups", "client.results", "api.file", "api.client",
+    "api.sync", "api.names", "api.everything",
 )  # fmt: skip
 
 
