@@ -207,11 +207,14 @@ async def neither_a_wrong_clock_nor_a_new_policy_does_harm(world):
     assert await it.doctor() == [], "retention is no large removal"
 
 
+def test_a_bad_night(tmp_path):
+    play(a_bad_night_removes_nothing_and_is_told_without_a_daemon, tmp_path)
+
+
 @pytest.mark.parametrize(
     "story",
     [
         options_are_repeated_in_any_home_and_only_the_backups_own_versions_go,
-        a_bad_night_removes_nothing_and_is_told_without_a_daemon,
         kept_versions_stay_paid_for_a_year_after_the_last_backup,
         a_night_is_quoted_for_its_change_and_expired_versions_are_revived,
         content_that_returns_stays_until_its_last_version_goes,

@@ -45,9 +45,9 @@ class Caveats:
     problems: dict[str, list[str]] = field(default_factory=dict)  # by file, for the first EXAMPLES_MAX files
     changed: list[bytes] = field(default_factory=list)  # files that may be torn
     vanished: list[bytes] = field(default_factory=list)  # entries that were listed, but gone when their turn came
+    outdated: Tally = field(default_factory=Tally)  # directories that changed after they were listed
     unreadable: list[bytes] = field(default_factory=list)  # entries that were left out for their permissions
     special: Tally = field(default_factory=Tally)  # sockets, pipes and devices that were left out
-    outdated: Tally = field(default_factory=Tally)  # directories that changed after they were listed
 
     def add_problems(self, file: bytes, problems: Sequence[str]) -> None:
         if problems and len(self.problems) < EXAMPLES_MAX:
