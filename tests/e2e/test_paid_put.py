@@ -397,7 +397,7 @@ def test_the_manuals_python_programs_do_what_it_says(dds: Program, tmp_path: Pat
     page = (Path(__file__).parents[2] / "docs" / "manual" / "python.md").read_text()
     programs = [each.split("```")[0] for each in page.split("```python\n")[1:]]
     whole = [each for each in programs if "import" in each]  # the others need pandas and duckdb
-    assert len(whole) == 7
+    assert len(whole) == 8
     (tmp_path / "site").mkdir()
     (tmp_path / "site" / "index.html").write_text("Hello")
     (dds.home / "policy.toml").write_text('[[rule]]\nclass = "custom"\nk = 4\nm = 2\n')  # this network is small
@@ -410,9 +410,10 @@ def test_the_manuals_python_programs_do_what_it_says(dds: Program, tmp_path: Pat
     finally:
         (dds.home / "policy.toml").unlink()
     assert (done.returncode, done.stderr) == (0, "")
-    content, entry, quote, *rest = done.stdout.splitlines()
+    content, entry, version, quote, *rest = done.stdout.splitlines()
     assert content == dds.text("cid", tmp_path / "site") and entry == "index.html file 5"
     assert (tmp_path / "site-again" / "index.html").read_text() == "Hello"
+    assert version.endswith(" oldest b'Hello'")
     assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days", quote)
     assert rest == ["3 of 3 shares proven", "b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]
 
