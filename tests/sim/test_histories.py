@@ -63,6 +63,10 @@ async def a_new_laptop_is_quoted_and_sends_only_the_change(world):
     assert counts(home) == counts(it.home) == [2]
 
 
+def test_a_new_laptop_continues_a_history(tmp_path):
+    play(a_new_laptop_is_quoted_and_sends_only_the_change, tmp_path)
+
+
 async def a_moved_folder_continues_and_its_copy_or_namesake_does_not(world):
     it, _ = await begin(world)
     folder = photos(world.root / "a" / "photos")
@@ -191,7 +195,6 @@ async def a_moved_folder_resumes_its_job(world):
 @pytest.mark.parametrize(
     "story",
     [
-        a_new_laptop_is_quoted_and_sends_only_the_change,
         a_moved_folder_continues_and_its_copy_or_namesake_does_not,
         two_machines_have_other_folders_at_one_path,
         an_empty_source_follows_data_only_on_request,
