@@ -15,6 +15,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import FormatError, InputError
 
 NAME_BYTES_MAX = LINK_NAME_BYTES_MAX - 4  # room for the bucket prefix of a sharded directory
+_SLASH = ord("/")
 _WINDOWS_RULES = (  # Microsoft, "Naming Files, Paths, and Namespaces"
     (r'[\\:<>"|?*\x00-\x1f]', 'it contains a control character or one of \\ : < > " | ? *'),  # also drives and streams
     (r"[. ]\Z", "it ends with a dot or a space"),
@@ -31,7 +32,7 @@ def check_name(name: bytes) -> None:
     """
     if name in (b"", b".", b".."):
         raise FormatError(f"invalid directory entry name: {name_text(name)!r}")
-    if b"/" in name or b"\x00" in name:
+    if _SLASH in name or 0 in name:  # numbers are found much faster than bytes
         raise FormatError(f"the name {name_text(name)!r} of a directory entry has a slash or a NUL in it")
     if len(name) > NAME_BYTES_MAX:
         raise FormatError(f"the name of a directory entry has {len(name)} bytes; the limit is {NAME_BYTES_MAX}")

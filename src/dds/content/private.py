@@ -16,7 +16,7 @@ import re
 import struct
 from array import array
 from bisect import bisect_left
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate
@@ -202,6 +202,7 @@ class Encrypting:
     """Encrypts a DAG's blocks in post-order (`add` is a builder's sink), and passes the file's bytes to `write`.
 
     With `defer`, each block's piece goes there instead, not yet encrypted: its block's CID, its size, and a function for it.
+    `defer_all` does the same for `add_leaves`; its function takes an index.
     """
 
     def __init__(
@@ -209,8 +210,9 @@ class Encrypting:
         key: bytes,
         write: Callable[[bytes], object],
         defer: Callable[[CID, int, Callable[[], bytes]], object] | None = None,
+        defer_all: Callable[[Sequence[CID], Sequence[int], Callable[[int], bytes]], object] | None = None,
     ) -> None:
-        self._cipher, self._write = Cipher(key), write
+        self._cipher, self._write, self._defer_all = Cipher(key), write, defer_all
         self._piece = defer or (lambda cid, size_bytes, encrypt: write(encrypt()))
         self._lengths, self._tsize = bytearray(), 0
 
@@ -222,15 +224,16 @@ class Encrypting:
             self._piece(block.cid, block.size_bytes + PIECE_EXTRA_BYTES, partial(self._cipher.encrypt, block))
 
     def add_leaves(self, leaves: Leaves, position: int) -> None:
+        if self._defer_all is None:
+            for at in range(len(leaves.cids)):
+                self.add(leaves.block(at), position)
+                position += leaves.sizes[at]
+            return
         assert position == self._tsize, "every block, in order"
         self._lengths += b"".join(map(TAIL.pack, leaves.sizes))
         self._tsize += sum(leaves.sizes)
-
-        def encrypt(at: int) -> bytes:
-            return self._cipher.encrypt(leaves.block(at))
-
-        for at, (cid, size_bytes) in enumerate(zip(leaves.cids, leaves.sizes, strict=True)):
-            self._piece(cid, size_bytes + PIECE_EXTRA_BYTES, partial(encrypt, at))
+        sizes = [each + PIECE_EXTRA_BYTES for each in leaves.sizes]
+        self._defer_all(leaves.cids, sizes, lambda at: self._cipher.encrypt(leaves.block(at)))
 
     def finish(self, root: CID, name: bytes, salt: bytes = b"") -> None:
         """Write the padding, table and footer. Browsers derive a single file's type from the root's `name`."""

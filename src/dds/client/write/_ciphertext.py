@@ -9,10 +9,11 @@ small piece never makes one, or chunks would show where large files end. Source:
 
 from __future__ import annotations
 
-from collections import deque
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import accumulate
 
 from dds.content.block import Block, Built, UnreadBlock
 from dds.content.builder import FileBuilder, PostOrder
@@ -26,83 +27,76 @@ from dds.storage.trees._file_cache import CHUNK, FileCache
 
 @dataclass(slots=True)
 class _Piece:
-    name: bytes  # the same only for the same bytes
-    size_bytes: int
-    data: bytes | Callable[[], bytes]
+    data: bytes | Callable[[], bytes]  # encrypted at its first use, for all chunks that have a part of it
 
 
 class Ciphertext:
-    """`write` and `defer` are for `Encrypting`. `limits`: from `small_chunks`."""
+    """`write`, `defer` and `defer_all` are for `Encrypting`. `limits`: from `small_chunks`."""
 
     def __init__(self, key: bytes, cache: FileCache, out: PostOrder, limits: Mapping[int, int] | None = None) -> None:
         self._limits = limits or {}
-        self._large = {limit: deque[range]() for limit in self._limits}  # the places of the pieces that exceed each
-        self._added_bytes = 0
         self._key, self._cache, self._out, self._file = key, cache, out, FileBuilder(out)
-        self._pieces = deque[_Piece]()
-        self._offset = self._uncut_bytes = 0  # the offset is in the first piece
+        self._family = cache.read_family(key) if limits else b""  # small chunks are too many to look up one by one
+        # The pieces that are not cut to their end yet. Separate lists let a folder of small files pass without a loop.
+        self._pieces = list[_Piece]()
+        self._names = list[bytes]()  # the same only for the same bytes
+        self._sizes = list[int]()
+        self._edges = [0]  # where each begins in the file, and where the last ends
+        self._at = 0  # where the next chunk begins
 
     def defer(self, plain: CID, size_bytes: int, encrypt: Callable[[], bytes]) -> None:
-        self._add(_Piece(b"p" + plain, size_bytes, encrypt))
+        self._add((b"p" + plain,), (size_bytes,), (encrypt,))
+
+    def defer_all(self, plain: Sequence[CID], sizes: Sequence[int], encrypt: Callable[[int], bytes]) -> None:
+        self._add([b"p" + each for each in plain], sizes, [partial(encrypt, at) for at in range(len(sizes))])
 
     def write(self, data: bytes) -> None:
-        self._add(_Piece(b"c" + cid_of(data), len(data), data))
+        self._add((b"c" + cid_of(data),), (len(data),), (data,))
 
     def finish(self) -> Built:
-        while self._uncut_bytes:
+        while self._at < self._edges[-1]:
             self._cut()
         return self._file.finish()
 
-    def _add(self, piece: _Piece) -> None:
-        self._pieces.append(piece)
-        for limit, places in self._large.items():
-            if piece.size_bytes > limit:
-                places.append(range(self._added_bytes, self._added_bytes + piece.size_bytes))
-        self._added_bytes += piece.size_bytes
-        self._uncut_bytes += piece.size_bytes
-        while self._uncut_bytes >= FASTCDC_BYTES_MAX:
+    def _add(self, names: Iterable[bytes], sizes: Sequence[int], data: Iterable[bytes | Callable[[], bytes]]) -> None:
+        self._pieces += map(_Piece, data)
+        self._names += names
+        self._sizes += sizes
+        self._edges += accumulate(sizes, initial=self._edges.pop())
+        while self._edges[-1] - self._at >= FASTCDC_BYTES_MAX:
             self._cut()
 
     def _cut(self) -> None:
-        block = self._next_chunk(*self._window())
+        block = self._next_chunk(self._chunk_bytes_max())
         self._file.add_emitted(self._out.take(block), block.size_bytes)
-        self._uncut_bytes -= block.size_bytes
-        self._offset += block.size_bytes
-        while self._pieces and self._offset >= self._pieces[0].size_bytes:
-            self._offset -= self._pieces.popleft().size_bytes
+        self._at += block.size_bytes
+        done = bisect_right(self._edges, self._at) - 1
+        del self._pieces[:done], self._names[:done], self._sizes[:done], self._edges[:done]
 
-    def _window(self) -> tuple[Sequence[_Piece], int]:
-        """The pieces that decide the next chunk, and its maximum size."""
-        at = self._added_bytes - self._uncut_bytes
-        for places in self._large.values():
-            while places and places[0].stop <= at:
-                places.popleft()
+    def _pieces_within(self, size_bytes: int) -> int:
+        return bisect_left(self._edges, self._at + size_bytes)
+
+    def _chunk_bytes_max(self) -> int:
         for limit, bytes_max in self._limits.items():
-            if not self._large[limit] or self._large[limit][0].start >= at + limit:
-                return _first_pieces(self._pieces, self._offset + bytes_max), bytes_max
-        return tuple(self._pieces), FASTCDC_BYTES_MAX
+            if max(self._sizes[: self._pieces_within(limit)]) <= limit:
+                return bytes_max
+        return FASTCDC_BYTES_MAX
 
-    def _next_chunk(self, window: Sequence[_Piece], bytes_max: int) -> Block:
-        names = b"".join(each.name for each in window)
+    def _next_chunk(self, bytes_max: int) -> Block:
+        count = self._pieces_within(bytes_max)
+        window = self._pieces[:count]
+        names = b"".join(self._names[:count])
+        offset = self._at - self._edges[0]
         limit = b"" if bytes_max == FASTCDC_BYTES_MAX else b" %d" % bytes_max
-        row = tagged_hash(b"dds/ciphertext-chunk/v1", self._key, b"%d %d%s;" % (VERSION, self._offset, limit), names)
+        row = tagged_hash(b"dds/ciphertext-chunk/v1", self._key, b"%d %d%s;" % (VERSION, offset, limit), names)
+        row = self._family + row[len(self._family) :]
         if found := self._cache.find(row, b""):
             cid, size_bytes = CHUNK.unpack(found)
-            return UnreadBlock(cid, size_bytes, partial(_load, window, self._offset, size_bytes, cid))
-        data = first_chunk(_bytes_of(window, self._offset, bytes_max), bytes_max)
+            return UnreadBlock(cid, size_bytes, partial(_load, window, offset, size_bytes, cid))
+        data = first_chunk(_bytes_of(window, offset, bytes_max), bytes_max)
         block = Block(cid_of(data), data)
         self._cache.note(row, b"", CHUNK.pack(block.cid, len(data)))
         return block
-
-
-def _first_pieces(pieces: Iterable[_Piece], size_bytes: int) -> list[_Piece]:
-    first = []
-    for piece in pieces:
-        first.append(piece)
-        size_bytes -= piece.size_bytes
-        if size_bytes <= 0:
-            break
-    return first
 
 
 def _load(pieces: Sequence[_Piece], offset: int, size_bytes: int, cid: CID) -> bytes:

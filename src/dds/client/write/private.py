@@ -150,7 +150,7 @@ class PrivateSource:
         warn_if_chunking_is_slow()
         with self._cache() as cache:
             file = Ciphertext(key, cache, out, small_chunks(self.salt))
-            self._encrypt(Encrypting(key, file.write, file.defer), "")
+            self._encrypt(Encrypting(key, file.write, file.defer, file.defer_all), "")
             built = file.finish()
         return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
 

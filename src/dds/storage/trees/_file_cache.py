@@ -120,6 +120,7 @@ class FileCache:
         self._day = time.time_ns() // (86_400 * SECOND_NS)
         self._pending: dict[bytes, tuple[bytes, bytes, bytes, int]] = {}
         self._pending_bytes = 0
+        self._family: tuple[bytes, dict[bytes, Row]] = b"", {}
         self._directories: dict[bytes, tuple[bytes, dict[bytes, Row]]] = {}  # the current one and its parents
 
     def __enter__(self) -> Self:
@@ -193,7 +194,16 @@ class FileCache:
 
     def find(self, key: bytes, state: bytes) -> bytes:
         """The chunks that were noted with this state, or nothing."""
-        return self._checked(key, state, self._rows(key).get(key))
+        family, rows = self._family
+        if not (family and key.startswith(family)) or (len(rows) == DIRECTORY_ROWS_MAX and key not in rows):
+            rows = self._rows(key)
+        return self._checked(key, state, rows.get(key))
+
+    def read_family(self, name: bytes) -> bytes:
+        """Prepare for many calls of `find`, and return the first half of their keys."""
+        prefix = tagged_hash(b"dds/file-cache-family/v1", name)[:HALF_KEY_BYTES]
+        self._family = prefix, self._rows(prefix)
+        return prefix
 
     def note(self, key: bytes, state: bytes, chunks: bytes) -> None:
         self._pending[key] = key, _digest(key, state, chunks), chunks, self._day

@@ -9,6 +9,7 @@ from __future__ import annotations
 import errno
 import os
 import stat
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -50,6 +51,8 @@ FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to on
 _KEY_SUFFIX: Final = KEY_SUFFIX.encode()
 _ALL_MAY_READ: Final = stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
+_ENCODING: Final = sys.getfilesystemencoding()  # as in os.fsencode, which takes three times as long
+_ENCODE_ERRORS: Final = sys.getfilesystemencodeerrors()
 _KINDS: Final = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 _OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
 _OPEN_DIRECTORY = _OPEN | platforms.O_DIRECTORY
@@ -288,32 +291,31 @@ class Walk:
 
     def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
         entries: dict[bytes, int] = {}
-        at = name
-        prefix = os.path.join(name, b"")
-        shown = WELL_KNOWN if self._options.well_known and not self._frames else b""
-        inside = b"" if self._use is None else self._inside(name + b"/")
+        entry_name = b""
+        options, use, prefix = self._options, self._use, os.path.join(name, b"")
+        follow = options.follow_symlinks
+        mode_of = _followed_mode if follow else platforms.entry_mode
+        shown = WELL_KNOWN if options.well_known and not self._frames else b""
+        inside = b"" if use is None else self._inside(name + b"/")
         try:
             is_ignored = self._judge(fd, name)
             with platforms.scandir(fd) as listing:
-                for entry in listing:
-                    entry_name = os.fsencode(entry.name)
-                    at = prefix + entry_name
-                    if not self._options.hidden and entry_name.startswith(b".") and entry_name != shown:
+                for entry in listing:  # it may be excluded, so `is_dir` suits: a dangling link is no error for that
+                    entry_name = entry.name.encode(_ENCODING, _ENCODE_ERRORS)
+                    if not options.hidden and entry_name.startswith(b".") and entry_name != shown:
                         self._caveats.has_well_known |= entry_name == WELL_KNOWN and not self._frames
                         if entry_name != IGNORE_FILE:
-                            self._caveats.hidden.add(self._inside(at))
-                    elif is_ignored is not None and is_ignored(entry.name, _is_directory(entry, self._options.follow_symlinks)):
+                            self._caveats.hidden.add(self._inside(prefix + entry_name))
+                    elif is_ignored is not None and is_ignored(entry.name, entry.is_dir(follow_symlinks=follow)):
                         self._ignored += 1
-                    elif (mode := _mode_of(entry, self._options.follow_symlinks)) in _KINDS or not self._options.may_leave_out:
+                    elif (mode := mode_of(entry)) in _KINDS or not options.may_leave_out:
                         entries[entry_name] = mode
                     else:
-                        self._caveats.special.add(self._inside(at) if self._frames else entry_name)
-                    if self._use is not None:
-                        self._use.see(
-                            inside + entry_name, _is_directory(entry, self._options.follow_symlinks), entry_name in entries
-                        )
+                        self._caveats.special.add(self._inside(prefix + entry_name) if self._frames else entry_name)
+                    if use is not None:
+                        use.see(inside + entry_name, entry.is_dir(follow_symlinks=follow), entry_name in entries)
         except OSError as error:
-            raise self._refused(at, error) from error
+            raise self._refused(prefix + entry_name if entry_name else name, error) from error
         return entries
 
     def _judge(self, directory_fd: int, name: bytes) -> Judge | None:
@@ -444,20 +446,15 @@ class Listing(Walk):
         return {each: mode for each, mode in super()._list(fd, name).items() if stat.S_ISDIR(mode)}
 
 
-def _mode_of(entry: os.DirEntry[str], follow: bool) -> int:
-    """An entry's type bits, from the listing itself where it holds them."""
+def _followed_mode(entry: os.DirEntry[str]) -> int:
+    """The type bits of an entry, or of what it links to."""
     mode = platforms.entry_mode(entry)
-    return stat.S_IFMT(entry.stat().st_mode) if follow and stat.S_ISLNK(mode) else mode
-
-
-def _is_directory(entry: os.DirEntry[str], follow: bool) -> bool:
-    """Used for entries that may be excluded, so a dangling link is not an error yet."""
-    return entry.is_dir(follow_symlinks=follow)
+    return stat.S_IFMT(entry.stat().st_mode) if stat.S_ISLNK(mode) else mode
 
 
 def _is_special(name: bytes) -> bool:
     """Whether such a file is inspected in every walk."""
-    return name in (RULES_NAME, HEADERS_FILE) or _KEY_SUFFIX in name.lower()
+    return name in (RULES_NAME, HEADERS_FILE) or name.lower().find(_KEY_SUFFIX) >= 0  # `in` is slow for bytes
 
 
 def _readable_status(directory_fd: int | None, name: bytes) -> os.stat_result | None:
