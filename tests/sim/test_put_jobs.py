@@ -25,6 +25,7 @@ from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.harness.sim.virtual.system import patch
 from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.cid import cid_of
+from dds.storage.trees import recording
 from dds.storage.trees.source import compute_cid
 from dds.transport import presence
 from tests.support.virtual_time import play
@@ -179,6 +180,46 @@ async def a_kept_key_needs_no_first_reading_even_if_the_source_outgrows_its_meas
     result = await owner.put("--private")
     assert result["link"].endswith(key) and result["files"] == 5
     await owner.read_back(result)
+
+
+def watch_walks(after_first=lambda: None):
+    trees = []
+    walk = PrivateSource._walk
+
+    def watched(*given):
+        trees.append(walk(*given))
+        if len(trees) == 1:
+            after_first()
+        return trees[-1]
+
+    patch(PrivateSource, _walk=watched)
+    return trees
+
+
+async def a_version_is_uploaded_as_its_survey_found_it(world):
+    owner = await Owner.create(world, 9)
+    await owner.put("--keep-key")
+    (notes := owner.folder / "notes").write_bytes(b"before")
+    surveyed = compute_cid(owner.folder)
+    walks = watch_walks(lambda: notes.write_bytes(b"afterwards"))
+    await owner.dds("get", (await owner.put("--private"))["link"], "-o", world.root / "surveyed")
+    assert len(walks) == 1
+    assert compute_cid(world.root / "surveyed") == surveyed
+    patch(recording, RECORDED_BYTES_MAX=1000)
+    await owner.read_back(await owner.put("--private"))
+    assert len(walks) == 3, "a reading that takes too much memory is not kept"
+
+
+async def a_version_is_read_again_if_a_file_that_it_must_send_changes_after_its_survey(world):
+    owner = await Owner.create(world, 9)
+    await owner.put("--keep-key")
+    (added := owner.folder / "added").write_bytes(Random(1).randbytes(3 * PHOTO_BYTES))
+    assert not (await world.dds(owner.host, "put", owner.folder, "--private")).results  # declined, but its files are known now
+    begin, changes = PutPayment.begin, [lambda: added.write_bytes(b"changed")]
+    patch(PutPayment, begin=lambda *given: (changes and changes.pop()(), begin(*given))[1])
+    walks = watch_walks()
+    await owner.read_back(await owner.put("--private"))
+    assert len(walks) == 3, "one for the survey of each attempt, and one for the upload of the second"
 
 
 async def files_come_change_and_vanish_while_they_are_encrypted(world):
@@ -345,6 +386,8 @@ def test_every_kind_of_put_outlasts_a_short_term(words, rules, tmp_path):
         abandoning_a_former_path_keeps_what_the_new_one_reuses,
         versions_share_a_key_after_one_choice,
         a_kept_key_needs_no_first_reading_even_if_the_source_outgrows_its_measurements,
+        a_version_is_uploaded_as_its_survey_found_it,
+        a_version_is_read_again_if_a_file_that_it_must_send_changes_after_its_survey,
         files_come_change_and_vanish_while_they_are_encrypted,
         the_backup_opens_a_changed_job_and_no_home_uses_its_key_again,
         a_disclosed_key_encrypts_no_changed_file,

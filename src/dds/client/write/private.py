@@ -39,6 +39,7 @@ from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees._file_cache import FileCache, Unread
+from dds.storage.trees.recording import Recording
 from dds.storage.trees.source import BuiltTree, MeasuredTree, build_dag, build_stream
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
@@ -91,6 +92,7 @@ class PrivateSource:
         self._name, self._blocks, self._is_stopped = name_of(source), 0, False
         self._allowed = CIDSet() if isinstance(source, Path) else None  # the plain blocks that may be encrypted; None: any
         self._has_key = False
+        self._recording: Recording | None = None
 
     @property
     def path(self) -> Path | None:
@@ -158,8 +160,10 @@ class PrivateSource:
         """Take another version's key, if that is the choice. Then the measurements stand in for a first reading."""
         if self._job_keys is None or measured.blocks > BLOCKS_MAX:  # an upper bound: only a reading tells if there are too many
             return False
+        is_resumed = bool(self._job_keys.key.salt)  # it may upload for days, and must then find the files as they are
         if salt := self._job_keys.choose_shared(self.salt):
             self.salt, self.plain, self._blocks, self._allowed = salt, measured, measured.blocks, None
+            self._recording = None if is_resumed else Recording()
         return bool(salt)
 
     def _content_with(self, salt: bytes) -> CID:
@@ -232,6 +236,10 @@ class PrivateSource:
             leaves_sink(leaves, position)
 
         if isinstance(self._source, Path):
-            with self._cache() as cache:
-                return build_dag(self._source, self._how, take, cache, take_leaves)
+            walk = partial(self._walk, self._source)
+            return walk(take, take_leaves) if self._recording is None else self._recording.read(walk, take, take_leaves)
         return build_stream(StoppableInput(self._source, lambda: self._is_stopped), self._how, take)
+
+    def _walk(self, path: Path, sink: Sink, leaves_sink: LeavesSink) -> BuiltTree:
+        with self._cache() as cache:
+            return build_dag(path, self._how, sink, cache, leaves_sink)

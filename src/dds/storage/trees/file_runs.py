@@ -9,8 +9,10 @@ from __future__ import annotations
 import marshal
 import os
 import zlib
-from collections.abc import Callable, Iterator
+from array import array
+from collections.abc import Callable, Iterator, Sequence
 from functools import cache as remembered
+from functools import lru_cache
 from typing import Final, NamedTuple
 
 from dds import platforms
@@ -19,6 +21,7 @@ from dds.content.builder import PostOrder
 from dds.content.chunking import FASTCDC_BYTES_MIN, FIXED
 from dds.content.hamt import ShardBuilder, name_hash
 from dds.content.leaves import leaf_bytes
+from dds.primitives.cid import CID
 from dds.primitives.units import CHUNK_BYTES
 from dds.storage.trees._file_cache import CHUNK, FileCache
 from dds.storage.trees.file_reader import NOT_OPEN, state_of
@@ -28,6 +31,7 @@ RUN_FILES_MIN: Final = 3  # fewer are faster one by one
 RUN_FILES_USUAL: Final = 256  # names decide where a run ends, so a new file changes only its own run
 RUN_FILES_MAX: Final = 1024
 _MARSHAL_VERSION: Final = 2  # later ones encode equal values differently, by their reference counts
+_decoded: Final = lru_cache(maxsize=2)(marshal.loads)
 
 
 class Run(NamedTuple):
@@ -74,7 +78,6 @@ def singles(
 def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> Leaves | None:
     """The run's blocks, if all of its files are unchanged. `directory` is absolute, with a final slash."""
     names, statuses = run
-    chunker, metadata_of = options.chunker, options.metadata_of
     on_devices = dict(zip([each.st_dev for each in statuses], names, strict=True))
     if not all(cache.applies(directory + name, device) for device, name in on_devices.items()):
         return None
@@ -86,12 +89,14 @@ def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: Sour
         if not (row := _joined_rows(cache, directory, run, options)):
             return None
         cache.note_run(label, state, row)
-    cids, sizes = zip(*CHUNK.iter_unpack(row), strict=True)
+    cids, sizes = _unpacked(row)
     cache.unread.trust(map(directory.__add__, names))
 
     def load(at: int) -> bytes:
-        size_bytes = statuses[at].st_size
-        return cache.load(directory + names[at], chunker, size_bytes, 0, size_bytes, cids[at], metadata_of(statuses[at]))
+        names, states = _decoded(state)  # encoded, they take a tenth of the memory
+        size_bytes, _, mtime_ns, _, mode = states[at]
+        metadata = options.metadata_from(mode, mtime_ns)
+        return cache.load(directory + names[at], options.chunker, size_bytes, 0, size_bytes, cids[at], metadata)
 
     return Leaves(cids, sizes, load)
 
@@ -113,8 +118,12 @@ def with_shards(cache: FileCache, directory: bytes, names: list[bytes], files: L
     if not (row := cache.find_run(label, state)):
         row = b"".join(CHUNK.pack(block.cid, block.size_bytes) for block in blocks())
         cache.note_run(label, state, row)
+    return Leaves(*_unpacked(row), lambda at: blocks()[at].data)
+
+
+def _unpacked(row: bytes) -> tuple[Sequence[CID], Sequence[int]]:
     cids, sizes = zip(*CHUNK.iter_unpack(row), strict=True)
-    return Leaves(cids, sizes, lambda at: blocks()[at].data)
+    return cids, array("I", sizes)
 
 
 def _label(directory: bytes, names: list[bytes], options: SourceOptions) -> bytes:

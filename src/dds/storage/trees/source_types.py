@@ -42,11 +42,14 @@ class SourceOptions:
         )
 
     def metadata_of(self, status: os.stat_result) -> Metadata | None:
+        return self.metadata_from(status.st_mode, status.st_mtime_ns)
+
+    def metadata_from(self, mode: int, mtime_ns: int) -> Metadata | None:
         """What is stored about an entry. Like Kubo, omit the mode of a link, and a file's mode of 0."""
         if not (self.preserve_mode or self.preserve_mtime):
             return None
-        has_mode = self.preserve_mode and not stat.S_ISLNK(status.st_mode) and status.st_mode != stat.S_IFREG
-        return Metadata(stat.S_IMODE(status.st_mode) if has_mode else None, status.st_mtime_ns if self.preserve_mtime else None)
+        has_mode = self.preserve_mode and not stat.S_ISLNK(mode) and mode != stat.S_IFREG
+        return Metadata(stat.S_IMODE(mode) if has_mode else None, mtime_ns if self.preserve_mtime else None)
 
 
 class Chosen(Protocol):
