@@ -428,14 +428,14 @@ async def test_a_shared_link_shows_its_photo_and_its_key_opens_nothing_else(dds,
 
     assert f"{album.name}/2.jpg" in dds.text("share", "--list")
     assert f"only a copy of {album.name}/2.jpg" in dds.run("key", "link", content).stderr.decode()
-    for words in (("key", "link", album.name), ("put", "--private", album)):
+    for words in (("key", "link", album.name), ("put", "--private", album), ("stat", album.name), ("ls", link)):
         told = dds.run(*words)
         assert f"dds share {album.name}/PATH" in told.stderr.decode() and b"dds share" not in told.stdout, words
-    for words in (("key", "list"),):
+    for words in (("key", "list"), ("list",)):
         assert b"dds share NAME/PATH" in dds.run(*words).stderr, words
 
     with SyncClient(dds.home) as client:
-        many = client.share(f"{link[:59]}/many")
+        many = client.share(f"{album.name}/many", at="now")
         assert (many.kind, many.size, many.stored.cost > 0) == ("directory", 8800, True)
         assert [each.link for each in client.shares(album.name)] == [many.link, shared]
         with pytest.raises(InputError, match="max_cost"):
