@@ -16,9 +16,9 @@ from pathlib import Path
 from random import Random
 from typing import IO, Final
 
-from benchmarks.network import running_devnet
+from benchmarks.network import random_file, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
-from benchmarks.wide import EPOCH_MS
+from benchmarks.wide import EPOCH_MS, MEGABYTE
 from dds.primitives.cid import cid_text
 from dds.storage.trees.source import compute_cid
 
@@ -47,7 +47,7 @@ def run(files: int = FILES) -> Iterator[Row]:
             yield Row(f"{files:,} files, {what}: peak memory", dds_mb, "MB", restic_mb)
 
         usage(["restic", "init"], env)
-        usage([DDS, "put", make_folder(bench.scratch / "warm-up", FILES_PER_DIRECTORY), "--yes"], env)
+        usage([DDS, "put", warm_up_folder(bench.scratch), "--yes"], env)
         yield from compare("first put", ["put", folder, "--yes"], ["backup", folder])
         (folder / "0" / "new").write_bytes(b"one more file")
         yield from compare("second put", ["put", folder, "--yes"], ["backup", folder])
@@ -69,6 +69,13 @@ def environment(scratch: Path) -> dict[str, str]:
         "RESTIC_CACHE_DIR": str(scratch / "cache"),
         "RESTIC_PASSWORD": "benchmark",
     }
+
+
+def warm_up_folder(scratch: Path) -> Path:
+    """Storing it compiles the modules. It shares no file with `make_folder`."""
+    (folder := scratch / "warm-up").mkdir()
+    random_file(folder / "file", MEGABYTE)
+    return folder
 
 
 def make_folder(folder: Path, files: int, per_directory: int = FILES_PER_DIRECTORY) -> Path:

@@ -18,7 +18,17 @@ from typing import Final, NamedTuple
 
 import psutil
 
-from benchmarks.many_files import CPU_RATIO_MAX, DDS, FILES, FILES_PER_DIRECTORY, NODES, environment, make_folder, usage
+from benchmarks.many_files import (
+    CPU_RATIO_MAX,
+    DDS,
+    FILES,
+    FILES_PER_DIRECTORY,
+    NODES,
+    environment,
+    make_folder,
+    usage,
+    warm_up_folder,
+)
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
 from benchmarks.wide import EPOCH_MS, MEGABYTE
@@ -42,7 +52,7 @@ def run(files: int = FILES, nights: int = NIGHTS, per_directory: int = FILES_PER
     with running_devnet("embedded", EPOCH_MS, production=True, nodes=NODES) as bench:
         folder = make_folder(bench.scratch / "folder", files, per_directory)
         usage(["restic", "init"], environment(bench.scratch))
-        _back_up(bench, make_folder(bench.scratch / "warm-up", FILES_PER_DIRECTORY))
+        _back_up(bench, warm_up_folder(bench.scratch))
         yield from _rows(f"{files:,} files, first backup", _back_up(bench, folder), None)
         costs = []
         for number in Random(1).sample(range(files), nights):
