@@ -1,11 +1,13 @@
 """A history follows its folder to other paths and homes, and no other folder joins it: the real programs in virtual time."""
 
+import shlex
 import shutil
 from random import Random
 
 import pytest
 
 from dds.api.client import Client
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.storage.client_state.catalog import Catalog
 from tests.sim.test_carrying_over import begin, say
@@ -182,6 +184,23 @@ async def a_history_outlasts_a_revocation(world):
     assert counts(it.home) == [5] and await me.get("photos/captions.txt") == b"five"
 
 
+async def a_folder_is_named_by_its_path_however_that_is_written(world):
+    it, me = await begin(world)
+    folder = photos(world.root / "photos")
+    (folder / "captions.txt").write_text("one")
+    first = await it.dds(it.home, "backup", folder / "0" / "..", "--exclude", "*.tmp", "--yes")
+    await it.dds(it.home, "backup", folder, "--name", "offsite", "--yes")
+    (folder / "captions.txt").unlink()
+    assert "matches nothing" not in await say(it, "backup", folder, "--yes")
+    assert counts(it.home) == [2] and first["name"] == "photos"
+    await it.dds(it.home, *shlex.split((await it.dds(it.home, "versions", "photos/captions.txt"))["restore"])[1:])
+    assert await me.get(folder / "0" / "0.jpg") == (folder / "0" / "0.jpg").read_bytes()
+    assert (folder / "captions.txt").read_text() == "one"
+    assert (await it.dds(it.home, "stat", folder))["content"] == cid_text(histories(it.home)[0].newest.content)
+    await it.dds(it.home, "backup", shutil.copytree(folder, world.root / "copy"), "--yes")
+    assert counts(it.home, "copy") == [1]
+
+
 async def a_moved_folder_resumes_its_job(world):
     owner = await Laptop.create(world)
     (await owner.running(0.6, "--private")).process.end()
@@ -202,6 +221,7 @@ async def a_moved_folder_resumes_its_job(world):
         a_new_key_outlasts_the_version_that_chose_it,
         an_older_releases_versions_are_adopted_by_their_files,
         a_history_outlasts_a_revocation,
+        a_folder_is_named_by_its_path_however_that_is_written,
         a_moved_folder_resumes_its_job,
     ],
 )

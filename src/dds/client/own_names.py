@@ -10,6 +10,7 @@ import os
 import shlex
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds.client.links import is_plain_name, parse_link
@@ -18,6 +19,7 @@ from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
 from dds.protocol._references import SITE_PREFIX, Role
 from dds.runtime.dates import date_text, date_texts
+from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog, ContentNote
 
 if TYPE_CHECKING:
@@ -185,6 +187,27 @@ def look_up_path(catalog: Catalog, text: str) -> tuple[Named, str] | None:
         if named := look_up(catalog, valid_name(SHARE_PREFIX + "/".join(parts[:count]))):
             return named, "/".join(parts[count:])
     return None
+
+
+def name_of_source(catalog: Catalog, text: str) -> str:
+    """Turn a local path into NAME/PATH, if this home has put it or a folder above it. Otherwise the result is empty.
+
+    Only commands use it: a path from a server's visitor must not select anything.
+    """
+    if not text or "\0" in text:
+        return ""
+    directory, last = os.path.split(os.path.abspath(text))
+    is_explicit = os.path.isabs(text) or text.startswith(".")
+    if not (is_explicit or os.path.lexists(text) or ("." in last and os.path.isdir(directory))):
+        return ""  # more likely a mistyped name or ContentID than a deleted file
+    for path in (Path(source_of(directory), last), Path(source_of(text))):  # a link in a folder is stored as a link
+        for source in (path, *path.parents):
+            for each in catalog.histories.from_path(str(source)):
+                history = catalog.histories.get(each.id)
+                place = history and history.place_of(catalog.histories.home_id())
+                if history and place and place.path == os.fsencode(source):
+                    return "/".join([history.label, *path.relative_to(source).parts])
+    return ""
 
 
 def removal_of(catalog: Catalog, histories: Sequence[Named], which: Which) -> tuple[dict[CID, set[str]], list[Version]]:

@@ -7,6 +7,8 @@ Source: docs/manual/backups.md, "Finding a version".
 from __future__ import annotations
 
 import asyncio
+import os
+import shlex
 from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
@@ -168,12 +170,19 @@ async def list_versions(
         hint = f"list the newest with: {named.command('ls')}"
         raise NoEntryError(f"no version of {shown(named.label)} has {path!r}", hint=hint)
     source = "" if named.history is None else named.history.path
-    return VersionList(named.name, named.label, path, source, rows[:limit], _restore_command(named, path, rows))
+    home = await asyncio.to_thread(client.catalog.histories.home_id) if path and not client.catalog.refusal else b""
+    return VersionList(named.name, named.label, path, source, rows[:limit], _restore_command(named, path, rows, home))
 
 
-def _restore_command(named: Named, path: str, rows: Sequence[VersionRow]) -> str | None:
-    earlier = next((row for row in rows[1:] if row.kind is not None), None)
-    return None if earlier is None else named.command("get", path, earlier.time)
+def _restore_command(named: Named, path: str, rows: Sequence[VersionRow], home: bytes) -> str | None:
+    """A deleted entry goes back to its place, if this machine has the folder that it was in."""
+    if (earlier := next((row for row in rows[1:] if row.kind is not None), None)) is None:
+        return None
+    command = named.command("get", path, earlier.time)
+    place = named.history and named.history.place_of(home)
+    target = os.path.join(os.fsdecode(place.path), path) if place and rows[0].kind is None else ""
+    is_free = os.path.isdir(os.path.dirname(target)) and not os.path.lexists(target)
+    return f"{command} -o {shlex.quote(target)}" if is_free else command
 
 
 async def _tree(client: ClientSession, content: CID | None, path: str) -> Tree | None:

@@ -252,7 +252,8 @@ class ContentWriter(Reader):
         from dds.content.chunking import FASTCDC
 
         options = _with_key_choice(options or PutOptions())
-        await check_exclusions(source, options)
+        if options.retention is None:
+            await check_exclusions(source, options)
         if options.chunker == FASTCDC:
             warn_if_chunking_is_slow()
         salt = b"" if options.key_of is None else await self._own_salt(options.key_of)
@@ -324,6 +325,7 @@ class ContentWriter(Reader):
         salt: bytes,
     ) -> tuple[PutResult, bool]:
         """Put a file or folder as a job. Unless it belongs to a site or a store, it becomes a version in its history."""
+        from dds.client.write.class_choice import check_exclusions
         from dds.client.write.continuing import begin_version, kept_key, record_version
         from dds.client.write.job import Job
         from dds.client.write.preserving import note_preserved
@@ -334,6 +336,8 @@ class ContentWriter(Reader):
         last_key = b"", False
         if self._has_history(path, options):
             found = await self.history_for(path, options.name, is_backup=options.retention is not None)
+            if options.retention is not None and (found.history is None or found.history.settings.exclude != options.exclude):
+                await check_exclusions(path, options)  # once, or cron would mail the same note every night
             options = await _look_up(path, partial(begin_version, catalog, found, path, options))
             last_key = await _look_up(path, partial(kept_key, catalog, found))
             note_preserved(catalog, path, options)

@@ -112,3 +112,13 @@ def test_get_works_on_a_drive_without_inodes_or_hard_links(dds, monkeypatch):
 def test_a_second_private_put_of_a_folder_names_the_cheaper_way(dds):
     said = [dds("put", "--private", folder(*each))[1] for each in (("mail", "m1"), ("mail", "m2"), ("x/mail", "m3"))]
     assert ["add --key-of" in each for each in said] == [False, True, False]
+
+
+@pytest.mark.parametrize("how", ["--private", "--public"])
+def test_a_folder_is_put_and_read_from_inside(dds, monkeypatch, how):
+    monkeypatch.chdir(folder(name := f"inside{how}", "first" + how))
+    dds("put", ".", how)
+    dds("put", folder(".", "second" + how), how)
+    assert f"using the newest version of {name}," in dds("get", "file", "-o", "../out")[1]
+    assert Path("../out").read_text() == "second" + how
+    assert "not a ContentID" in dds("get", "bafymistyped", status=2)[1]

@@ -37,6 +37,7 @@ from dds.wire.histories import HISTORY_ID_BYTES, Place, Run, Settings, VersionNo
 NAME_BYTES_MAX: Final = 255
 NAMESAKES_COMPARED_MAX: Final = 16  # the latest; each may cost a walk of the folder where it was
 CHOICES_SHOWN_MAX: Final = 5
+ROOT_NAME: Final = "root"  # for the top of a file system or drive, which has no name
 
 
 @dataclass(slots=True)
@@ -66,7 +67,7 @@ def find_history(catalog: Catalog, path: Path, name: str = "", *, is_backup: boo
     Raises:
         InputError: `name` is invalid, or does not select one history.
     """
-    called = listed_name(path)
+    called = listed_name(path) or ROOT_NAME
     found = Continuing(name or called, source_of(path), SampledSource(path))
     home = catalog.histories.home_id()
     here = [each for each in catalog.histories.from_path(found.path) if _path_in(each, home) == found.path]
@@ -140,13 +141,17 @@ def _compare(
     own = {each.id for each in here}
     rivals = [each for each in others if each.id not in own and each.newest.note.is_folder == is_folder]
     same = [each for each in here if _likeness(found, each) == Likeness.SAME]
+    same = [each for each in same if each.name == found.name][:1] or same  # --name has given this folder a second history
     doubted = list(here)
     for each in [] if same else rivals[:NAMESAKES_COMPARED_MAX]:
         likeness = _likeness(found, each)
         is_same_path = any(place.path == os.fsencode(found.path) for place in each.places)
-        if likeness == Likeness.SAME:
-            (doubted if _is_still_there(each, home, found.path) else same).append(each)
-        elif not is_renamed and (is_same_path or likeness == Likeness.NAMES) and not _is_still_there(each, home, found.path):
+        if likeness == Likeness.NONE and not is_same_path:
+            continue
+        is_still_there = _is_still_there(each, home, found.path)
+        if likeness == Likeness.SAME and not is_still_there:
+            same.append(each)
+        elif not is_renamed and (likeness == Likeness.SAME or not is_still_there):
             doubted.append(each)
     if len(same) == 1 or (len(here) == 1 and not same):
         found.history = (same or here)[0]
@@ -265,7 +270,7 @@ def record_version(
     """Note a finished put in its history, and return the history's id."""
     home = catalog.histories.home_id()
     history = os.urandom(HISTORY_ID_BYTES) if found.history is None else found.history.id
-    called = listed_name(path)
+    called = listed_name(path) or ROOT_NAME
     sample = found.source.sample
 
     def record() -> None:

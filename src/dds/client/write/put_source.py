@@ -119,7 +119,9 @@ def file_cache(spool_dir: Path, source: object, options: PutOptions, unread: Unr
 
 def listed_name(source: Source) -> str:
     """Return the object's name in the catalog."""
-    return valid_name(source.name) if isinstance(source, Path | KeptSource) else "-"
+    if isinstance(source, Path):
+        return valid_name(os.path.basename(os.path.abspath(source)))  # also for "." and ".."
+    return valid_name(source.name) if isinstance(source, KeptSource) else "-"
 
 
 def stated_references(source: Source, options: PutOptions) -> tuple[Reference, ...]:

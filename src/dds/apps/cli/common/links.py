@@ -95,7 +95,19 @@ def find_named(session: Session, text: str, unknown: InputError | None = None) -
         if found := with_client(replace(session, quiet=True), lambda client: find_version(client, text)):
             return found.named, found.path
     _require_not_removed(session, text)
+    if (name := as_name(session, text)) != text:
+        return find_named(session, name, unknown)
     raise unknown or without_versions(text)
+
+
+def as_name(session: Session, text: str) -> str:
+    """Replace the local path of something that was put with its NAME/PATH. Names and other texts stay as they are."""
+    from dds.client.own_names import name_of_source, site_in, split_name
+
+    with _local_catalog(session) as catalog:
+        if catalog is None or is_link(text) or catalog.called(split_name(text)[0]) or site_in(catalog, text):
+            return text
+        return name_of_source(catalog, text) or text
 
 
 def is_link(text: str) -> bool:

@@ -30,7 +30,7 @@ from dds.primitives.text import counted
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
-    from dds.client.histories.backing_up import Backup, Request
+    from dds.client.histories.backing_up import Backup, Preview, Request
     from dds.client.session import ClientSession
     from dds.ledger_client.spending import Priced
     from dds.protocol.histories import Version
@@ -110,10 +110,11 @@ def backup(
     ] = False,
     quiet: QuietOption = False,
 ) -> None:
-    """Back up folders: privately, with hidden files, modes and dates, and with retention.
+    """Back up folders privately, with versions and retention.
 
-    Each run that finds a change stores a version, and prints its ContentID. Then it removes the versions that the --keep
-    options do not keep, as restic does; the default is --keep-last 3 --keep-daily 7 --keep-weekly 5 --keep-monthly 12.
+    Hidden files, modes and dates are included. Each run that finds a change stores a version, and prints its ContentID.
+    Then it removes the versions that the --keep options do not keep, as restic does; the default is --keep-last 3
+    --keep-daily 7 --keep-weekly 5 --keep-monthly 12.
     Later runs, in any home, repeat the options. Any --keep option replaces all the earlier ones.
 
     If a version is partial, much smaller or largely rewritten, the one before it stays until you pass --accept.
@@ -268,7 +269,6 @@ def _preview(session: Session, requests: Sequence[Request]) -> None:
     from dds.apps.cli.content.policy import describe
     from dds.client.histories.backing_up import preview
     from dds.protocol.retention import policy_text
-    from dds.runtime.dates import date_text
 
     async def work(client: ClientSession) -> None:
         for request in requests:
@@ -277,15 +277,25 @@ def _preview(session: Session, requests: Sequence[Request]) -> None:
             assert options.retention is not None
             data = {"name": label, "retention": options.retention, "exclude": options.exclude, "removed": _rows(found.removed)}
             lines = [
-                *describe(found.put),
+                *describe(found.put if session.verbose else replace(found.put, passed_over=())),
                 f"history      {f'continues {label}' if label else 'begins a new one'}",
                 f"retention    {policy_text(options.retention)}",
                 *(f"excludes     {each}" for each in options.exclude),
-                *(f"would remove {date_text(note.put_ms)}  {cid_text(content)}" for content, note in found.removed),
+                *_removal_lines(found),
             ]
             session.result({"path": str(request.source), **fields(found.put), **data, "dry_run": True}, lines)
 
     with_client(session, work)
+
+
+def _removal_lines(found: Preview) -> Iterator[str]:
+    from dds.runtime.dates import date_texts
+
+    dates = date_texts([note.put_ms for _, note in found.history.versions] if found.history else [])
+    for version in found.removed:
+        is_newest = found.history is not None and version.content == found.history.newest.content
+        condition = ", but only if the source has changed since" if is_newest else ""
+        yield f"would remove {dates[version.note.put_ms]}  {cid_text(version.content)}{condition}"
 
 
 def _settle(session: Session, names: Sequence[str], *, accept: bool, ended: bool) -> None:

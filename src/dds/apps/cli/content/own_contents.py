@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.links import (
+    as_name,
     chosen_version,
     find_link,
     is_link,
@@ -307,6 +308,8 @@ def contents_and_path(session: Session, text: str) -> tuple[list[CID], str]:
     try:
         content, path = split_content(resolved(session, text))
     except InputError:
+        if "/" not in (name := as_name(session, text)):
+            text = name
         if "/" in text.rstrip("/") and local_named(session, text) is None:  # it was meant as a link
             raise
         return any_contents(session, with_sites(session, [text])[:1]), ""
