@@ -7,8 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from dds.primitives.errors import DiskFullError, NotFoundError
+from dds.primitives.errors import DiskFullError, LimitError, NotFoundError
 from dds.primitives.units import KIB, MIB
+from dds.protocol._erasure import REWRITE_MS
+from dds.storage.fragments import packs
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.reader import HoldKey
@@ -66,6 +68,39 @@ def test_a_room_survives_compaction_and_a_lost_index_and_ends_with_the_trash(tmp
         let_pass(store, clock, SMALL.trash_window_ms + 1)
         sweep_all(store)
         assert held(store) == (None, 0, 0)
+
+
+def rewrite(store: FragmentStore, clock: Clock) -> None:
+    let_pass(store, clock, REWRITE_MS + 1)
+    compact_all(store)
+
+
+def test_a_year_of_rewrites_does_not_grow_the_record_of_a_room(tmp_path: Path) -> None:
+    clock = Clock()
+    with open_store(tmp_path, clock=clock) as store:
+        commit(store, ROOM)
+        first = store.log.current
+        size_bytes = store.log.bytes_total
+        for _ in range(26):
+            rewrite(store, clock)
+            assert store.log.bytes_total <= 2 * size_bytes
+        assert store.log.numbers[0] > first + 10 and held(store) == (ROOM, 0, SIZE)
+
+
+def test_a_pack_stays_until_its_rewritten_record_is_accepted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    clock = Clock()
+    with open_store(tmp_path, clock=clock) as store:
+        commit(store, ROOM)
+        first = store.log.current
+        compact_all(store)
+        with monkeypatch.context() as patched:
+            patched.setattr(packs, "BODY_BYTES_MAX", 1)
+            with pytest.raises(LimitError):
+                rewrite(store, clock)
+        rewrite(store, clock)
+        assert store.log.numbers[0] > first
+        assert [raw for raw, _ in store.segment(ANCHOR.segment_id)] == [raw_of(ANCHOR)]
+    assert fsck(tmp_path).clean
 
 
 def test_rooms_fill_the_quota(tmp_path: Path) -> None:

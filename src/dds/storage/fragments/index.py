@@ -13,10 +13,12 @@ from __future__ import annotations
 import sqlite3
 import struct
 from collections.abc import Iterator
+from contextlib import contextmanager
 from enum import IntEnum
 from pathlib import Path
 from typing import NamedTuple, assert_never
 
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import FragmentRoot
 from dds.storage.disk import sqlite_file
 from dds.storage.disk.fileops import FILE_MODE
@@ -172,6 +174,18 @@ class Index:
         if self.db.in_transaction:
             self.db.execute("ROLLBACK")
         self.totals, self.room_bytes = self._load_totals(), self.get("room_bytes")
+
+    @contextmanager
+    def undone_if_refused(self) -> Iterator[None]:
+        """Within a transaction, for code that changes no totals. Any other error must roll back the whole transaction."""
+        self.db.execute("SAVEPOINT request")
+        try:
+            yield
+        except DDSError:
+            self.db.execute("ROLLBACK TO request")
+            self.db.execute("RELEASE request")
+            raise
+        self.db.execute("RELEASE request")
 
     def get(self, key: str, default: int = 0) -> int:
         row = self.db.execute("SELECT value FROM meta WHERE key = ?", (key,)).fetchone()

@@ -11,7 +11,7 @@ Source: the cleaner of Rosenblum and Ousterhout's log-structured file system (19
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Hashable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -28,6 +28,7 @@ from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Blob, Index
 from dds.storage.fragments.journal import (
+    META_BYTES_MAX,
     UNLISTED,
     Encoding,
     Hold,
@@ -40,6 +41,7 @@ from dds.storage.fragments.journal import (
     Reserve,
     Stage,
     Unstage,
+    encode_ops,
 )
 from dds.storage.fragments.packs import Damage, Record, Torn
 from dds.storage.fragments.reader import HoldKey
@@ -52,6 +54,7 @@ COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
 SCRUB_ITEM_BYTES_MIN = 64 << 10  # the scrub's minimum charge per item: a lookup and a seek cost as much
 QUARANTINE_MS = DAY_MS  # after a rewrite has begun, which may itself find damage
+_COMPACT_META_BYTES = META_BYTES_MAX // 4  # a step ends here: a short release is rewritten as a hold with all its roots
 _NEVER_MS = (1 << 63) - 1
 _LIVE_RECORD_BYTES = 160  # approximate journal space of a live fragment or hold, besides its blobs
 
@@ -103,6 +106,23 @@ def purge_now(store: FragmentStore, hold: HoldKey, rewrite_by_ms: int | None) ->
 
     with disk_errors("deleting a share"):
         return store.writer.submit(prepare)
+
+
+def _key_of(op: Op) -> Hashable:
+    """What the operation is about; None if compaction drops it."""
+    match op:
+        case Put() | PutFile():
+            return Put, op.root
+        case Stage():
+            return Stage, op.upload, op.owner, op.root
+        case Hold() | Release() | Reserve():
+            return Hold, op.segment, op.segment_root, op.index
+        case Encoding():
+            return Encoding, op.segment, op.segment_root
+        case Manifest():
+            return Manifest, op.cid, op.publisher
+        case _:
+            return None
 
 
 class Upkeep:
@@ -279,13 +299,17 @@ class Upkeep:
             pack, at = log.numbers[0], 0
         draft = Draft((True, False), noted=True)
         stop = at + budget_bytes
+        rewritten = set[Hashable]()
+        meta_bytes = 0
         for item in log.scan(pack, at, log.sizes[pack]):
             if isinstance(item, Damage):
                 self._keep_damage(index, item)
             elif not isinstance(item, Torn):  # which here is the damaged head of an empty pack
-                self._rewrite_live(index, item, draft)
+                count = len(draft.operations)
+                self._rewrite_live(index, item, draft, rewritten)
+                meta_bytes += len(encode_ops(draft.operations[count:]))
             at = item.end
-            if at >= stop:
+            if at >= stop or meta_bytes >= _COMPACT_META_BYTES:
                 break
         else:
             at = log.sizes[pack]  # a pack without records must end too, or no later one is ever rewritten
@@ -304,8 +328,12 @@ class Upkeep:
         quarantine(self._store.home, self._store.ops, self._store.log, found)
         index.set("damaged", 1)
 
-    def _rewrite_live(self, index: Index, record: Record, draft: Draft[tuple[bool, bool]]) -> None:
+    def _rewrite_live(self, index: Index, record: Record, draft: Draft[tuple[bool, bool]], rewritten: set[Hashable]) -> None:
+        """Each key only once. A room has two operations, and would otherwise double them in every rewrite."""
         for op in record.operations:
+            if (key := _key_of(op)) in rewritten:
+                continue
+            rewritten.add(key)
             if isinstance(op, Put | PutFile):
                 self._rewrite_fragment(index, op.root, record.pack, draft)
             else:

@@ -162,11 +162,12 @@ class GroupWriter:
     def _prepare(self, request: _Request, at: int) -> tuple[Framed, set[Path]] | None:
         """Build a request's record and apply it to the index; None if it has nothing to write or is refused."""
         try:
-            draft = request.prepare(self._index)
-            request.result, request.noted = draft.result, draft.noted
-            if not draft.operations:
-                return None
-            record = self._log.frame(at, draft.operations, draft.blobs)
+            with self._index.undone_if_refused():  # or compaction would skip what it could not write, and then drop it
+                draft = request.prepare(self._index)
+                request.result, request.noted = draft.result, draft.noted
+                if not draft.operations:
+                    return None
+                record = self._log.frame(at, draft.operations, draft.blobs)
         except DDSError as error:
             request.error = error
             return None
