@@ -18,7 +18,8 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.lines import LINE_FAULTS, drawn_lines
 from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, is_protected, plan_of, prelude_of
+from dds.harness.sim.tester.retention import certainly_kept
+from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, has_backups, is_protected, plan_of, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -27,7 +28,7 @@ READ_ONLY = """
     market price, market quote, node earnings, node status, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
-    job list, gateway users, ledger hosts, node page, key status
+    job list, gateway users, ledger hosts, node page, key status, versions
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """
@@ -159,6 +160,24 @@ def test_servers_that_read_their_index_on_demand_keep_every_promise():
     features = [f"--feature={each}" for each in ("bucket", "uploads", "small-frames")]
     done = sim("--seed", "1", "--nodes", "4", "--fault", "homes", "--steps", "8", *features)
     assert done.returncode == exits.OK and "index frames" in done.stdout, done.stdout + done.stderr
+
+
+def test_backups_and_shares_outlast_their_homes():
+    done = sim("--seed", "2", "--nodes", "4", "--fault", "homes", "--feature", "backups", "--steps", "6")
+    assert done.returncode == exits.OK and "versions removed by retention" in done.stdout, done.stdout + done.stderr
+
+
+def test_200_seeds_have_backups_with_and_without_a_working_key():
+    drawn = Counter(is_protected(seed, Options()) for seed in range(200) if has_backups(seed, Options()))
+    assert min(drawn[True], drawn[False]) >= 20
+
+
+def test_a_run_is_certainly_kept_only_if_no_later_attempt_may_have_replaced_it():
+    day_ms = 86_400_000
+    noons = [(at, at + 1000) for at in (day_ms * days + day_ms // 2 for days in (10, 11, 11, 13))]
+    assert certainly_kept(noons, {"--keep-last": 1, "--keep-daily": 2}) == {2, 3}
+    assert certainly_kept(noons, {"--keep-within": 3}) == {1, 2, 3}
+    assert certainly_kept([*noons[:3], (noons[2][1], noons[3][1])], {"--keep-daily": 2}) == {3}
 
 
 def test_uploads_outlast_their_gateways():

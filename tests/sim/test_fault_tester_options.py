@@ -9,6 +9,7 @@ import typer
 from dds.apps.cli.main import build
 from dds.harness.sim import tester
 from dds.harness.sim.tester._options import OPTIONS
+from dds.harness.sim.tester.backups import POLICIES
 from tests.sim.test_fault_tester import READ_ONLY, driven, named
 
 ANYWHERE = {
@@ -18,6 +19,8 @@ ANYWHERE = {
 }
 LEFT_OUT = {
     "it chooses who signs; test_stolen_account.py runs it": {"wallet notice": "--backup --passphrase-file"},
+    "it selects versions, which the tester names by their ContentIDs; test_versions.py runs it": {"rm": "--at --all-versions"},
+    "the tester draws it for a backup, which is a put; test_histories.py runs it": {"put": "--name --allow-empty"},
     "it changes only what is shown": {
         "endow": "--show",
         "fund propose": "--for",
@@ -25,6 +28,7 @@ LEFT_OUT = {
         "gateway run": "--name --contact --request-log",
         "node fsck": "--deep",
         "s3 run": "--request-log",
+        "share": "--list",
     },
     "it gives up a promise on purpose": {
         "catalog sync": "--rebuild --give-up-unreachable",
@@ -113,6 +117,7 @@ def definitions(nodes):
 def drawn():
     """The words that the tester passes to each command."""
     words = defaultdict(set, {command: {each[0] for each in options} for command, options in OPTIONS.items()})
+    words["backup"].update(*POLICIES)
     modules = [ast.parse(file.read_text()) for file in Path(tester.__file__).parent.rglob("*.py")]
     functions = definitions(each for module in modules for each in ast.walk(module) if isinstance(each, ast.FunctionDef))
     for module in modules:

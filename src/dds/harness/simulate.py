@@ -30,7 +30,7 @@ from dds.harness.sim.tester.long_work import LONG_WORK
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.pool import play_seeds
 from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.seeds import FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
+from dds.harness.sim.tester.seeds import BACKUPS, FAULTS, FEATURES, MORE_FAULTS, MORE_FEATURES, SMALL_FRAMES, Options
 from dds.harness.sim.tester.theft.story import THEFT
 from dds.placement.sizing import NODES_MIN
 from dds.runtime.processes import python_command
@@ -87,7 +87,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument(
         "--feature",
         action="append",
-        choices=[*FEATURES, *MORE_FEATURES, SMALL_FRAMES],
+        choices=[*FEATURES, *MORE_FEATURES, BACKUPS, SMALL_FRAMES],
         default=[],
         help="use these features in every run",
     )

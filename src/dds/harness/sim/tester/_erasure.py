@@ -72,7 +72,7 @@ class Erasures(Objects):
         options = self._random.choice(((), ("--index",), ("--sealed",)))
         answer = await self._users.dds(home, "put", self._users.write({"": data}, "secret"), *options, "--term", "1y", "--yes")
         if answer.ok:
-            await self._erase(user, home, parse_cid(answer.results[0]["content"]), data)
+            await self.erase(user, home, parse_cid(answer.results[0]["content"]), data)
 
     async def erase_post(self, *, is_packed: bool = False) -> None:
         (user, home), data = self._users.pick(), self._random.randbytes(POST_BYTES)
@@ -82,7 +82,7 @@ class Erasures(Objects):
         if is_packed:
             await self._users.dds(home, "compact", "--yes")
         if answer.ok:
-            await self._erase(user, home, cid_of(data), data)
+            await self.erase(user, home, cid_of(data), data)
 
     async def erase_packed(self) -> None:
         await self.erase_post(is_packed=True)
@@ -115,7 +115,7 @@ class Erasures(Objects):
         if is_deleted and await uploads.sweep_fully():
             self._note(_Erased(user, cid_of(data), data, gone_by_ms(self._world.now_ms(), Params().grace_ms)))
 
-    async def _erase(self, user: User, home: Host, content: CID, data: bytes) -> None:
+    async def erase(self, user: User, home: Host, content: CID, data: bytes) -> None:
         await self._cache(content)
         if self._random.random() < 1 / 3:
             await self._faults.outage()

@@ -12,6 +12,20 @@ LONG_TERM: Final = ("--term", "3y")
 OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
     "put": (HIGH_PRICE, ("--reread",), ("--public",), ("--segment",)),
     "publish": (HIGH_PRICE, ("--reread",), ("--public",), ("--index",), ("--ttl", "5s")),
+    "backup": (
+        HIGH_PRICE,
+        ("--reread",),
+        ("--max-cost", "100"),
+        ("--exclude", "*.tmp"),
+        ("--chunker", "fastcdc"),
+        ("--follow-symlinks",),
+        ("--hidden",),
+        ("--new-key",),
+        ("--sealed",),
+        ("--no-preserve-mode",),
+        ("--preserve-mtime",),
+    ),
+    "share": (HIGH_PRICE,),
     "import": (HIGH_PRICE, LONG_TERM, ("--dedup", "off"), ("--partial",)),
     "recover": (LONG_TERM,),
     "s3 run": (HIGH_PRICE, ("--abort-uploads-after", "never")),
@@ -26,7 +40,7 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
     "contract set": (("--price-max", "20 ECHO"), ("--term", "90d")),
     "sponsor": (("--over", "2d"), ("--max-price", "5000")),
 }
-ALONE: Final = ("--off", "--stop")  # these take no further option
+ALONE: Final = ("--off", "--stop", "--accept")  # these take no further option
 CONFLICTS: Final = {
     "--public": ("--private", "--key-of"),
     "--segment": ("--append-log",),

@@ -22,6 +22,7 @@ from typing import Any, Final
 from dds.api import client as python
 from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, restore_bucket, tier
+from dds.client.histories import backing_up, keeping
 from dds.client.keys import build_keys
 from dds.client.payment._read_quoter import ReadQuoter
 from dds.client.payment.offers import Confirm, Offer
@@ -108,12 +109,14 @@ class Quotes:
             (Posts, "pack", "posts"),
             (Posts, "_store_for_undo", "posts"),
             (Posts, "_revive_for_removal", "unattended"),  # the home's limit bounds it
+            (backing_up, "apply_retention", "unattended"),  # its repack
             (build_keys, "_keep_like", "unattended"),
         ):
             setattr(owner, name, _paid_by(payer, getattr(owner, name)))
         for name, _ in getmembers(Sending, iscoroutinefunction):
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
+        patch(backing_up, keep_paid=self._extending(keeping.keep_paid))
         patch(python, accepting=self._accepting)
         patch(Posting, _is_worth_paying=self._noting_anchor(Posting._is_worth_paying))
         patch(ReadQuoter, _decide=self._noting_read(ReadQuoter._decide))
@@ -139,6 +142,10 @@ class Quotes:
             return show(offer)
 
         return shown
+
+    def _extending(self, keep_paid: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+        """A backup does not show a quote for its earlier versions that it accepts in advance."""
+        return lambda client, history, term, confirm: keep_paid(client, history, term, self._showing(confirm))
 
     def _noting_read(self, decide: Callable[[ReadQuoter, ReadQuote], bool]) -> Callable[[ReadQuoter, ReadQuote], bool]:
         def decided(quoter: ReadQuoter, quote: ReadQuote) -> bool:

@@ -10,6 +10,7 @@ from typing import Any, Final
 from dds.harness.sim.tester._erasure import ERASURES, Erasures
 from dds.harness.sim.tester._stories import STORIES, Stories
 from dds.harness.sim.tester._volunteers import CHORES
+from dds.harness.sim.tester.backups import Backups
 from dds.harness.sim.tester.buckets import Buckets
 from dds.harness.sim.tester.changes import Changes
 from dds.harness.sim.tester.crowds import Crowds
@@ -25,7 +26,7 @@ from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.paid_reads import PAID_READ
 from dds.harness.sim.tester.preludes.table import PRELUDES
 from dds.harness.sim.tester.reading import Reading
-from dds.harness.sim.tester.seeds import MORE_FAULTS, SMALL_FRAMES, Options
+from dds.harness.sim.tester.seeds import BACKUPS, MORE_FAULTS, SMALL_FRAMES, Options
 from dds.harness.sim.tester.sites import Sites
 from dds.harness.sim.tester.subnets import Subnets
 from dds.harness.sim.tester.theft.story import THEFT
@@ -59,6 +60,7 @@ class Repertoire:
         self._uploads = uploads
         self._kinds: Sequence[str] = ()
         self.opening: Step | None = None  # the theme's step
+        self.first_backups: Step | None = None  # so that later steps and changes of keys meet a history
         self.traffic: Step | None = None  # a server's, before every step
         self.serverless: list[Step] = []
         self.alone: tuple[Step, ...] = ()  # these overlap with no other step
@@ -78,11 +80,16 @@ class Repertoire:
         mishaps = self._mishaps
         undoing = Undoing(self._users, faults, sites, buckets)
         lifetimes = Lifetimes(self._users, faults, mishaps)
+        backups = Backups(self._users, self._erasures)
+        if BACKUPS in features:
+            self.first_backups = self._random.choice((backups.back_up_for_days, backups.back_up_ruins))
         undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket) if rules >= Rules.V10 else ()
         themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)
         self.opening = next((each for each in themes if each.__name__ == theme), None)
         by_feature: dict[str, Mapping[Step, int]] = {
             "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)) if undos else {},
+            BACKUPS: {backups.back_up: 8, backups.share: 8, backups.back_up_for_days: 3, backups.back_up_ruins: 2}
+            | {backups.back_up_elsewhere: 4, backups.back_up_nothing: 4, backups.erase_share: 1},
             "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},
             SMALL_FRAMES: {
                 step: 6
@@ -153,6 +160,8 @@ class Repertoire:
         uploads.is_renewed = {"money", "expiry", "daemon"}.isdisjoint([*kinds, *features])
         self.alone = (
             repair,
+            backups.back_up_for_days,
+            backups.erase_share,
             objects.move,
             self._outage_and_reading,
             changes.minutes,

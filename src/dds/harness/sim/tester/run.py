@@ -47,6 +47,7 @@ from dds.harness.sim.tester.reading import Reading
 from dds.harness.sim.tester.repertoire import OVERLAP_S_MAX, STEPS, Repertoire, Step
 from dds.harness.sim.tester.sampling import know_only_samples
 from dds.harness.sim.tester.seeds import (
+    BACKUPS,
     FAULTS,
     FEATURES,
     MORE_FAULTS,
@@ -56,6 +57,7 @@ from dds.harness.sim.tester.seeds import (
     THEME_NODES_MAX,
     Options,
     Report,
+    has_backups,
     is_protected,
     plan_of,
     prelude_of,
@@ -153,6 +155,7 @@ class Run:
         self._users = Users(world)
         self._plan = plan_of(seed, options)
         self._is_protected = is_protected(seed, options)
+        self._has_backups = has_backups(seed, options)
         self._protection: Protection | None = None  # during the random steps
 
     async def play(self) -> None:
@@ -219,6 +222,8 @@ class Run:
             operations = [Objects(users).put, Objects(users).remove, Objects(users).renew]
         elif self._repertoire.opening is not None:
             await self._begin(self._repertoire.opening)
+        if self._repertoire.first_backups is not None and not world.archives:
+            await self._begin(self._repertoire.first_backups)
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
@@ -305,6 +310,8 @@ class Run:
             random = self._users.stream("more")
             self._features = [*self._features, *(name for name, chance in MORE_FEATURES.items() if random.random() < chance)]
             self._kinds = [*self._kinds, *(name for name, chance in MORE_FAULTS.items() if random.random() < chance)]
+        if self._has_backups:
+            self._features = [*self._features, BACKUPS]
         if self._plan.is_unguided and self._plan.prelude is not None:  # an expiry must be the first thing in its run
             self._kinds = [each for each in self._kinds if self._plan.prelude.allows_faults and each != "expiry"]
             self._features = [each for each in self._features if each != self._plan.prelude.excludes]
@@ -430,7 +437,7 @@ class Run:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:
                 is_backed_up = random.random() >= NO_BACKUP_CHANCE
-            is_backed_up |= self._is_protected and name == "owner"
+            is_backed_up |= (self._is_protected or BACKUPS in self._features) and name == "owner"
             user = await users.add(name, home, is_backed_up=is_backed_up or "expiry" in self._kinds or is_theft)
             user.promises.is_funded = "money" not in self._kinds
 

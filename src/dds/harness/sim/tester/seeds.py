@@ -19,6 +19,9 @@ FAULTS: Final = (
     "ledger-restore", "expiry", "crowds", "subnets", "hosts", "blackout",
 )  # fmt: skip
 MORE_FEATURES: Final = {"undo": 0.15, "small-segments": 0.35}  # -> the chance that an unguided run has it besides those
+BACKUPS: Final = "backups"
+BACKUP_SEEDS: Final = 11
+BACKUP_PLACES: Final = (0, 8, 9)  # among so many unguided seeds; these also have that feature, unless they fill disks
 SMALL_FRAMES: Final = "small-frames"
 SMALL_FRAMES_CHANCE: Final = 0.3  # in an unguided run with a bucket or uploads
 MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
@@ -86,6 +89,14 @@ def is_protected(seed: int, options: Options) -> bool:
     if options.protects is not None:
         return options.protects
     return plan_of(seed, options).is_unguided and options.is_backed_up is not False and sum(divmod(seed, len(THEMES))) % 2 == 1
+
+
+def has_backups(seed: int, options: Options) -> bool:
+    """The number decides, so that the other seeds keep their histories."""
+    plan = plan_of(seed, options)
+    return (
+        plan.is_unguided and plan.disks is None and options.is_backed_up is not False and seed % BACKUP_SEEDS in BACKUP_PLACES
+    )
 
 
 def prelude_of(seed: int) -> Prelude | None:
