@@ -7,14 +7,18 @@ from random import Random
 import pytest
 
 from dds.api.client import Client
+from dds.harness.sim.virtual.system import patch
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.histories import Histories
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_put_jobs import Owner as Laptop
 from tests.sim.test_restore import now, wait_days
 from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
+
+IN_ENTRY, WRITE = Histories.in_entry, Histories.write
 
 
 def photos(path, seed=1, count=6, size=20_000):
@@ -165,6 +169,32 @@ async def an_older_releases_versions_are_adopted_by_their_files(world):
     assert counts(home) == [3]
     await me.rm(other["content"], home=home)
     assert await me.get("photos/captions.txt", home) == b"three"
+    (folder / "captions.txt").write_text("four")
+    assert "no dates or modes" in await say(it, "backup", folder, "--yes")
+    assert counts(it.home) == [4]
+
+
+async def notes_outlast_an_older_release_in_the_same_home_and_in_another(world):
+    it, _ = await begin(world)
+    folder = photos(world.root / "photos")
+    (folder / "large").write_bytes(Random(0).randbytes(1_500_000))
+    patch(Histories, in_entry=lambda self, content: ())  # its daemon uploads the entry, and sees no difference afterwards
+    await night(it, folder, "one", "--keep-key")
+    patch(Histories, in_entry=IN_ENTRY)
+    with Catalog(it.home.home.catalog_file) as catalog:
+        catalog.database.execute("INSERT OR REPLACE INTO synced SELECT * FROM synced")
+        catalog.database.execute("DELETE FROM touched")
+    await it.dds(it.home, "catalog sync")
+    other = await it.users.restore(it.owner)
+    await it.dds(other, "list")
+    assert counts(other) == [1]
+    patch(Histories, write=lambda self, content, note: None)
+    await night(it, folder, "two", "--keep-key", home=other)
+    patch(Histories, write=WRITE)
+    await it.dds(it.home, "backup", folder, "--yes")
+    assert counts(it.home) == [3]
+    changes = (await it.dds(it.home, "versions", "photos", "--changes"))["changes"]
+    assert {each["change"] for each in changes} == {"metadata"} and "large" in {each["path"] for each in changes}
 
 
 async def a_history_outlasts_a_revocation(world):
@@ -220,6 +250,7 @@ async def a_moved_folder_resumes_its_job(world):
         only_a_change_adds_a_version_and_a_restore_brings_it_back,
         a_new_key_outlasts_the_version_that_chose_it,
         an_older_releases_versions_are_adopted_by_their_files,
+        notes_outlast_an_older_release_in_the_same_home_and_in_another,
         a_history_outlasts_a_revocation,
         a_folder_is_named_by_its_path_however_that_is_written,
         a_moved_folder_resumes_its_job,

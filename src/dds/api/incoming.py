@@ -40,6 +40,8 @@ Source = (
 
 def local_path(given: str | os.PathLike[str]) -> Path:
     """Expand a leading `~`, unless the current directory has an entry of that exact name."""
+    if not isinstance(given, str | os.PathLike):
+        raise InputError(f"expected a path, not {given!r:.40}")
     path = Path(given)
     return path if path.parts and os.path.lexists(path.parts[0]) else Path(os.path.expanduser(path))
 

@@ -82,6 +82,8 @@ async def find(client: ClientSession, text: str, at: When | None = None) -> Foun
     """Resolve NAME/PATH or a site's address. Raises InputError if it is neither, or the time is invalid."""
     from dds.client.own_names import without_versions
 
+    if not isinstance(text, str):
+        raise InputError(f"a name must be a string, not {text!r:.40}")
     if found := await _find(client, text, at):
         return found
     raise without_versions(str(text))

@@ -31,6 +31,7 @@ ALWAYS_LARGE_OBJECTS: Final = 10_000
 ALWAYS_LARGE_BYTES: Final = 100 * GIB
 
 _log: Final = logging.getLogger("dds.alerts")
+_log.addHandler(logging.NullHandler())  # or a program without logging would print the bare code of each alert
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,18 +6,22 @@ the whole of a small file. Source: docs/manual/backups.md, "Finding a version".
 
 from __future__ import annotations
 
+import hashlib
 import heapq
 from collections.abc import AsyncGenerator, Iterator, Sequence
-from dataclasses import dataclass
+from contextlib import aclosing
+from dataclasses import dataclass, replace
 from itertools import count
 from typing import Final, Literal, NamedTuple
 
 from dds import platforms
-from dds.client.read.dag_host import BATCH_BYTES, BATCH_REQUESTS, Fetch
+from dds.client.read.dag_host import BATCH_BYTES, BATCH_REQUESTS, READ_WINDOW, Fetch, drive
 from dds.content.block import Ref, child_refs
+from dds.content.events import Data
 from dds.content.hamt import HASH_BITS
 from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, SymlinkNode, parse_node
-from dds.content.reader import EMPTY_BLOCK, ENTRIES_MAX
+from dds.content.reader import EMPTY_BLOCK, ENTRIES_MAX, read_file
+from dds.content.unixfs import NO_METADATA
 from dds.primitives.cid import RAW, cid_of, codec_of
 from dds.primitives.errors import FormatError, LimitError
 from dds.primitives.foreign_cid import inline_block, why_unreadable
@@ -73,6 +77,16 @@ class _Side:
         parsed = {cid: parse_node(cid, block) for cid, block in zip(wanted, blocks, strict=True)}
         return [None if ref is None else parsed.get(ref.cid) or _known(ref) for ref in refs]
 
+    async def digest(self, file: Ref) -> bytes:
+        assert self._tree is not None
+        digest = hashlib.sha256()
+        async with aclosing(drive(read_file(file, 0, None, READ_WINDOW), self._tree.fetch)) as events:
+            async for event in events:
+                if isinstance(event, Data):
+                    digest.update(event.data)
+                    self.cost_bytes += len(event.data)
+        return digest.digest()
+
 
 async def tree_changes(
     old: Tree | None, new: Tree | None, path: str = "", *, read_bytes_max: int | None = None
@@ -101,7 +115,8 @@ async def tree_changes(
         olds, news = await gather_all([sides[0].nodes([p.old for p in pairs]), sides[1].nodes([p.new for p in pairs])])
         for pair, before, after in zip(pairs, olds, news, strict=True):
             for change in _own_changes(pair, before, after):
-                yield change
+                is_unclear = change.change == "changed" and _differ_in_layout(before, after)
+                yield await _by_bytes(sides, pair, change, read_bytes_max) if is_unclear else change
             was, now = await _entries(sides, pair, before, after)
             for name in dict.fromkeys([*was, *now]):
                 add(_Pair(f"{pair.path}/{platforms.fsdecode(name)}".removeprefix("/"), was.get(name), now.get(name)))
@@ -144,6 +159,21 @@ def _own_changes(pair: _Pair, before: Node | None, after: Node | None) -> Iterat
         yield Change(pair.path, "removed", _kind(before), None, _size(before))
     if after and not (_kind(after) == "directory" and _has_links(after)):
         yield Change(pair.path, "added", _kind(after), _size(after), None)
+
+
+def _differ_in_layout(before: Node | None, after: Node | None) -> bool:
+    """A large file with a date or mode shares no block with the same file without one."""
+    if not (isinstance(before, FileNode) and isinstance(after, FileNode)):
+        return False
+    return before.filesize == after.filesize and (before.metadata == NO_METADATA) != (after.metadata == NO_METADATA)
+
+
+async def _by_bytes(sides: tuple[_Side, _Side], pair: _Pair, change: Change, read_bytes_max: int | None) -> Change:
+    assert pair.old and pair.new
+    if read_bytes_max is not None and sum(side.cost_bytes for side in sides) + 2 * pair.size_bytes > read_bytes_max:
+        return replace(change, kind="unread")
+    old, new = await gather_all([sides[0].digest(pair.old), sides[1].digest(pair.new)])
+    return replace(change, change="metadata") if old == new else change
 
 
 def _from_links(pair: _Pair) -> Change:

@@ -229,10 +229,16 @@ def without_history(catalog: Catalog, name: str) -> list[ContentNote]:
 def unsampled(catalog: Catalog, found: Continuing) -> list[History | ContentNote]:
     """The namesakes that may be earlier versions of this folder, but have no sample to say so; the newest first.
 
-    Only a history's first put looks for them, so that unrelated ones are not read every night.
+    After a history's first put, only those count that have its key or are new, so that unrelated ones are not read every night.
     """
-    if not os.path.isdir(found.path) or (found.history is not None and found.history.newest.note.sample):
+    if not os.path.isdir(found.path):
         return []
+    if found.history is not None and (last := found.history.newest.note).sample:
+        return [
+            each
+            for each in without_history(catalog, found.name)
+            if each.put_ms > last.last_run_ms or ((key := catalog.private_of(each.cid)) and key.salt == last.kept_salt)
+        ]
     home = catalog.histories.home_id()
     histories = [
         each

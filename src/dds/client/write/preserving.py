@@ -1,4 +1,4 @@
-"""Warns before a put drops the dates or modes that the last put of its path stored.
+"""Warns before a put drops the dates or modes that the last put of its path stored, or is the first to store any.
 
 Source: docs/manual/storing.md, "Dates and modes".
 """
@@ -23,6 +23,11 @@ def warn_of_dropped(catalog: Catalog, path: Path, options: PutOptions, last: Set
         return
     with suppress(DDSError):
         before = catalog.jobs.preserved(source_of(path)) | _preserved(last or Settings())
+        if last is not None and not before and _preserved(options):
+            logging.getLogger(TOLD).warning(
+                "the last put of %s stored no dates or modes. With them, unchanged files are uploaded and paid for once more",
+                path,
+            )
         if dropped := before - _preserved(options):
             logging.getLogger(TOLD).warning(
                 "the last put of %s had %s. Without that, unchanged files may be uploaded and paid for again",
