@@ -163,7 +163,7 @@ def test_servers_that_read_their_index_on_demand_keep_every_promise():
 
 
 def test_backups_and_shares_outlast_their_homes():
-    done = sim("--seed", "2", "--nodes", "4", "--fault", "homes", "--feature", "backups", "--steps", "6")
+    done = sim("--seed", "4", "--nodes", "4", "--fault", "homes", "--feature", "backups", "--steps", "6")
     assert done.returncode == exits.OK and "versions removed by retention" in done.stdout, done.stdout + done.stderr
 
 
