@@ -108,7 +108,7 @@ async def a_merge_takes_another_homes_renewal_for_a_removal(world):
     content = await it.add(a=400_000)
     other = await it.users.restore(it.user)
     await it.dds("renew", content, "--term", "1y", "--yes", home=other)
-    plant(catalog.merge, "            return theirs\n", "            return None\n")
+    plant(catalog.merge, "return with_notes(theirs, theirs.versions or ours.versions)", "return None")
     await live_on(it)
     assert await it.reads_later(content)
 

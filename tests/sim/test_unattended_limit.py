@@ -17,7 +17,9 @@ async def unpaid_merge(world):
         set_limit(each.home, 0)
         await it.dds(each, "catalog", "sync")
     content = (await it.dds(it.home, "put", photo, "--term", "2y", "--yes"))["content"]
+    await it.dds(other, "catalog", "off")  # or its put would find the first copy
     await it.dds(other, "put", photo, "--term", "7d", "--class", "custom", "-k", "1", "-m", "3", "--yes")
+    await it.dds(other, "catalog", "sync")
     assert not (await world.dds(other, "catalog", "check")).ok
     for days in (5, 5, 40, 100):
         await world.leap(days * DAY_S)

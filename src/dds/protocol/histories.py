@@ -126,6 +126,7 @@ def next_note(history: History | None, content: CID, new: VersionNote) -> Versio
         places=new.places,
         files=new.files,
         sample=new.sample,
+        stamps=new.stamps,
         settings=new.settings if is_backup or last.retention is None else last.settings,
         kept_salt=new.kept_salt,
         retention=new.retention if is_backup else last.retention,

@@ -36,10 +36,14 @@ def chosen_paths(paths: Iterable[bytes]) -> list[bytes]:
     return sorted(paths, key=path_digest)[:SAMPLE_FILES]
 
 
+def split_digests(raw: bytes) -> list[bytes]:
+    return [raw[at : at + DIGEST_BYTES] for at in range(0, min(len(raw), 2 * DIGEST_BYTES * SAMPLE_FILES), DIGEST_BYTES)]
+
+
 def likeness(sample: bytes, head_of: Callable[[bytes], bytes | None]) -> Likeness:
     """`head_of` gives the head digest of the file with a path digest, or None if the source has no such file."""
-    digests = [sample[at : at + DIGEST_BYTES] for at in range(0, 2 * DIGEST_BYTES * SAMPLE_FILES, DIGEST_BYTES)]
-    return likeness_of([(head, head_of(path)) for path, head in zip(digests[::2], digests[1::2], strict=True) if head])
+    digests = split_digests(sample)
+    return likeness_of([(head, head_of(path)) for path, head in zip(digests[::2], digests[1::2], strict=False)])
 
 
 def likeness_of(heads: list[tuple[bytes, bytes | None]]) -> Likeness:

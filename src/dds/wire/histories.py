@@ -103,6 +103,7 @@ class VersionNote(msgspec.Struct, frozen=True, omit_defaults=True):
     beats_ms: tuple[int, ...] = ()  # the times of recent backups (protocol/rhythm.py)
     thinned_ms: int = 0  # the latest run of its object that retention has dropped
     is_forgotten: bool = False  # retention has decided to remove it
+    stamps: bytes = b""  # tell which of the sampled files need not be read again
 
     @property
     def key(self) -> tuple[bytes, int]:

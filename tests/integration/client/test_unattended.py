@@ -107,9 +107,9 @@ async def test_a_catalog_without_a_quote_waits_for_the_limit(tmp_path):
 async def test_a_merge_at_the_limit_keeps_both_copies_until_its_quote_is_accepted(tmp_path, caplog):
     async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
         content = (await a.put(album(tmp_path / "album", 1), LONG)).content
-        await a.catalog_sync.sync()
         paid.desk.pass_epochs(1)
-        await b.put(tmp_path / "album", OTHER_COPY)
+        await b.put(tmp_path / "album", OTHER_COPY)  # it would find the first copy if that were synchronized
+        await a.catalog_sync.sync()
         copies = [segment_of(each, content) for each in (a, b)]
         before = balance(paid)
         for each in (b, a, b, a):

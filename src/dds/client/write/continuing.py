@@ -89,6 +89,7 @@ def find_history(catalog: Catalog, path: Path, name: str = "", *, is_backup: boo
         _compare(found, home, [], catalog.histories.backups(), is_renamed=True)
     if found.history is not None:
         found.name = found.history.name
+        found.source.recall(found.history.newest.note.sample, found.history.newest.note.stamps)
         if _path_in(found.history, home) != found.path and found.history.path:
             where = _place_text(found.history, home)
             found.notes.append(f"continued the history of {printable(found.name)}, last put from {where}")
@@ -177,7 +178,7 @@ def begin_version(catalog: Catalog, found: Continuing, path: Path, options: PutO
     Raises:
         InputError: the source is empty, and would follow a version with data; or it is a backup, and its history is in doubt.
     """
-    if not options.allow_empty and _follows_data(catalog, found) and not has_data(path, SourceOptions.of(options)):
+    if not options.allow_empty and _follows_data(catalog, found) and _is_empty(found, path, options):
         raise InputError(
             f"there is no data in {printable(valid_name(str(path)))}, so {printable(found.name)} stays as it is",
             hint="check that its disk is mounted, and your exclusions; to store it empty, pass --allow-empty "
@@ -198,6 +199,12 @@ def begin_version(catalog: Catalog, found: Continuing, path: Path, options: PutO
     if found.name == listed_name(path):
         return options
     return dataclasses.replace(options, name=found.name, ack="all", log=False)  # the daemon and the log take the file's name
+
+
+def _is_empty(found: Continuing, path: Path, options: PutOptions) -> bool:
+    if not options.exclude and found.source.has_plain_data():  # the sample spares a walk
+        return False
+    return not has_data(path, SourceOptions.of(options))
 
 
 def _follows_data(catalog: Catalog, found: Continuing) -> bool:
@@ -307,6 +314,7 @@ def record_version(
             size_bytes=result.content_bytes,
             is_folder=result.kind == "directory",
             sample=sample,
+            stamps=found.source.stamps,
             settings=settings_of(options),
             kept_salt=kept_salt,
             retention=options.retention,

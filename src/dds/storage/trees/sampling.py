@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import Final
 
 from dds import platforms
-from dds.protocol.samples import HEAD_BYTES, Likeness, chosen_paths, head_digest, likeness, path_digest
+from dds.protocol.samples import HEAD_BYTES, Likeness, chosen_paths, head_digest, likeness, path_digest, split_digests
+from dds.storage.trees.ignoring import IGNORE_FILE
 
 CHOSEN_FROM_FILES: Final = 256  # a sample is drawn from the first of the walk
 SEARCHED_FILES_MAX: Final = 50_000  # and looked for among these, since newer files may have come before them
@@ -27,12 +28,32 @@ FILES_PER_TURN: Final = 16  # so that one large directory does not supply the wh
 class SampledSource:
     def __init__(self, path: str | bytes | Path) -> None:
         self._root = os.fsencode(path)
+        self._known: dict[bytes, bytes] = {}  # head digests, by stamp
+        self._stamps: dict[bytes, bytes] = {}  # by path
+
+    def recall(self, sample: bytes, stamps: bytes) -> None:
+        """Do not read the files again that have the same stamp as in an earlier sample."""
+        self._known = dict(zip(split_digests(stamps), split_digests(sample)[1::2], strict=False))
 
     @cached_property
     def heads(self) -> dict[bytes, bytes]:
         """The head digest of each sampled file, by its path in the folder. A single file has the empty path."""
         paths = chosen_paths(islice(self._walk(), CHOSEN_FROM_FILES))
         return {path: head for path in paths if (head := self._head(path))}
+
+    @property
+    def stamps(self) -> bytes:
+        """For each sampled file, a digest of its inode, size and times."""
+        return b"".join(self._stamps[path] for path in self.heads)
+
+    def has_plain_data(self) -> bool:
+        """Whether it has a file with data that no .ddsignore can exclude. False says nothing."""
+
+        def may_be_ignored(path: bytes) -> bool:
+            parts = path.split(b"/")
+            return any(os.path.lexists(os.path.join(self._root, *parts[:at], IGNORE_FILE)) for at in range(len(parts)))
+
+        return not all(map(may_be_ignored, self.heads))
 
     @property
     def sample(self) -> bytes:
@@ -83,6 +104,11 @@ class SampledSource:
         """Empty files are all alike, so they count as absent."""
         with suppress(OSError, ValueError):
             whole = os.path.join(self._root, path) if path else self._root
+            status = os.stat(whole)
+            facts = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+            self._stamps[path] = path_digest(repr((path, facts)).encode())
+            if head := self._known.get(self._stamps[path]):
+                return head
             descriptor = platforms.open(whole, os.O_RDONLY | platforms.O_NOWAIT)
             try:
                 status = os.fstat(descriptor)

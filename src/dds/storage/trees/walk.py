@@ -93,6 +93,7 @@ class Walk:
         self._files = self._directories = self._symlinks = self._content_bytes = 0
         self._ignored = self._executables = 0
         self._caveats = Caveats()
+        self._looked_at: dict[bytes, os.stat_result] = {}  # the next files, until a run or `_read` takes them
 
     def run(self) -> BuiltTree:
         make_chunker(self._options.chunker)  # reject an invalid name before any work
@@ -199,7 +200,8 @@ class Walk:
     def _read(self, directory_fd: int | None, name: bytes, path: bytes) -> tuple[Built, os.stat_result]:
         is_special = _is_special(name)
         may_skip = self._measuring or not self._frames or self._frames[-1].is_cached
-        status = _readable_status(directory_fd, name) if may_skip and not is_special else None
+        known = self._looked_at.pop(name, None)
+        status = (known or _readable_status(directory_fd, name)) if may_skip and not is_special else None
         if status is not None and (built := self._reader.without_reading(path, status, self._exists)):
             return built, status
         fd = self._open(directory_fd, name)
@@ -225,7 +227,10 @@ class Walk:
 
     def _file_status(self, name: bytes) -> os.stat_result | None:
         is_file = self._frames[-1].entries[name] == stat.S_IFREG
-        return _readable_status(self._cwd, name) if is_file and not _is_special(name) else None
+        status = _readable_status(self._cwd, name) if is_file and not _is_special(name) else None
+        if status is not None:
+            self._looked_at[name] = status
+        return status
 
     def _take_run(self, run: Run) -> bool:
         """Add these files to the innermost directory, unless one of them must be read."""
@@ -236,6 +241,8 @@ class Walk:
                 frame.built[name] = measure_fixed_file(out, size_bytes, options.metadata_of(status))
         elif not frame.add_run(out, self._reader.cache, run, options):
             return False
+        for name in run.names:
+            del self._looked_at[name]
         self._files += len(sizes)
         self._content_bytes += sum(sizes)
         if not options.preserve_mode:

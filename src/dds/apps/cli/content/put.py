@@ -230,7 +230,8 @@ def put(
             session.say(line)
         if options.private:
             session.say(PRIVATE_NOTE + ("" if client.home.is_backed_up() else BACKUP_ADVICE))
-            tell_scope(session, result.content, is_private=True)
+            if result.kind == "directory" or keep_key or key_of is not None:
+                tell_scope(session, result.content, is_private=True)
         for line in result.warnings:
             replace(session, quiet=False).say(f"warning: {line}")
         return 0 if result.payment is None else result.payment.total

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import sys
 from typing import TYPE_CHECKING, Annotated
 
@@ -130,6 +129,8 @@ def list_removed(session: Session, selection: Selection) -> None:
     times = dict[str, dict[int, str]]()
 
     async def work(client: ClientSession) -> tuple[Removed, restore_bucket.BucketListing]:
+        import asyncio
+
         buckets = restore_bucket.BucketListing()
         if selection == EVERYTHING:
             await buckets.read(client)
