@@ -8,6 +8,7 @@ import griffe
 
 # Not exported, but users meet them in signatures and through fsspec.
 INDIRECT = ("dds.api.arguments.Options", "dds.api.incoming.Source", "dds.api.filesystem.DDSFileSystem")
+BUILT_FROM_PARTS = ("Client",)  # their base classes are not exported, so they show the inherited methods as their own
 INTRODUCTION = """# Python reference
 
 Every name that `dds` exports, and those that the [Python manual](python.md) relies on. The manual has examples.
@@ -40,13 +41,16 @@ def _entry(member: griffe.Object, module: str) -> str:
         kind = "class"
         if not member.docstring:  # most errors are described in the tree at the top of their module
             body += re.findall(rf"- {member.name} +(.+)", _docstring(member.module))
-        if member.bases:
+        members = dict(member.members)
+        if member.name in BUILT_FROM_PARTS:
+            members = {name: each for part in (*reversed(member.mro()), member) for name, each in part.members.items()}
+        elif member.bases:
             body.append(f"Subclass of {', '.join(f'`{base}`' for base in member.bases)}.")
-        if "__init__" in member.members and "dataclass" not in member.labels:
-            signature += _parameters(member["__init__"])
-            body.append(_docstring(member["__init__"]))
-        public = [name for name in member.members if not name.startswith("_")]
-        body += [_entry(member[name], module) for name in public if f":ivar {name}:" not in body[0]]
+        if "__init__" in members and "dataclass" not in member.labels:
+            signature += _parameters(members["__init__"])
+            body.append(_docstring(members["__init__"]))
+        public = [name for name in members if not name.startswith("_")]
+        body += [_entry(members[name], module) for name in public if f":ivar {name}:" not in body[0]]
     elif member.is_function:
         kind = "method" if member.parent.is_class else "function"
         signature += f"{_parameters(member)} -> {member.returns}"

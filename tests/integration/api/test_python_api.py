@@ -248,7 +248,7 @@ def test_the_package_exports_what_its_clients_return_and_raise() -> None:
         assert getattr(dds, name).__name__ == name
     own = {name: each for name, each in vars(results).items() if isinstance(each, type) and each.__module__ == results.__name__}
     assert own == {name: getattr(dds, name) for name in own}
-    assert {name for name in vars(Client) if name[0] != "_"} <= set(vars(dds.SyncClient))
+    assert {name for name in dir(Client) if name[0] != "_"} <= set(vars(dds.SyncClient))
 
 
 def test_every_error_survives_pickling() -> None:

@@ -1,7 +1,7 @@
-"""Manages the payment for one put: quote, reservations, registration, and cancelling what a failure leaves.
+"""Manages the payment for one put: reservations, registration, and cancelling what a failure leaves.
 
-Decides when to pay. put_plan.py makes the quote, the caller's `confirm` accepts it, and put_payer.py pays. Nothing is uploaded
-before the ledger has selected its nodes, and a segment counts as stored only when the ledger has its receipts.
+Decides when to pay. put_quoting.py makes the quote, the caller's `confirm` accepts it, and put_payer.py pays. Nothing is
+uploaded before the ledger has selected its nodes, and a segment counts as stored only when the ledger has its receipts.
 
     quote -> confirm -> per segment: reserve -> [upload] -> register with receipts
                         reused segments: prepay
@@ -16,50 +16,38 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.payment._executor import FEES as FEES
-from dds.client.payment._executor import new_contract
 from dds.client.payment._headroom import Purpose, purpose
 from dds.client.payment._holds import current_hold
-from dds.client.payment._space import SpaceCheck
-from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
-from dds.client.payment.escrowed.puts import for_rules
-from dds.client.payment.offers import Confirm, Declined, Offer, Reserved, Spent
+from dds.client.payment.offers import Confirm, Declined, Reserved
 from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
-from dds.client.payment.put_payer import Payer, price_has_risen
-from dds.client.payment.put_plan import Demand, Means, Missing, extension_offer, plan_put
-from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
+from dds.client.payment.put_payer import price_has_risen
+from dds.client.payment.put_plan import extension_offer
+from dds.client.payment.put_quoting import REPLACED_READ_MAX as REPLACED_READ_MAX
+from dds.client.payment.put_quoting import PutQuoting
+from dds.client.payment.put_terms import PutTerms
 from dds.client.payment.reusing import Reused
-from dds.client.payment.sealing import SEALED_ALREADY, require_seals
-from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
+from dds.client.payment.sealing import SEALED_ALREADY
+from dds.client.payment.unused_reservations import Holders
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import (
-    ARCHIVE_CLASS,
     Geometry,
-    built_in_contracts,
     class_geometry,
     contract_class,
 )
 from dds.ledger._pins import first_pin
-from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
-    ACCOUNTS,
     CONTRACTS,
-    ENDOWMENTS,
-    PARAMS,
-    RENEWAL_BUDGETS,
     RESERVATIONS,
-    SEGMENTS,
     Chain,
-    Contract,
     Reservation,
     Segment,
-    contract_id,
     reservation_id,
 )
 from dds.ledger.rent import quote
@@ -73,11 +61,9 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, Unavailab
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import AMOUNT_MAX, format_tokens, share_ppm
-from dds.protocol._replacement import paying
-from dds.protocol.contract_choice import Funds, choose_contract
-from dds.protocol.quote import segments_of, sizes_by_index
-from dds.protocol.terms import Budget, LedgerSnapshot, paid_until_ms
+from dds.primitives.money import AMOUNT_MAX, format_tokens
+from dds.protocol.quote import sizes_by_index
+from dds.protocol.terms import paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
@@ -86,7 +72,7 @@ from dds.wire.ledger import (
     SegmentEntry,
     stripe_runs,
 )
-from dds.wire.segment import EncodingRecord, StripeShape
+from dds.wire.segment import EncodingRecord
 
 told = logging.getLogger(TOLD)
 
@@ -95,70 +81,25 @@ RESTORABLE: Final = "may-be-restored"
 SEGMENT_EXISTS: Final = "segment-exists"
 NO_RESERVATION: Final = "no-such-reservation"
 NO_NODES: Final = "not-enough-nodes"
-REPLACED_READ_MAX: Final = 16  # segments of an earlier version whose payers are looked up
 GIVE_BACK_S: Final = 15.0  # how long a failed put waits for its refund
 
 
 @dataclass(slots=True)
-class PutPayment:
+class PutPayment(PutQuoting):
     """Pays for one put. Call `begin` once, then `reserve`, `register` and `reuse` as needed, and `fail` if the put fails."""
 
-    ledger: LedgerClient
-    key: SigningKey
-    class_name: str
-    geometry: Geometry
-    term: str  # "30d", or a number of epochs; empty: the contract's usual term
-    price_max: int | None  # per MiB-epoch; None: the contract's limit if it has one, or a multiple of the quoted price
-    confirm: Confirm
-    claims: EscrowClaims = field(default_factory=EscrowClaims)  # shared by the session's puts
-    standing: StandingTerms | None = None  # the usual terms of this home's contracts
-    segments: list[list[StripeShape]] | None = None  # the segments to store, if known; they make the quote exact
-    spent: Spent = field(default_factory=Spent)
-    sealed: bool = False  # seal everything that the put stores or reuses
-    until_ms_min: int = 0  # the term is extended to reach this time
-    cost_max: int = 0  # set by `begin`: the quote, or what the spending limits leave if that is less
-    has_budget: bool = False  # the identity has a renewal budget; set by `offer` and `begin`
-    usual: Geometry | None = field(default=None, kw_only=True)  # the contract's, if that is another
-    replaces: Collection[SegmentID] = field(default=(), kw_only=True)  # the money that renews these renews the new data
-    contract: bytes | None = field(default=None, kw_only=True)  # rules 10: pays, whatever the class
-    keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
-    is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
-    find_missing: Callable[[], Awaitable[Missing | None]] | None = field(default=None, kw_only=True)  # for a repeated put
-    space: SpaceCheck | None = field(default=None, kw_only=True)  # None: it may use what is kept for catalogs
-    fixed_end: int = field(default=0, kw_only=True)  # what `fix_end` returned for an earlier attempt
-    missing: Missing | None = field(default=None, init=False)  # set by `offer` and `begin`, if the quote covers only that
     paid: dict[SegmentID, int] = field(default_factory=dict, init=False)  # the stripes so far, as bit masks
     is_repeated: bool = field(default=False, init=False)  # an earlier run had begun to upload
     job: bytes | None = field(default=None, init=False)  # set by a put that calls `finish_drafts`: whose its drafts are
     is_drafting: bool = field(default=False, init=False)  # with `job`: new segments become drafts
     _drafts: set[SegmentID] = field(default_factory=set, init=False)  # stored or reused
-    _payer: Payer = field(init=False)
     _shortens_others: str = field(default="", init=False)
-    _absent: SegmentID | None = None  # not on the ledger at the time of the quote
-    _reservations: int = 0  # the contract's last known reservation count, which determines the next ID
     _open: set[bytes] = field(default_factory=set)  # reservations not registered yet
     _resumed: set[bytes] = field(default_factory=set, init=False)
-    _left: UnusedReservations = field(default_factory=UnusedReservations)  # left by earlier puts
-
-    def __post_init__(self) -> None:
-        self._payer = Payer(self.ledger, self.key, self.class_name, self.usual or self.geometry, self.spent)
-
-    @property
-    def terms(self) -> PutTerms:
-        """The payment terms, set by `offer` and `begin`."""
-        return self._payer.terms
 
     def attempt(self, confirm: Confirm) -> PutPayment:
         """Return a payment for one attempt at this put. All attempts add to `spent`."""
         return replace(self, confirm=confirm, _open=set())
-
-    async def offer(self, data_bytes: int | None) -> Offer:
-        """Return the maximum cost of a put of `data_bytes` and how it would be paid. Changes nothing.
-
-        Raises:
-            InputError: the price is above the limit, or the account has too little.
-        """
-        return (await self._quote(data_bytes))[0]
 
     async def begin(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> None:
         """Compute the quote, and have it confirmed.
@@ -186,24 +127,6 @@ class PutPayment:
             self.end()
             raise
 
-    async def agree_until(self, end_epoch: int, packed_bytes: int, reused: Sequence[list[StripeShape]]) -> None:
-        """Ask for a second quote, to keep so much new data and these segments until `end_epoch`. Pays nothing.
-
-        Raises:
-            InputError: it was declined, cannot be paid, or exceeds a spending limit.
-        """
-        price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
-        terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price, fixed_end=0)
-        funds = await self._means()
-        offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
-        if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
-            raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
-        require_within(offer.total)
-
-    async def _means(self) -> Means:
-        account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, self.terms.contract)])
-        return self._payer.means(contract, 0 if account is None else account.balance, UnusedReservations())
-
     def fix_end(self) -> int:
         """Return the epoch in which the term ends. However long the put takes, reused segments are not paid beyond it."""
         self._payer.terms = replace(self.terms, fixed_end=self.terms.end_epoch)
@@ -214,107 +137,10 @@ class PutPayment:
         self.spent.add(rent, fee, reserve)
         self._payer.ends = {self.terms.params.epoch_of(until_ms)}
 
-    def storing_cost(self, packed_bytes: int) -> int:
-        """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""
-        return self.terms.cost(list(segments_of(self.geometry, packed_bytes)), self.terms.price_now, sealed=self.sealed).total
-
-    def was_absent(self, segment: SegmentID) -> bool:
-        """Whether the quote came with a proof that the ledger lacks this segment. Valid once; `register` handles races."""
-        absent, self._absent = self._absent, None
-        return absent == segment
-
     async def _cancel(self, reservations: Iterable[bytes]) -> None:
         ids = sorted(reservations)
         await self._payer.executor.cancel(ids)
         self._open.difference_update(ids)
-
-    async def _quote(
-        self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
-    ) -> tuple[Offer, Contract | None]:
-        contract, balance, epoch = await self._read_terms(segment)
-        identifier = self.terms.contract
-        if contract is not None:
-            if uploads or self.claims.swept.get(identifier) != epoch:
-                self._left = await left_reservations(self.ledger, identifier, contract, epoch, uploads)
-            if not self._left.expired:
-                self.claims.swept[identifier] = epoch
-        missing = None if self.find_missing is None else await self.find_missing()
-        new_bytes = data_bytes if missing is None else missing.packed_bytes + missing.section_bytes
-        warning = "" if self.space is None else await self.space.check(new_bytes)
-        demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None, missing)
-        means = self._payer.means(contract, balance, self._left)
-        nodes = self.ledger.numbers
-        plan = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values(), self.ledger.upgrade.version)
-        self._payer.terms, offer, self.missing = plan
-        return replace(offer, narrowed=warning), contract
-
-    async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
-        """Set `terms`, usually with one request. Returns the contract if it is open, the balance and the ledger's epoch."""
-        publisher = self.key.public
-        identifier = self.contract or contract_id(publisher, self.class_name)
-        names = list(default_ids(publisher)) if identifier in default_ids(publisher) else [identifier]
-        replaced = sorted(self.replaces)[:REPLACED_READ_MAX]
-        wanted: list[Wanted] = [(PARAMS, b""), (RENEWAL_BUDGETS, publisher), (ENDOWMENTS, identifier)]
-        wanted += [*((CONTRACTS, each) for each in names), *((SEGMENTS, each) for each in replaced)]
-        if segment is not None:
-            wanted += [(SEGMENTS, segment), *self.ledger.numbers.ahead()]
-        chain, account, params, budget, pool, *rest = await self.ledger.find_before_signing(self.key, wanted)
-        if params is None or chain is None:
-            raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
-        entries = iter(rest)
-        found = {name: (each := next(entries)) and in_force(each, params, self.ledger.upgrade) for name in names}
-        former = {each.contract for _ in replaced for each in paying(next(entries))}
-        self._absent = segment if next(entries, None) is None else None
-        self.has_budget = budget is not None and budget.limit > 0
-        self.sealed &= self.class_name != ARCHIVE_CLASS  # archive data is always sealed
-        if self.sealed:
-            await require_seals(self.ledger)
-        balance = 0 if account is None else account.balance
-        rules = self.ledger.upgrade
-        self._payer = for_rules(self._payer, rules.version, self.claims)
-        funds = None
-        if self._payer.chooses_contract:
-            others = (
-                {contract_id(publisher, name) for name in built_in_contracts()}
-                if self.has_budget and len(names) == 1
-                else set()
-            )
-            found |= await find_contracts(self.ledger, sorted((former | others) - found.keys()))
-            contracts = living(publisher, found)
-            pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
-            pools[identifier] = 0 if pool is None else pool.pool
-            budgeted = None
-            if self.has_budget:
-                budgeted = LedgerSnapshot(params, chain, chain.epoch, {}, {}, budget=Budget(budget.limit, balance, contracts))
-            funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, budgeted)
-            identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier
-            if self.contract:  # each of a repack's payers must pay for itself
-                funds = replace(funds, contracts={each: contracts[each] for each in contracts.keys() & {identifier}})
-        self._reservations = 0 if found[identifier] is None else found[identifier].reservations
-        contract = living(publisher, found).get(identifier)
-        if contract is None and identifier == contract_id(publisher, self.class_name):
-            self._payer.executor.opening[identifier] = new_contract(
-                self.class_name, *self._payer.geometry, params, chain, rules.version
-            )
-        standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
-        if standing is None and funds is not None and contract is not None and contract.opened_epoch >= rules.since_epoch:
-            standing = contract.term_epochs  # no put has left its own term there
-        price_max = self.price_max
-        if funds is not None and self.is_dependency and price_max is None:
-            price_max = funds.price * PRICE_HEADROOM
-        terms = settle_terms(
-            identifier,
-            self.class_name,
-            (params, chain, contract),
-            now_ms=wall_clock_ms(),
-            term=self.term,
-            standing_epochs=standing,
-            price_max=price_max,
-            until_ms_min=self.until_ms_min,
-        )
-        terms = replace(terms, funds=funds, fixed_end=0 if funds is None else self.fixed_end)
-        self._payer.terms = replace(terms, fixed_end=0) if terms.is_half_over(terms.epoch) else terms
-        return contract, balance, chain.epoch
 
     # -- new segments -----------------------------------------------------------------------------------------------------
 

@@ -1,8 +1,8 @@
 """Puts a file, directory or stream on the network: source -> blocks -> segments -> nodes -> manifest -> announcement.
 
-A worker thread reads, hashes, compresses and encodes (`Packer`); the event loop sends. Each segment is finished while the next
-is packed. The last is committed together with the manifest, because only then is the ContentID known. A put succeeds only when
-every fragment of every new segment has a durable receipt and the last segment's holders have the manifest.
+A worker thread reads, hashes, compresses and encodes (put_thread.py); the event loop sends. Each segment is finished while the
+next is packed. The last is committed together with the manifest, because only then is the ContentID known. A put succeeds only
+when every fragment of every new segment has a durable receipt and the last segment's holders have the manifest.
 
 With ack "fast", `on_enough` is called earlier, once every segment has k + ceil(2m/3) receipts. A segment that finds no nodes
 for its remaining fragments then fails the put only after all others have finished.
@@ -15,33 +15,26 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
-from contextvars import copy_context
-from dataclasses import dataclass, field, replace
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from dds.client.discovery.fingerprints import Hooks
-from dds.client.discovery.network import Network
 from dds.client.objects._settling import relying, shares_catalog
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment._holds import holding
-from dds.client.payment.put_payment import PutPayment
-from dds.client.read.dag_check import DagCheck, InnerBlocks
-from dds.client.results import Payment, Progress, PutOptions, PutResult, noted_class, noted_geometry
+from dds.client.read.dag_check import DagCheck
+from dds.client.results import Payment, Progress, PutResult, noted_class, noted_geometry
 from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
-from dds.client.write.anchor_source import anchor_tree
-from dds.client.write.changing_source import reading_options, with_changes
+from dds.client.write.changing_source import with_changes
 from dds.client.write.dedup import NETWORK, Reuse
 from dds.client.write.holder_places import places_of
-from dds.client.write.job import Job
 from dds.client.write.job_attempt import JobAttempt
 from dds.client.write.lookahead import LookAhead
 from dds.client.write.missing import find_missing
-from dds.client.write.packer import BlockPlace, Packer, Twin
+from dds.client.write.packer import Packer
 from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
 from dds.client.write.put_origin import PutOrigin
@@ -51,39 +44,31 @@ from dds.client.write.put_source import KeptPack as KeptPack
 from dds.client.write.put_source import KeptSource as KeptSource
 from dds.client.write.put_source import Packed as Packed
 from dds.client.write.put_source import Source as Source
-from dds.client.write.put_source import SourceReader, file_cache, resume_key, stated_references
 from dds.client.write.put_source import listed_name as listed_name
+from dds.client.write.put_source import resume_key, stated_references
+from dds.client.write.put_thread import PutThread
 from dds.client.write.renaming import renaming_notes
-from dds.client.write.reuse_cost import Copies
-from dds.client.write.reuse_paid import cheaper_to_copy, pay_for_reused
-from dds.client.write.stored_segments import RepairSegment, StoredSegments
-from dds.client.write.survey import Survey
+from dds.client.write.reuse_paid import pay_for_reused
+from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.term_keeper import TermKeeper
-from dds.content.block import Block
-from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, Geometry, class_geometry
-from dds.erasure.segment_builder import ClosedSegment
-from dds.erasure.stripes import EncodedStripe
+from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, Geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.placement.subnet import counted_subnets
-from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, OverLimit, RemoteError, SourceChangedError, UnavailableError
+from dds.primitives.errors import RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
-from dds.primitives.units import MIB, human_bytes
+from dds.primitives.units import MIB
 from dds.protocol._references import Role, puts
 from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
 from dds.protocol.safety import fatal_losses
 from dds.storage.client_state._drafts import DAEMON, NO_JOB
-from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
+from dds.storage.client_state.catalog import ContentNote, TierNote
 from dds.storage.fragments.manifest_order import parse_stored
-from dds.storage.trees._file_cache import Unread
 from dds.storage.trees.source import BuiltTree
 from dds.transport.heap import return_freed
 from dds.transport.link import Operation
-from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Manifest, SegmentRow
-from dds.wire.rooms import Room
-from dds.wire.segment import EncodingRecord
+from dds.wire.manifest import Manifest, SegmentRow
 
 T = TypeVar("T")
 
@@ -91,46 +76,11 @@ HEAP_TRIM_BYTES_MIN: Final = 256 * MIB  # fragment bytes; after a put this large
 
 
 @dataclass(slots=True)
-class Put:
+class Put(PutThread):
     """One put. Call `run` once.
 
     `on_enough` is called at most once, with the result so far and the manifest's holders at that point.
     """
-
-    network: Network
-    catalog: Catalog
-    spool_dir: Path
-    options: PutOptions
-    progress: Callable[[Progress], None]
-    inline_body_bytes_max: int = INLINE_BODY_BYTES_MAX
-    serve: bool = True  # act as the origin while it runs
-    on_enough: Callable[[PutResult, list[NodeID]], None] | None = None
-    desk: PutPayment | None = None  # None on an unpaid network
-    packed: Packed = field(default_factory=Packed)  # just stored by `run_pack`, and reused without any check
-    manifest_holders: list[NodeID] = field(default_factory=list)  # set by `run`
-    mend: RepairSegment | None = None  # repairs degraded paid segments for reuse; without it, their blocks are sent again
-    survey: Survey | None = field(default=None, kw_only=True)  # with it, only what is missing is quoted
-    unread: Unread = field(default_factory=Unread, kw_only=True)
-    job: Job | None = field(default=None, kw_only=True)
-    is_unattended: bool = field(default=False, kw_only=True)  # the daemon's
-    _term: TermKeeper | None = field(default=None, init=False)
-    _attempt: JobAttempt | None = field(default=None, init=False)
-    _is_sound: bool = field(default=True, init=False)  # the loop has taken all that the packer gave it
-    _loop: asyncio.AbstractEventLoop = field(default_factory=asyncio.get_running_loop)
-    _ahead: LookAhead | None = None
-    _rows: dict[SegmentID, SegmentRow] = field(default_factory=dict)
-    _reused: dict[SegmentID, Geometry] = field(default_factory=dict)
-    _notes: list[str] = field(default_factory=list)
-    _inner: InnerBlocks = field(default_factory=InnerBlocks)
-    _read_bytes: int = 0
-    _built: BuiltTree | None = None
-    _packer: Packer = field(init=False)
-    _segments: NewSegments = field(init=False)
-    _publishing: Publishing = field(init=False)
-    _replacement: Replacement = field(init=False)
-    _origin: PutOrigin | None = None
-    _started: float = field(default_factory=time.monotonic)
-    _stop: bool = False
 
     async def run(self, source: Source, total_bytes: int | None = None, block_bytes: int | None = None) -> PutResult:
         """Put `source`. `total_bytes` is for progress reports, and `block_bytes`, the size of all its blocks, for the quote.
@@ -402,148 +352,6 @@ class Put:
         packer = self._publishing.sections or self._packer
         return packer.starts[segment]
 
-    def _geometry(self) -> Geometry:
-        return class_geometry(self.options.class_name, self.options.k, self.options.m)
-
-    # -- in the worker thread ---------------------------------------------------------------------------------------------
-
-    def _read_or_save(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
-        """If the source or the quote fails a job, what was sent so far is stored for its next attempt."""
-        try:
-            return self._read(source, packer, ahead, total_bytes)
-        except (SourceChangedError, OverLimit):
-            if self._attempt is not None and self._attempt.is_recorded:
-                with suppress(DDSError):
-                    if self._is_sound:
-                        packer.flush()
-                    self._await(self._attempt.drain())
-            raise
-
-    def _grow(self, needed_bytes: int) -> int:
-        assert self._attempt is not None
-        if not self._attempt.is_recorded:  # little was sent: a partial quote is made again, and a full one may have room
-            return needed_bytes if self.desk is None or self.desk.missing is None else 0
-        self._packer.flush()  # it must not outgrow its reservation
-        return self._attempt.grow(needed_bytes)
-
-    def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
-        def sink(block: Block, position: int) -> None:
-            self._inner.add(block)
-            ahead.block(packer, block, position)
-            self._read_bytes += block.size_bytes
-            self._report("sending" if self._segments.sent_bytes else "reading", self._read_bytes, total_bytes)
-
-        if isinstance(source, KeptSource) and source.room is not None:
-            packer.room(source.room)
-            return anchor_tree(source.room)
-        with file_cache(self.spool_dir, source, self.options, self.unread) as cache:
-            reader = SourceReader(source, reading_options(self.options), lambda: self._stop, cache=cache)
-            built = reader.read(sink)
-            ahead.finish(packer)
-            may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
-            stored, is_replacing = self._segments.stored, self.options.previous is not None
-            if may_copy and self._rows:
-                self._await(ahead.reuse.remember())  # segments are priced from the catalog
-            width = self._manifest_width(source)
-            if may_copy and (copies := cheaper_to_copy(stored, self.catalog, packer, is_replacing=is_replacing, width=width)):
-                self._copy(reader, built, copies, ahead)
-        packer.finish()
-        return built
-
-    def _manifest_width(self, source: Source | KeptPack) -> int | None:
-        """Only the daemon packs directories, whose manifests may need sections. All of the pack's runs then count as one's."""
-        if isinstance(source, KeptPack) and not self.is_unattended:
-            return None
-        return max([self._geometry().n, *(len(row.holders) for row in self._rows.values())])
-
-    def _copy(self, reader: SourceReader, built: BuiltTree, copies: Copies, ahead: LookAhead) -> None:
-        """Read the source again, and store these reused blocks after all."""
-        take, reused_bytes = self._packer.second_pass(copies), self._packer.reused_bytes
-
-        def sink(block: Block, position: int) -> None:
-            if self._stop:
-                raise UnavailableError("the put was stopped")
-            if take(block, position) in ahead.reuse.from_others:
-                ahead.from_others_bytes -= block.size_bytes
-
-        if reader.read(sink).root != built.root:
-            raise SourceChangedError("the source changed while it was read", hint="run the same put again")
-        for segment_id in copies.keys() - {run.segment for run in self._packer.runs}:
-            del self._rows[segment_id]
-        size = human_bytes(reused_bytes - self._packer.reused_bytes)
-        self._notes.append(f"{size} that the network has already were stored again: sharing their stripes would cost more")
-
-    def known(self, cid: CID) -> BlockPlace | None:
-        assert self._ahead is not None
-        return self._ahead.known(cid)
-
-    def stripe(self, segment: int, stripe: EncodedStripe, last: bool) -> None:
-        if self._attempt is not None and self._attempt.is_worth_recording:
-            self._await(self._attempt.record(self._packer.reused_bytes))
-            self._await(self._attempt.job.reused(self._rows))
-        if self._term is not None and self._term.is_due:
-            self._await(self._term.keep(self._packer.runs))
-        self._await(self._segments.add(segment, stripe, last))
-
-    def room(self, segment: int, record: EncodingRecord, room: Room) -> None:
-        self._await(self._segments.add_room(segment, record, room))
-
-    def twin(self, record: EncodingRecord) -> Twin:
-        return Twin.NONE if self.desk is None else self._await(self._segments.twin(record))
-
-    def found(self, segment: int, closed: ClosedSegment) -> None:
-        row = self._await(self._segments.use_twin(segment, closed))
-        self._rows[row.segment_id] = row
-
-    def closed(self, segment: int, closed: ClosedSegment, final: bool) -> None:
-        if self._origin is not None:
-            self._origin.add(segment, closed, self._segments.senders[segment])
-        if final:
-            self._publishing.last = (segment, closed)
-        else:
-            self._await(self._finish_soon(segment, closed))
-
-    async def _finish_soon(self, segment: int, closed: ClosedSegment) -> None:
-        if self.desk is not None:
-            self.desk.is_drafting = True  # only now, so that a put of one segment needs no further transaction
-        if self._attempt is not None:
-            await self._attempt.record(self._packer.reused_bytes)
-            await self._attempt.job.reused(self._rows)
-        await self._segments.finish_soon(segment, closed)
-
-    def _await(self, work: Coroutine[Any, Any, T]) -> T:
-        """Run a coroutine on the loop from the worker thread and wait for it. This applies backpressure to the worker."""
-        if self._stop:
-            work.close()
-            raise UnavailableError("the put was stopped")
-        try:
-            return asyncio.run_coroutine_threadsafe(work, self._loop).result()
-        except BaseException:
-            self._is_sound = False
-            raise
-
-    async def _in_thread(self, work: Callable[[], T]) -> T:
-        """Run `work` in a dedicated thread and always wait for it, because it uses our senders.
-
-        The shared pool would deadlock: the thread waits for the loop, which itself needs pool threads. The context is copied,
-        so that the spending limits apply to whatever the thread asks the loop to do.
-        """
-        thread = ThreadPoolExecutor(1, thread_name_prefix="put")
-        task = asyncio.ensure_future(self._loop.run_in_executor(thread, copy_context().run, work))
-        thread.shutdown(wait=False)  # the thread exits after this job
-        try:
-            return await asyncio.shield(task)
-        except asyncio.CancelledError:
-            self._stop = True
-            await self._cancel_all()
-            await asyncio.gather(task, return_exceptions=True)
-            raise
-
-    async def _cancel_all(self) -> None:
-        await self._segments.cancel()
-        if self._origin is not None:
-            await self._origin.stop()
-
     # -- finishing --------------------------------------------------------------------------------------------------------
 
     def _remember(self, source: Source, name: str, manifest: Manifest) -> None:
@@ -585,9 +393,6 @@ class Put:
         """Report the fragment bytes sent. Their total is known once the source has been read."""
         queued = self._segments.queued_bytes
         self._report("uploading", min(moved_bytes, queued), None if self._built is None else queued)
-
-    def _report(self, phase: str, done: int, total: int | None) -> None:
-        self.progress(Progress(phase, done, total))
 
     def _result(self, manifest: Manifest, parity: int | None = None) -> PutResult:
         assert self._built is not None, "read before there is a manifest"

@@ -19,7 +19,7 @@ from dataclasses import dataclass, field, replace
 from inspect import getmembers, iscoroutinefunction
 from typing import Any, Final
 
-from dds.api import client as python
+from dds.api import connection as python
 from dds.api.costs import accepting
 from dds.apps.cli.content import compact, put, renew, restore_bucket, tier
 from dds.client.histories import backing_up, keeping

@@ -1,0 +1,97 @@
+"""The base of the asyncio client: it opens and closes the session, and has what all methods need to pay."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager
+from pathlib import Path
+from typing import Final, Self
+
+from dds.api.costs import accepting
+from dds.api.shutdown import abandon
+from dds.client import session as core
+from dds.client.results import Progress
+from dds.ledger_client.spending import Priced
+from dds.primitives.amounts import parse_rate
+from dds.primitives.errors import ConfigError, InputError, InsufficientBalance
+from dds.storage.homes.home import Home, home_path, setup_hint
+
+CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
+
+
+def silent(progress: Progress) -> None:
+    """The default progress callback."""
+
+
+class Connection:
+    """A home and its session with the network."""
+
+    def __init__(
+        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
+    ) -> None:
+        """
+        Args:
+            home: the directory with keys and settings; defaults to $DDS_HOME, then ~/.dds.
+            region: prefer nodes in this region for reads.
+            grant: a signed grant whose sponsor pays for reads.
+            limit_rate: bytes per second in each direction, or a string such as "2Mbit".
+        """
+        self._root = home_path(None if home is None else Path(home))
+        self._region, self._grant, self._bytes_per_s_max = region, grant, parse_rate(limit_rate)
+        self._stack, self._process = AsyncExitStack(), os.getpid()
+        self._core: core.ClientSession | None = None
+        self._home: Home | None = None
+
+    async def __aenter__(self) -> Self:
+        """Connect.
+
+        Raises:
+            ConfigError: the home is not set up.
+            UnavailableError: the network is unreachable.
+        """
+        self._leave_to_parent()
+        if self._core is not None:
+            raise InputError("this client is already open", hint="create another one: Client()")
+        if not self._root.exists():
+            raise ConfigError(
+                f"{self._root} is not connected to a network: the directory does not exist",
+                hint=setup_hint(self._root, CONNECT_HINT),
+            )
+        self._home = Home.open(self._root)
+        self._core = await self._stack.enter_async_context(core.open_client(self._home, region=self._region, grant=self._grant))
+        self._core.network.client.limit_rate(self._bytes_per_s_max)
+        try:
+            await self._core.network.connections.open()
+        except BaseException:
+            await self.__aexit__()
+            raise
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._leave_to_parent()
+        self._core = None
+        await self._stack.aclose()
+
+    def _leave_to_parent(self) -> None:
+        """In a forked child the client counts as not yet opened."""
+        if self._process != os.getpid():
+            abandon(self._stack, self._core)
+            self._stack, self._core, self._process = AsyncExitStack(), None, os.getpid()
+
+    def _opened(self) -> tuple[core.ClientSession, Home]:
+        self._leave_to_parent()
+        if self._core is None or self._home is None:
+            raise InputError("this client is not open in this process", hint="async with Client() as client: ...")
+        return self._core, self._home
+
+    @asynccontextmanager
+    async def _paying(self, max_cost: str | int | None, what: str) -> AsyncIterator[Callable[[Priced], bool]]:
+        """As `accepting`. The caller gets an error before the session ends, which would correct its hint."""
+        client, home = self._opened()
+        try:
+            with accepting(home, max_cost, what) as confirm:
+                yield confirm
+        except InsufficientBalance as error:
+            await client.explain_empty_account(error)
+            raise

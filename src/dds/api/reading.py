@@ -1,0 +1,270 @@
+"""The methods of the asyncio client that find, read and list content."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Generator, Sequence
+from contextlib import aclosing, suppress
+from pathlib import Path
+from typing import Any
+
+from dds.api import names
+from dds.api.arguments import content_id, patterns
+from dds.api.connection import Connection, silent
+from dds.api.costs import read_consent
+from dds.api.file import File
+from dds.api.incoming import local_path
+from dds.api.names import Version
+from dds.api.results import (
+    Entry,
+    HomeContent,
+    Stat,
+    home_content_of,
+    stat_of,
+)
+from dds.client.links import Link, link_text, parse_path
+from dds.client.named_links import find_name
+from dds.client.read.opened import OpenedContent
+from dds.client.read.tree_changes import Change
+from dds.client.results import Progress
+from dds.content.names import default_name
+from dds.primitives.cid import CID
+from dds.primitives.errors import PrivateError
+from dds.primitives.moments import When
+from dds.storage.client_state._selection import Selection
+
+
+class Reading(Connection):
+    async def resolve(self, content: str, *, at: When | None = None) -> str:
+        """The present ContentID of a site or a history, or that of the time `at`; CONTENTID/PATH if `content` has a path.
+        Use it to read several files of one version. A ContentID is returned as it is. The reading methods resolve
+        addresses by themselves, and cache the result for the site's TTL. Private content needs `at`, and gives a link.
+
+        Raises:
+            InputError: neither a site, a history nor a ContentID.
+            NotFoundError: nothing is published there. UnavailableError: too few holders of the name answer.
+        """
+        from dds.client.sites.site_head import site_address
+        from dds.client.sites.sites import site_names
+
+        client, _ = self._opened()
+        if at is None and "/" not in content and content in await site_names(client):
+            content = (await site_address(client, content)).name
+        if own := await names.link_of(client, content, at):
+            return link_text(own.cid, own.key) + (f"/{own.path}" if own.path else "")
+        text, named = await self._follow(content), find_name(content)
+        link = parse_path(text)
+        if named is None or not (named.before or named.host):
+            return text
+        return link_text(link.cid, link.key) + (f"/{link.path}" if link.path else "")
+
+    async def versions(self, name: str, *, limit: int | None = None) -> Sequence[Version]:
+        """The versions of a history or a site, the newest first, with what each changed. For NAME/PATH, those that added,
+        changed or removed that path. A version that cannot be read has a `problem`.
+
+        Raises:
+            InputError: the name is unknown or ambiguous. NoEntryError: no version has the path.
+        """
+        from dds.client.versions import list_versions
+
+        client, _ = self._opened()
+        named, _, path = await names.find(client, name)
+        return [*map(names.version_of, (await list_versions(client, named, path, limit=limit)).versions)]
+
+    async def changes(self, name: str, *, at: When | None = None, since: When | None = None) -> Sequence[Change]:
+        """The paths in NAME or NAME/PATH that the newest version changed, or that of the time `at`. With `since`, all that
+        differ from the version of that time. Raises as `versions`, and UnavailableError if one of the two cannot be read.
+        """
+        from dds.client.versions import changes_between
+
+        client, _ = self._opened()
+        named, _, path = await names.find(client, name)
+        old, new = named.to_compare(names.span_of(client, at), names.span_of(client, since))
+        return await changes_between(client, old.content if old else None, new.content, path.strip("/"))
+
+    async def _follow(self, content: str) -> str:
+        """Replace a site's address in the link with its current ContentID."""
+        client, _ = self._opened()
+        named = find_name(content)
+        return content if named is None else await client.heads.names.follow(named)
+
+    def open(
+        self, content: str, *, at: When | None = None, follow_symlinks: bool = True, max_cost: str | int | None = None
+    ) -> Opening:
+        """Open a file for random access: `async with client.open(...) as file`, or `await` it. `max_cost`: the most to
+        pay for all its reads beyond the free allowance.
+
+        Raises (when awaited):
+            InputError: not a ContentID. NoEntryError: the path does not exist.
+            UnavailableError: the content cannot be fetched now; NotFoundError if no node has it.
+        """
+        return Opening(self, content, at=at, follow_symlinks=follow_symlinks, max_cost=max_cost)
+
+    async def read(
+        self,
+        content: str,
+        start: int = 0,
+        stop: int | None = None,
+        *,
+        at: When | None = None,
+        max_cost: str | int | None = None,
+    ) -> bytes:
+        """A file's bytes, or the range [start, stop). `start=-500` gives the last 500. Pays and raises as `get`."""
+        client, _ = self._opened()
+        link = await self._find(content, at)
+        quoter = client.read_quoter([link.cid], read_consent(max_cost))
+        async with quoter.paying():
+            opened = await client.open(link.cid, link.path, link.key, follow_symlinks=True)
+            if opened.kind == "file":
+                await quoter.expect(len(range(opened.size)[start:stop]))
+            return await opened.read(start, stop)
+
+    async def get(
+        self,
+        content: str,
+        out: str | Path | None = None,
+        *,
+        at: When | None = None,
+        overwrite: bool = False,
+        follow_symlinks: bool = False,
+        keep_going: bool = False,
+        exclude: str | Sequence[str] = (),
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+    ) -> Path:
+        """Download a file or directory to `out` (default: its own name) and return its path. If `out` is an existing
+        directory, the file or the directory's entries go into it. `follow_symlinks` applies to the path in `content`; symbolic
+        links below it are always written as links. `max_cost`: the most to pay beyond the free allowance, as in `put`.
+
+        The same call resumes an interrupted one. `exclude`: patterns of entries that are not fetched, as in `put`.
+
+        If `out` cannot take some entries, nothing is written, and the error's `fields["unwritable"]` has the `path` of each and
+        `what` is wrong. With `keep_going`, all other files are written before StorageError is raised, or UnavailableError if
+        some were unavailable; its `fields["missing"]` has their paths.
+
+        Raises:
+            InputError: a file exists and `overwrite` is not set, or the quote is above `max_cost`.
+            PaymentRequired: it is not free, and `max_cost` is missing or the account cannot pay. Otherwise as `open`.
+        """
+        client, _ = self._opened()
+        link = await self._find(content, at)
+        cid, path, key = link.cid, link.path, link.key
+        quoter = client.read_quoter([cid], read_consent(max_cost))
+        async with quoter.paying(settle=False):
+            name = link.filename or (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
+            if follow_symlinks:
+                path = (await client.open(cid, path, key, follow_symlinks=True)).path
+        target = Path(name) if out is None else local_path(out)
+        is_into = target.is_dir()
+        result = await client.get(
+            cid,
+            target,
+            path=path,
+            name=name,
+            overwrite=overwrite,
+            progress=progress,
+            key=key,
+            quoter=quoter,
+            keep_going=keep_going,
+            exclude=patterns(exclude),
+        )
+        result.require_complete()
+        return target / name if is_into and result.kind != "directory" else target
+
+    async def ls(self, content: str, *, at: When | None = None) -> AsyncGenerator[Entry, None]:
+        """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself."""
+        async with aclosing(File(await self._open(content, at, follow_symlinks=False)).entries()) as entries:
+            async for entry in entries:
+                yield entry
+
+    async def block(self, cid: str, *, within: str | None = None) -> bytes:
+        """One raw block. `within` names the content that has it; omit it for a root, or for a block that an earlier one
+        links to."""
+        client, _ = self._opened()
+        return await client.block(content_id(cid), within=None if within is None else content_id(within))
+
+    async def stat(self, content: str, *, at: When | None = None, measure: bool = False) -> Stat:
+        """Size and redundancy of the content, and until when it is stored.
+
+        For large content that another home stored, `stored_bytes` counts whole segments unless `measure` is set.
+        """
+        client, _ = self._opened()
+        address = named.name if (named := find_name(content)) else ""
+        cid = await self._content(await self._follow(content) if at is None else content, at)
+        return stat_of(await client.stat(cid, as_listed=True, address=address, measure=measure))
+
+    async def link(self, content: str, *, at: When | None = None) -> str:
+        """The link, including the key, of private content stored with this home's identity. It opens the whole object, and
+        its key every version with the same key, later ones too. For one file or folder, use `share`."""
+        client, _ = self._opened()
+        return await client.link(await self._content(content, at))
+
+    async def list(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[HomeContent]:
+        """Everything stored from this home, earliest expiry first.
+
+        `name` selects all versions with that name, `pattern` the names that match it as in a shell (`*.jpg`), and `limit` only
+        the newest. With any of them, the newest comes first.
+        """
+        client, _ = self._opened()
+        return [home_content_of(row) for row in (await client.contents(Selection(name, pattern, limit))).contents]
+
+    async def _content(self, text: str, at: When | None = None) -> CID:
+        return await names.one_content(self._opened()[0], text, at)
+
+    async def _open(self, content: str, at: When | None, *, follow_symlinks: bool) -> OpenedContent:
+        client, _ = self._opened()
+        link = await self._find(content, at)
+        return await client.open(link.cid, link.path, link.key, follow_symlinks=follow_symlinks)
+
+    async def _find(self, text: str, at: When | None = None) -> Link:
+        """Resolve a link or a name to its ContentID, path and key. Only a name gives a file name."""
+        client, _ = self._opened()
+        if own := await names.link_of(client, text, at):
+            return own
+        text = await self._follow(text)
+        link = parse_path(text)
+        if link.key and link != (
+            public := parse_path(text, is_public=True)
+        ):  # CID/path#KEY, or a file name that only looks like it
+            with suppress(PrivateError):
+                await client.open(link.cid)
+                link = public
+        path = link.path if link.other_path is None else await client.first_path(link.cid, link.paths, link.key)
+        return Link(link.cid, path, key=link.key)
+
+
+class Opening:
+    """The result of `Client.open`: await it, or use it with `async with`."""
+
+    def __init__(
+        self,
+        client: Reading,
+        content: str,
+        *,
+        at: When | None = None,
+        follow_symlinks: bool = True,
+        max_cost: str | int | None = None,
+    ) -> None:
+        self._consent = read_consent(max_cost, is_open_ended=True)
+        self._client, self._content, self._follow_symlinks = client, content, follow_symlinks
+        self._at = at
+        self._file: File | None = None
+
+    async def _open(self) -> File:
+        client, _ = self._client._opened()
+        link = await self._client._find(self._content, self._at)
+        quoter = client.read_quoter([link.cid], self._consent)
+        async with quoter.paying(settle=False):
+            opened = await client.open(link.cid, link.path, link.key, follow_symlinks=self._follow_symlinks)
+        await quoter.expect(opened.size)
+        return File(opened, quoter)
+
+    def __await__(self) -> Generator[Any, None, File]:
+        return self._open().__await__()
+
+    async def __aenter__(self) -> File:
+        self._file = await self._open()
+        return self._file
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._file is not None:
+            await self._file.close()

@@ -1,0 +1,228 @@
+"""The methods of the asyncio client that store new content: puts, backups, sites and shares."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from dataclasses import replace
+from os import PathLike
+from typing import Unpack
+
+from dds.api import names
+from dds.api.arguments import Options, checked_term, put_options
+from dds.api.backups import BackedUp, BackupOptions, backed_up_of, request_of
+from dds.api.connection import silent
+from dds.api.costs import read_consent
+from dds.api.incoming import Source, as_path, file_name, history_name, local_path
+from dds.api.reading import Reading
+from dds.api.results import (
+    PartlyStoredError,
+    Published,
+    Quote,
+    Stored,
+    published_of,
+    quote_of,
+    stored_of,
+)
+from dds.api.shares import Shared, shared_of
+from dds.client import session as core
+from dds.client.results import Progress, UnfinishedPut
+from dds.primitives.errors import InputError
+from dds.primitives.moments import When
+from dds.runtime.logs import TOLD
+
+
+def _complete(result: core.PutResult) -> Stored:
+    """A caller may delete its source once its call returns."""
+    if warnings := result.warnings:
+        more = f" (and {len(warnings) - 1:,} more)" if warnings[1:] else ""
+        raise PartlyStoredError(warnings[0] + more, stored_of(result))
+    return stored_of(result)
+
+
+class Storing(Reading):
+    async def put(
+        self,
+        source: Source,
+        *,
+        name: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+        allow_empty: bool = False,
+        **options: Unpack[Options],
+    ) -> Stored:
+        """Store a path, bytes, a binary file, an iterator or an asynchronous stream. Returns once the network has it.
+
+        Args:
+            name: what `list` calls bytes or a stream; for a path, the history to continue or start.
+            allow_empty: store a path without data even if its last version had some.
+            max_cost: the most to pay, as a string in tokens ("0.5") or an integer in base units (`Quote.cost`). Without it,
+                a paid put needs accept_quotes in config.toml.
+
+        Raises:
+            InputError: the source or an option is invalid, or the price is not accepted.
+            NotEnoughNodes: too few nodes accepted their fragments. Repeat the put to resume it.
+            PartlyStoredError: files of a folder changed or vanished. The rest is stored, and the error has the result.
+        """
+        client, home = self._opened()
+        if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
+            options.setdefault("ack", home.client_config().ack)
+        else:
+            options["preserve_mode"] = options["preserve_mtime"] = False  # they would be those of a temporary file
+            if not name:  # unnamed data cannot be a new version of private content
+                options.setdefault("private", False)
+        chosen = replace(put_options(options), name=history_name(source, name), allow_empty=allow_empty)
+        async with self._paying(max_cost, "storing") as confirm:
+            if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
+                return stored_of(posted)
+            async with as_path(source, home.spool_dir, name) as path:
+                result = await client.put(path, chosen, progress, confirm=confirm)
+        return _complete(result)
+
+    async def backup(
+        self,
+        source: str | PathLike[str],
+        *,
+        name: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+        **options: Unpack[BackupOptions],
+    ) -> BackedUp:
+        """Store a folder or file privately as the next version of its history, and apply its retention, as `dds backup` does.
+        Check the result's `warnings`. `max_cost` includes the extension of earlier versions.
+
+        Raises:
+            As `put`. Only with PartlyStoredError has a version been stored.
+        """
+        from dds.client.histories.backing_up import back_up
+
+        client, _ = self._opened()
+        request = request_of(local_path(source), name, options)
+        async with self._paying(max_cost, "backing up") as confirm:
+            done = await back_up(client, request, progress, confirm=confirm)
+        _complete(done.stored)
+        return backed_up_of(done)
+
+    async def accept_backup(self, name: str | PathLike[str]) -> int:
+        """Accept the suspicious versions of a backup, given by its name or path. Returns the number of versions that were held.
+
+        Raises:
+            NotFoundError: there is no such backup. InputError: there are several.
+        """
+        from dds.client.histories.backing_up import accept_changes
+
+        return (await accept_changes(self._opened()[0], str(local_path(name))))[1]
+
+    async def end_backup(self, name: str | PathLike[str]) -> None:
+        """Stop expecting regular runs of a backup. Its versions stay. Raises as `accept_backup`."""
+        from dds.client.histories.backing_up import end_backups
+
+        await end_backups(self._opened()[0], str(local_path(name)))
+
+    async def publish(
+        self,
+        source: str | PathLike[str],
+        name: str,
+        *,
+        keep: int | None = None,
+        ttl_s: int | None = None,
+        allow_empty: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+        **options: Unpack[Options],
+    ) -> Published:
+        """Store a directory or file as the newest version of the site `name`, whose address never changes.
+
+        Args:
+            keep: how many versions to keep; older ones are removed. Default: as before, or 10.
+            ttl_s: how long readers may cache the address. Default: as before, or 60.
+            allow_empty: replace the site even if `source` is empty.
+
+        Raises:
+            As `put`. UnavailableError: too few holders of the name answer. Repeating the call is safe.
+        """
+        from dds.client.sites.sites import publish
+
+        client, _ = self._opened()
+        chosen, path = put_options({**options, "segment": True}), local_path(source)
+        async with self._paying(max_cost, "publishing") as confirm:
+            done = await publish(
+                client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
+            )
+        return published_of(done)
+
+    async def share(
+        self,
+        content: str,
+        *,
+        at: When | None = None,
+        term: str = "",
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+    ) -> Shared:
+        """Return a link that opens only one file or folder of private content: a copy under a new key, read from the network.
+        `remove(shared.content, erase=True)` takes it offline. Public content is not copied, and gets its plain link.
+
+        Args:
+            content: NAME/PATH, CONTENTID/PATH or LINK/PATH. Without a key in it, this home's keys are used.
+            at: use the name's version of that time.
+            max_cost: as in `put`; it also covers reading beyond the free allowance.
+
+        Raises:
+            As `get` and `put`.
+        """
+        from dds.client.sharing import share
+
+        (client, _), term = self._opened(), checked_term(term)
+        link = await self._find(content, "now" if at is None and names.is_name(content) else at)
+        async with self._paying(max_cost, "sharing") as confirm:
+            consent = read_consent(max_cost)
+            made = await share(
+                client,
+                link.cid,
+                link.path,
+                key=link.key,
+                given=content,
+                term=term,
+                confirm=confirm,
+                consent=consent,
+                progress=progress,
+            )
+        return shared_of(made)
+
+    async def shares(self, source: str = "") -> list[Shared]:
+        """List this identity's shares, newest first: all, or those made from this NAME or NAME/PATH."""
+        from dds.client.sharing import list_shares
+
+        found, notes = await list_shares(self._opened()[0], source)
+        for note in notes:
+            logging.getLogger(TOLD).warning("%s", note)
+        return [*map(shared_of, found)]
+
+    async def quote(self, source: Source, *, name: str = "", **options: Unpack[Options]) -> Quote:
+        """Return the size and the maximum cost of a `put`. Stores nothing; the same stream can then be put.
+
+        Raises:
+            InputError: the source or an option is invalid, the account cannot pay, or the network lacks space.
+        """
+        client, home = self._opened()
+        if isinstance(source, str | PathLike):  # as in `put`: the daemon's puts are quoted in full
+            options.setdefault("ack", home.client_config().ack)
+        async with as_path(source, home.spool_dir, name, consume=False) as path:
+            found = await client.explain(path, replace(put_options(options), name=history_name(source, name)))
+        if found.no_offer:
+            error = InputError(found.no_offer)
+            await self._opened()[0].explain_empty_account(error)
+            raise error
+        return quote_of(found)
+
+    async def jobs(self) -> list[UnfinishedPut]:
+        """List the puts of this home that are running, or that the same `put` would resume."""
+        from dds.client.write.unfinished import unfinished_puts
+
+        return await asyncio.to_thread(unfinished_puts, self._opened()[0].catalog)
+
+    async def abandon(self, source: str | PathLike[str]) -> None:
+        """Give up the unfinished put of a path, and stop paying for its data. Raises InputError if it has none, or it runs."""
+        await self._opened()[0].abandon(local_path(source))
