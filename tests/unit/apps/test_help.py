@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.apps.cli.common.help_pages import CommandGroup, summary_of
+from dds.apps.cli.common.help_pages import WAYS_BACK, CommandGroup, summary_of
 from dds.apps.cli.main import COMMANDS, GROUPS, SECTIONS, run
 from dds.apps.cli.reference import COMMON_OPTIONS, commands, page, program
 
@@ -25,6 +25,48 @@ def test_the_programs_help_fits_one_screen_and_names_every_command(
     lines = capsys.readouterr().out.splitlines()
     assert len(lines) < 24 and max(map(len, lines)) <= COLUMNS
     assert {*COMMANDS, *GROUPS} <= set(" ".join(lines).split())
+
+
+def test_the_programs_help_leads_to_a_network_and_to_its_status(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["--help"]) == 0
+    shown = capsys.readouterr().out
+    assert "dds network join INVITATION" in shown and "dds network create NAME" in shown
+    assert all(re.search(rf"(?m)^  {name}  +\w", shown) for name in WAYS_BACK)
+
+
+@pytest.mark.parametrize("name", ["restore", "repair", "recover"])
+def test_each_way_to_get_data_back_points_to_the_others(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run([*name.split(), "--help"]) == 0
+    shown = " ".join(capsys.readouterr().out.split())
+    assert all(f"'dds {other}'" in shown for other in WAYS_BACK.keys() - {name})
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "put .",
+        "backup .",
+        "publish . --name a",
+        "get --all out",
+        "list",
+        "stat a",
+        "renew --all",
+        "rm a",
+        "wallet show",
+        "top --once",
+    ],
+)
+@pytest.mark.parametrize("has_directory", [False, True])
+def test_a_command_in_a_home_without_a_network_leads_to_joining(
+    line: str, has_directory: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.delenv("DDS_HOME", raising=False)
+    monkeypatch.chdir(tmp_path)
+    if has_directory:
+        (tmp_path / ".dds").mkdir(0o700)
+    assert run(line.split()) == 2
+    assert "hint: join one with 'dds network join INVITATION'" in capsys.readouterr().err
 
 
 def test_every_help_page_fits_the_terminal_and_cuts_nothing_off(

@@ -27,12 +27,13 @@ INTERRUPT_AGAIN_S: Final = 0.05  # by then the finalizer has returned
 _EPILOG: Final = "\n\n".join(
     (
         "Run 'dds COMMAND --help' for details on a command.",
+        "\b\nTo join a network, or to found one:\n  dds network join INVITATION\n  dds network create NAME",
         "\b\nTo try it on this machine:\n  dds devnet up\n  dds put DIR\n  dds get CONTENTID",
         "\b\nExit status:\n" + "\n".join(f"  {status:<4} {meaning}" for status, meaning in exits.MEANINGS.items()),
     )
 )
-DAILY: Final = ("put", "backup", "publish", "get", "list", "stat", "renew", "rm", "doctor")
-SECTIONS: Final = {  # the headings of `dds --help`
+DAILY: Final = ("status", "put", "backup", "publish", "get", "list", "rm")
+SECTIONS: Final = {  # the headings of `dds --help-all`
     "Transfer": ("put", "backup", "publish", "share", "get", "ls", "cid", "import", "export", "gateway", "s3", "cache"),
     "Your content": (
         "list",

@@ -8,10 +8,13 @@ from typing import Any, ClassVar, Final
 
 from typer.core import TyperGroup
 
-CLOSING: Final = (
-    "Try it with 'dds devnet up', then 'dds put DIR' and 'dds get CONTENTID'.",
-    "See 'dds COMMAND --help'; 'dds --help-all' has all commands and options.",
-)
+OPENING: Final = "Begin with 'dds network join INVITATION' or 'dds network create NAME'."
+WAYS_BACK: Final = {  # commands with similar names, by the situation that each is for
+    "restore": "You removed it, or want an earlier state of a site or bucket.",
+    "key restore": "You lost your machine, and have a key backup.",
+    "repair": "Nodes have failed, and 'dds list' shows content at risk.",
+    "recover": "The ledger was rolled back or replaced, and has lost content.",
+}
 
 
 def summary_of(help_text: str | None) -> str:
@@ -38,20 +41,20 @@ class CommandGroup(TyperGroup):
 
 
 class ProgramGroup(CommandGroup):
-    """`dds` itself. Its help describes the daily commands, and only names the others."""
+    """`dds` itself. Its help describes the daily commands and the ways to get data back, and only names the others."""
 
     daily: ClassVar[Sequence[str]] = ()
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         self.format_usage(ctx, formatter)
+        formatter.write_text(OPENING)
         with formatter.section("Daily commands"):
             formatter.write_dl([(name, summary_of(self.commands[name].help)) for name in self.daily if name in self.commands])
-        with formatter.section("Other commands"):
-            others = ((title, [name for name in names if name not in self.daily]) for title, names in self.by_section().items())
-            formatter.write_dl([(title, " ".join(names)) for title, names in others])
-        formatter.write_paragraph()
-        for line in CLOSING:
-            formatter.write_text(line)
+        with formatter.section("When something is lost"):
+            formatter.write_dl([*WAYS_BACK.items()])
+        with formatter.section("Other commands (see 'dds COMMAND --help', or 'dds --help-all')"):
+            described = {*self.daily, *WAYS_BACK}
+            formatter.write_text(" ".join(sorted({name for names in self.by_section().values() for name in names} - described)))
 
     def whole_help(self, ctx: Any) -> str:
         formatter = ctx.make_formatter()

@@ -39,6 +39,9 @@ def recover(
     Use this after the ledger was restored from a backup or replaced. The nodes still hold the data, so nothing is uploaded.
     Without arguments, recovers every object that 'dds list' shows as NOT ON LEDGER, and what build keys have published on
     your sites. Give a ContentID to recover another publisher's object.
+
+    To bring back what you removed, use 'dds restore'. If you have lost your machine, use 'dds key restore'. If nodes have
+    failed, use 'dds repair'.
     """
 
     own, others = own_and_foreign(session, contents or [])

@@ -41,8 +41,12 @@ def repair(
 ) -> None:
     """Rebuild lost fragments on other nodes.
 
-    Exits with status 4 if an object is still missing fragments. 'dds repair status' shows the repair queue and recent results
-    of this home and its node. 'dds repair explain' shows why a repair is waiting.
+    Use this when nodes have failed and 'dds list' shows content at risk. Exits with status 4 if an object is still missing
+    fragments. 'dds repair status' shows the repair queue and recent results of this home and its node. 'dds repair explain'
+    shows why a repair is waiting.
+
+    To bring back what you removed, use 'dds restore'. If you have lost your machine, use 'dds key restore'. If the ledger was
+    rolled back or replaced, use 'dds recover'.
     """
     word, *rest = contents or [""]
     if word == "status":

@@ -51,11 +51,15 @@ def restore(
     A name undoes its last removal. --at undoes all removals since that time, and publishes each site's version of that time
     again: for the given names, or for the whole home. No content is uploaded, and nothing newer is removed.
 
-    It does not roll back a file or folder. For an overwritten file, use 'dds get NAME/PATH --at TIME'.
+    It writes no local files. To get files back from a backup, use 'dds get NAME'; for an overwritten file, use
+    'dds get NAME/PATH --at TIME'.
 
     --bucket brings back its deleted keys, and with --at also undoes overwrites. Stop 'dds s3 run' first.
 
     'dds list --removed' shows what can come back, and until when. For expired objects use 'dds renew'.
+
+    If you have lost your machine, use 'dds key restore'. If nodes have failed, use 'dds repair'. If the ledger was rolled back
+    or replaced, use 'dds recover'.
     """
     from dds.client.undo import restoring
     from dds.client.undo.wording import earlier_lines, plan_lines, result_lines, whole_home_warning
