@@ -45,9 +45,10 @@ def get(
         typer.Argument(
             metavar="CONTENTID[/PATH]",
             help="The content to download, or a path inside it. A name from 'dds list' works too. "
-            "With --all: the directory to fill.",
+            "With --all: the directory to fill, unless -o names it.",
+            show_default=False,
         ),
-    ],
+    ] = "",
     out: Annotated[
         str | None,
         typer.Option(
@@ -135,7 +136,7 @@ def get(
     ] = None,
     at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
-    """Download content and verify every byte.
+    """Download content or a backup, and verify every byte.
 
     If OUT is a directory, the content is written into it, and files that it already has are not fetched. A download that fails
     leaves the output unchanged; run it again to resume. A download beyond the free allowance shows its price first, and asks.
@@ -144,14 +145,23 @@ def get(
     rest and exits with status 4.
     """
     session = replace(session, quiet=quiet)
+    if not (content or (everything and out)):
+        from typer import Exit
+
+        message = "--all needs a directory to write into" if everything else "give a ContentID, a link or a name to download"
+        raise Exit(
+            exits.tell(message, hint="see: dds get --help", code="usage", exit_code=exits.BAD_INPUT, as_json=session.json)
+        )
     if everything:
-        if any((out, byte_range, path, at, force, max_size, region, grant, no_quote, exclude)):
+        if any((byte_range, path, at, force, max_size, region, grant, no_quote, exclude)):
             raise InputError("--all takes a directory, and none of the options for one object", hint="dds get --all DIR")
+        if (content and out) or out == STDOUT:
+            raise InputError("--all needs exactly one directory to write into", hint="dds get --all DIR")
         if passphrase_file is not None and backup is None:
             raise InputError("--passphrase-file needs --backup")
         from dds.apps.cli.content.get_all import get_everything
 
-        get_everything(session, Path(content), backup, passphrase_file, store or (), key or (), yes=yes)
+        get_everything(session, Path(out or content), backup, passphrase_file, store or (), key or (), yes=yes)
         return
     if backup or passphrase_file or store or key:
         raise InputError("--backup, --passphrase-file, --store and --key need --all", hint="dds get --all DIR")
