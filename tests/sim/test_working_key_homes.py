@@ -32,7 +32,8 @@ async def hint_in_python(host):
         with pytest.raises(InputError) as quoted:
             await client.quote(data(3))
         assert quoted.value.hint == caught.value.hint
-        return caught.value.hint
+        assert str(quoted.value) == str(caught.value)
+        return f"{caught.value} {caught.value.hint}"
 
 
 async def a_key_is_revoked_elsewhere(world):
@@ -52,6 +53,7 @@ async def a_key_is_revoked_elsewhere(world):
             assert has_remedy(text := await say(it, command)), text
         for words in ["s3 run"], ["put", it.users.write({"new": data(2)}, "new"), "--yes"]:
             assert has_remedy(str(answer := await world.dds(it.home, *words))), answer
+        assert answer.error.startswith("this home's key laptop is revoked") and "balance" not in answer.error, answer
     script = world.embed(it.home, "script")
     assert has_remedy(await script.call(hint_in_python(it.home)))
     script.process.end()

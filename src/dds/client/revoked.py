@@ -16,7 +16,9 @@ if TYPE_CHECKING:
     from dds.storage.homes.home import Home
 
 LEDGER_TIMEOUT_S: Final = 5.0
-FORGOTTEN: Final = "the ledger has forgotten this key; run 'dds key protect --backup FILE', and then 'dds recover'"
+_FORGOTTEN_MESSAGE: Final = "the ledger has forgotten this key"
+_FORGOTTEN_HINT: Final = "run 'dds key protect --backup FILE', and then 'dds recover'"
+FORGOTTEN: Final = f"{_FORGOTTEN_MESSAGE}; {_FORGOTTEN_HINT}"
 
 
 async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError | None:
@@ -41,22 +43,33 @@ async def require_current(ledger: LedgerClient, account: bytes) -> None:
 
 async def revocation_note(home: Home, ledger: LedgerClient | None, *, has_failed: bool = False) -> str:
     """Empty unless the ledger says that the home's key has an heir. A home with a root asks only after a failure."""
+    error = await _known_succession(home, ledger, has_failed=has_failed)
+    return "" if error is None else f"{error.message}; {error.hint}"
+
+
+async def _known_succession(home: Home, ledger: LedgerClient | None, *, has_failed: bool) -> ConfigError | None:
     with suppress(DDSError, TimeoutError):
         if ledger is not None and home.identity_file.exists() and (has_failed or working_key_of(home) is not None):
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
-                error = await succession_error(ledger, home.identity().public)
-            if error is not None:
-                return f"{error.message}; {error.hint}"
-    return ""
+                return await succession_error(ledger, home.identity().public)
+    return None
 
 
 async def explain_empty_account(home: Home, ledger: LedgerClient | None, error: DDSError) -> None:
-    """A key with an heir has no money, nor has one that a restored ledger has forgotten. Sending it tokens would not help."""
-    if note := await revocation_note(home, ledger, has_failed=True):
-        error.hint = note
+    """A key with an heir has no money, nor has one that a restored ledger has forgotten. Sending it tokens would not help,
+    so the error is reworded to name the cause.
+    """
+    if cause := await _known_succession(home, ledger, has_failed=True):
+        _reword(error, cause.message, cause.hint)
         return
     with suppress(DDSError, TimeoutError):
         if ledger is not None and working_key_of(home) is not None:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
                 if await ledger.find(WORKING_KEYS, home.identity().public) is None:
-                    error.hint = FORGOTTEN
+                    _reword(error, _FORGOTTEN_MESSAGE, _FORGOTTEN_HINT)
+
+
+def _reword(error: DDSError, cause: str, hint: str | None) -> None:
+    error.message = f"{cause}, so nothing can be paid for"
+    error.args = (error.message,)
+    error.hint = hint

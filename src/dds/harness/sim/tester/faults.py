@@ -206,7 +206,7 @@ class Faults:
                 if user.root_options and self._random.random() < 1 / 2:  # otherwise only a hint reminds the user
                     await world.dds(home, "key protect", *user.root_options, "--name", KEY_NAME, "--yes")
                 answer = await world.dds(home, "recover", *self._users.options("recover"), "--yes")
-                if "insufficient balance" in answer.stderr:
+                if "insufficient balance" in answer.stderr or "nothing can be paid for" in answer.stderr:
                     await world.pay(user.account)  # the ledger has lost the transfer that refilled an empty account
                     answer = await world.dds(home, "recover", "--yes")
                 if "recover --upload" in answer.stderr:
