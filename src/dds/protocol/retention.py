@@ -108,7 +108,7 @@ def parse_policy(rules: Mapping[str, int | str]) -> Retention:
         raise InputError(f"there is no retention rule {min(unknown)!r}", hint=f"choose from: {', '.join(COUNTS + DURATIONS)}")
     counts = {name: _count(name, value) for name, value in rules.items() if name in COUNTS}
     durations = {name: _duration(name, value) for name, value in rules.items() if name in DURATIONS}
-    policy = Retention(**counts, **durations)  # type: ignore[arg-type]
+    policy = Retention(**counts, **durations)  # type: ignore[arg-type]  # mypy cannot match keys to fields
     if policy == Retention():
         raise InputError("these --keep options keep nothing", hint="to keep every version, pass --keep-last unlimited")
     return policy
