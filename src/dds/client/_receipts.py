@@ -1,4 +1,4 @@
-"""Words what an operation cost and until when it keeps the content, alike for commands and the gateway's page.
+"""Words what an operation cost, until when it keeps the content and what a removal leaves, alike for commands and the page.
 
 Contracts and escrows are not named. Source: docs/manual/money.md, "What commands print".
 """
@@ -6,6 +6,7 @@ Contracts and escrows are not named. Source: docs/manual/money.md, "What command
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -61,6 +62,48 @@ def refund_text(plan: RemovalPlan) -> str:
     parts = (plan.refund_to_account, f"returns to {account}"), (plan.refund - plan.refund_to_account, f"is {SET_ASIDE}")
     where = " and ".join(f"{short_tokens(amount)} {goes}" for amount, goes in parts if amount)
     return f"{where} on or after {date_text(plan.refund_ms)}"
+
+
+def removal_effects(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
+    """What a removal does to the rent and to the data on the nodes, one sentence each."""
+    lines = []
+    if plan.segments and not erase:
+        lines.append("you stop paying after the notice period, and then nodes delete the data")
+    if plan.others_pay:
+        lines.append("an endowment or another account also pays for some of the data, which stays on the network while they do")
+    if plan.shared and erase:
+        lines.append(
+            "it is stored together with other objects of yours, which will be repacked; data that they contain too stays"
+        )
+    elif plan.shared:
+        lines.append(
+            "it is stored together with other objects of yours, so you keep paying for it until they are repacked, "
+            "which happens now if it saves money"
+        )
+    if plan.unread:
+        lines.append(f"the manifest of {', '.join(plan.unread)} is unavailable, so its term runs to the end without a refund")
+    return lines
+
+
+def readable_text(plan: RemovalPlan, *, is_paid: bool, command: Callable[[str], str] = "dds {}".format) -> str:
+    """Who can still read what a plain removal takes, for how long, and how to end that. Empty if nothing leaves the network.
+
+    `is_paid`: the network has a ledger. `command` makes a command line of the words after `dds`.
+    """
+    if (readable := plan.readable) is None:
+        return ""
+    readers = "anyone who has its link or ContentID" if readable.has_public else "anyone who has its private link"
+    if readable.has_public and readable.has_private:
+        readers += " (for private content, its private link)"
+    may_be_longer = plan.shared or plan.others_pay or plan.elsewhere or plan.in_log or plan.unread
+    if not is_paid:
+        when = "for good, because nodes of a network without a ledger delete nothing"
+    elif readable.until_ms is None:
+        when = "until nodes delete it, which usually takes two weeks or more"
+    else:
+        when = f"until {'at least' if may_be_longer else 'about'} {date_text(readable.until_ms)}"
+    erase = command(shlex.join(["rm", "--erase", *readable.to_erase]))
+    return f"removed content stays readable by {readers} {when}; to take it offline now, run: {erase}"
 
 
 async def stored_until(client: ClientSession, paid_ms: Mapping[CID, int]) -> dict[CID, str]:

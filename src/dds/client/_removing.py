@@ -9,10 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from dds.client._erasing import purge_due, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
-from dds.client.objects.removal import Erasure, RemovalPlan
+from dds.client.objects.removal import Erasure, RemovalPlan, StillReadable
 from dds.client.objects.shares import staying_shares
 from dds.client.reader import silent
 from dds.client.results import Progress
@@ -31,7 +32,7 @@ from dds.ledger.versions import Rules
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.text import counted, valid_name
+from dds.primitives.text import counted, printable, valid_name
 from dds.protocol._erasure import gone_by_ms
 from dds.protocol._references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.protocol.compaction import CompactionResult
@@ -40,6 +41,8 @@ from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.working_key import working_key_of
 from dds.storage.node_state.erased_copies import drop_copies
+
+CONTENT_IDS_SHOWN_MAX: Final = 3  # a command for more objects gives their names
 
 
 async def remove(
@@ -101,8 +104,7 @@ async def remove(
         return reference.key in {each.key for each in going[content]}
 
     warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
-    if erase:
-        warnings += await asyncio.to_thread(staying_shares, catalog, {*contents, *unlisted})
+    warnings += await asyncio.to_thread(staying_shares, catalog, {*contents, *unlisted} if erase else {*gone})
     if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
         warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
     warnings += [
@@ -112,10 +114,12 @@ async def remove(
     ]
 
     refunds_root = working_key_of(client.home) is not None
+    stored = await asyncio.to_thread(lambda: {cid: going[cid] for cid in gone if cid not in queued or catalog.references(cid)})
+    readable = None if erase else await asyncio.to_thread(_still_readable, catalog, stored, sites)
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
         taken = {cid: [one.name for one in each] for cid, each in going.items()}
-        return replace(plan, names=taken, warnings=warnings, refunds_root=refunds_root)
+        return replace(plan, names=taken, warnings=warnings, refunds_root=refunds_root, readable=readable)
 
     listed, plan = (
         [cid for cid in contents if not erase or references[cid]],
@@ -154,7 +158,27 @@ async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
         found = await examine(client, tombstones)
     except DDSError:  # the removal stands
         return replace(plan, restorable=tombstones)
-    return replace(plan, restorable=found.tombstones, restorable_until_ms=min(found.until_ms.values(), default=None))
+    readable = plan.readable and replace(plan.readable, until_ms=max(found.until_ms.values(), default=None))
+    if found.gone and not (found.tombstones or plan.in_log):  # it had expired, and nodes have deleted it
+        readable = None
+    until_ms = min(found.until_ms.values(), default=None)
+    return replace(plan, restorable=found.tombstones, restorable_until_ms=until_ms, readable=readable)
+
+
+def _still_readable(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], sites: Collection[str]) -> StillReadable | None:
+    """`going`: the objects on the network that lose all their references. Call before they are removed."""
+    if not going:
+        return None
+    private = catalog.care.privates(going)
+    others = {cid: each for cid, each in going.items() if not any(one.owner in sites for one in each)}
+    words = [*map(cid_text, others)]
+    if len(others) > CONTENT_IDS_SHOWN_MAX and all(map(puts, others.values())):
+        names = {one.name for each in others.values() for one in puts(each)}
+        is_plain = all(name == printable(name) and not name.startswith("-") for name in names)
+        # The erasure of a name would also take its versions that stay.
+        if is_plain and all(note.cid in going for name in names for note in catalog.called(name)):
+            words = [*sorted(names), "--all-versions"]
+    return StillReadable(len(private) < len(going), bool(private), [*sites, *words])
 
 
 async def _erase(

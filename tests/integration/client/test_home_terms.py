@@ -301,7 +301,7 @@ def test_removing_ends_the_rent_of_what_no_other_content_needs(desk: LedgerDesk,
     content(desk, "staying", shared=2)
     pass_epochs(desk, 5)
     assert desk.run("rm", "going") == exits.BAD_INPUT  # nobody is there to ask
-    assert "you keep paying for 1 segment that your other objects still use" in capsys.readouterr().err
+    assert "stored together with other objects of yours, so you keep paying" in capsys.readouterr().err
     assert sponsor(desk, "own").end_epoch == 1 + TERM
     found = answer(desk, capsys, "rm", "going", "--yes")
     assert (found["segments"], found["shared_segments"], found["refund_from"]) == (1, 1, when(7))

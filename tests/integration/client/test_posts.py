@@ -420,7 +420,7 @@ def test_commands_say_what_they_do_with_the_log(
         dds("rm", told["content"], "-y")
         assert "an endowment or another payer keeps it" in dds("compact", "--purge", "-y", status=1)
         wait(here.put("the only one"))
-        assert "stay readable" not in dds("rm", "the only one", "-y")  # the log is emptied
+        assert "until the append log is packed" not in dds("rm", "the only one", "-y")  # the log is emptied
 
 
 async def test_a_log_with_a_missing_batch_serves_the_rest_and_is_emptied_past_it_only_by_a_repair(

@@ -6,6 +6,7 @@ from pathlib import Path
 from dds.client.objects.stored_until import until_text
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Action, Change
+from dds.primitives.cid import cid_text
 from tests.sim.test_everyday_output import JARGON
 from tests.support.network.bucket_kit import noise, session
 from tests.support.network.paid_network import paid_network
@@ -29,4 +30,8 @@ async def test_renewing_and_removing_show_the_listed_date_and_no_contracts(tmp_p
         (row,) = (await client.contents()).contents
         assert "from your account" in proposal
         assert f"photo is stored until {until_text(row, client.network.now_ms())}." in result
-        assert all("Refund: about" in each for each in await dialog(partial(actions.remove, client, content)))
+        proposal, result = await dialog(partial(actions.remove, client, content))
+        for text in proposal, result:
+            assert "Refund: about" in text
+            assert "stays readable by anyone who has its link" in text and f"dds rm --erase {cid_text(content)}" in text
+        assert "until about 20" in result

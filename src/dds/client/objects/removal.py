@@ -31,7 +31,6 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.text import counted
 from dds.protocol._keeping import live_pins, may_be_claimed, released_end, running
 from dds.protocol._references import Reference
 from dds.protocol._replacement import paying
@@ -67,6 +66,16 @@ class Erasure:
 
 
 @dataclass(frozen=True, slots=True)
+class StillReadable:
+    """What a plain removal leaves online until nodes delete it."""
+
+    has_public: bool
+    has_private: bool
+    to_erase: Sequence[str]  # the arguments with which `dds rm --erase` takes it offline
+    until_ms: int | None = None  # set afterwards: the latest date, if it is known
+
+
+@dataclass(frozen=True, slots=True)
 class RemovalPlan:
     """The expected effect of a removal. Amounts are in base units."""
 
@@ -90,20 +99,19 @@ class RemovalPlan:
     restorable: Sequence[Tombstone] = ()  # set afterwards
     restorable_until_ms: int | None = None  # the earliest of theirs, if it is known
     refunds_root: bool = False  # `refund_to_account` goes to the root of this working key
+    readable: StillReadable | None = None  # None for an erasure, and if no object leaves the network
 
     @property
     def notes(self) -> list[str]:
         """Why something stays, one sentence each."""
         notes = [
-            f"{cid_text(cid)} stays stored as {', '.join(each.name for each in left)}" for cid, left in self.staying.items()
+            f"{cid_text(cid)} stays stored as {', '.join(each.name for each in left)}, and readable"
+            for cid, left in self.staying.items()
         ]
         if self.keeps_rent:
             notes.append("nothing is refunded for content that stays: it keeps its date, renewal and redundancy")
         if self.elsewhere:
-            notes.append(
-                f"you keep paying for {counted(self.elsewhere, 'segment')} that another home of this key may need; "
-                "see: dds catalog check"
-            )
+            notes.append("you keep paying for data that another home of this key may need; see: dds catalog check")
         return notes
 
     @property

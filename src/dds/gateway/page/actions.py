@@ -9,8 +9,9 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dds.client import _receipts
 from dds.client import _removing as removing
-from dds.client._receipts import refund_text, sources_text, stored_until
+from dds.client._receipts import readable_text, refund_text, sources_text, stored_until
 from dds.client.objects.stored_until import at_least_text
 from dds.client.session import ClientSession
 from dds.client.sites import sites
@@ -102,13 +103,13 @@ async def _remove(
     effects = [*effects, *(line for own in every for line in removal_effects(own, going))]
 
     def confirm(plan: RemovalPlan) -> bool:
-        is_paid = client.network.configured_ledger() is not None
         return consent.require(
             Proposal(
                 0,
                 [
                     *effects,
-                    *_data_effects(plan, is_paid=is_paid),
+                    *_data_effects(plan),
+                    *_readable_lines(client, plan),
                     *(f"Note: {each}." for each in (*plan.notes, *plan.warnings)),
                 ],
                 _refund_lines(plan),
@@ -128,7 +129,8 @@ async def _remove(
         repeats=repeats,
     )
     problems = [] if plan.compaction is None else plan.compaction.problems
-    return ["Removed.", *_refund_lines(plan), *(f"Not compacted: {each}. See: dds compact" for each in problems)]
+    notes = [f"Not compacted: {each}. See: dds compact" for each in problems]
+    return ["Removed.", *_readable_lines(client, plan), *_refund_lines(plan), *notes]
 
 
 async def list_removed(client: ClientSession) -> dict[str, object]:
@@ -213,22 +215,19 @@ def _term_line(client: ClientSession, row: Renewed, verb: str = "is", until: str
     return f"{name} {verb} stored until {until or at_least_text(row.after_ms)}."
 
 
-def _data_effects(plan: RemovalPlan, *, is_paid: bool) -> list[str]:
-    if not is_paid:
-        return ["It leaves this home's list. Nodes on this unpaid network keep the data, so its links go on working."]
-    lines = ["Rent stops and nodes will delete the data. Until then, it can be restored under Recently removed."] * bool(
-        plan.segments
-    )
-    if plan.others_pay:
-        lines.append(f"Others also pay for {counted(plan.others_pay, 'segment')}, which will stay on the network.")
-    if plan.shared:
-        lines.append(
-            f"You keep paying for {counted(plan.shared, 'segment')} that your other content uses. "
-            "It may be repacked, if that saves more than it costs."
-        )
-    if plan.unread:
-        lines.append(f"The manifest of {', '.join(plan.unread)} is unavailable, so its term runs out without a refund.")
-    return lines or ["It leaves this home's list. No further rent is due for it."]
+def _data_effects(plan: RemovalPlan) -> list[str]:
+    lines = [f"{_capitalized(each)}." for each in _receipts.removal_effects(plan)]
+    undo = " Until nodes delete it, it can be restored under Recently removed." if plan.readable else ""
+    return [f"It leaves this home's list.{undo}", *lines]
+
+
+def _readable_lines(client: ClientSession, plan: RemovalPlan) -> list[str]:
+    text = readable_text(plan, is_paid=client.network.configured_ledger() is not None)
+    return [_capitalized(text)] if text else []
+
+
+def _capitalized(text: str) -> str:
+    return text[:1].upper() + text[1:]
 
 
 def _refund_lines(plan: RemovalPlan) -> list[str]:

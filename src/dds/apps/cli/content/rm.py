@@ -56,15 +56,16 @@ def rm(
 ) -> None:
     """Stop paying for objects so that nodes delete them.
 
-    Local files are not touched. Copies that others have downloaded or pay for remain. Segments that your other objects
-    still use are compacted if that saves more than it costs. The name of a site stands for its address and all its versions.
+    Local files are not touched. Copies that others have downloaded or pay for remain. Objects that are stored together
+    with it are repacked if that saves more than it costs. The name of a site stands for its address and all its versions.
     Content that is also a version of a site or a user's upload stays stored for them.
 
     A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
     A name with several versions needs --at or --all-versions, unless you confirm the removal of all at a terminal.
 
-    For two weeks a removed object stays paid and readable by its ContentID, and 'dds restore' brings it back. --erase takes
-    it offline at once, also after an earlier removal. It takes any link, and a name then covers its removed versions too.
+    For two weeks a removed object stays paid, anyone with its link can still read it, and 'dds restore' brings it back.
+    --erase takes it offline at once, also after an earlier removal. It takes any link, and a name then covers its removed
+    versions too.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
@@ -79,6 +80,8 @@ def rm(
     def confirm(plan: RemovalPlan) -> bool:
         for line in describe(plan, erase=erase, verbose=session.verbose):
             session.say(line)
+        if not yes:  # otherwise the result says it, with the date
+            _show_readable(session, plan)
         return yes or (is_asking and ask_yes("Erase it?" if erase else "Remove it?"))
 
     async def work(client: ClientSession) -> RemovalPlan:
@@ -125,20 +128,22 @@ def rm(
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
         "undo": _undo_command(session, plan, contents if at is None else ()),
         "restorable_until_ms": plan.restorable_until_ms,
+        "readable_until_ms": plan.readable and plan.readable.until_ms,
     }
     if plan.erasure is not None:
         _show_erasure(session, data, plan, plan.erasure)
         return
     session.result(data, "\n".join(f"removed {cid_text(cid)}  {printable(each)}" for cid, each in _removed_names(plan).items()))
+    _show_readable(session, plan)
     _show_undo(session, data, plan)
     if plan.in_log and not plan.restorable:
         session.say(
-            f"note: {contents_text(plan.in_log)} will stay readable by ContentID until the append log is packed; "
+            f"note: nodes keep {contents_text(plan.in_log)} until the append log is packed; "
             f"to pack it now, run: {command_hint('compact', session)}"
         )
     if plan.shared:
         purge = command_hint("compact --purge", session)
-        session.say(f"note: shared segments may still hold removed data; the daemon repacks them in a week, or run: {purge}")
+        session.say(f"note: nodes keep it while it is stored with other objects; the daemon repacks in a week, or run: {purge}")
     if plan.compaction is not None:
         if plan.compaction.segments_before:
             session.say(summary(plan.compaction, "repacked"))
@@ -177,6 +182,14 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
     words = [*dict.fromkeys(name if name in typed else content for name, content in names)]
     erased = ["--erased"] * any(each.is_erased for each in plan.restorable)
     return command_hint(shlex.join(["restore", *words, *erased]), session)
+
+
+def _show_readable(session: Session, plan: RemovalPlan) -> None:
+    from dds.client._receipts import readable_text
+
+    is_paid = bool(session.open_home().client_config().ledger)
+    if text := readable_text(plan, is_paid=is_paid, command=lambda words: command_hint(words, session)):
+        session.say(text)
 
 
 def _show_undo(session: Session, data: Mapping[str, object], plan: RemovalPlan) -> None:
@@ -218,34 +231,19 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
 
 def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -> list[str]:
     """What will happen, one fact per line."""
-    from dds.client._receipts import refund_text
+    from dds.client._receipts import refund_text, removal_effects
 
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if erase:
         lines = lines if plan.contents else ["this home does not list it; whatever this key has stored of it is erased"]
         lines.append("nodes stop serving your copy now; others' copies are not affected")
-    elif plan.segments:
-        lines.append(
-            f"rent stops for {segments_text(plan.segments)} after the notice period, and nodes will delete the data, "
-            "which stays readable until then; downloaded copies are not affected"
-        )
-    lines += map(printable, plan.notes)
-    if plan.others_pay:
-        lines.append(f"{segments_text(plan.others_pay)} will stay on the network because an endowment or others also pay")
-    if plan.shared and erase:
-        lines.append(f"{segments_text(plan.shared)} will be repacked; data that your other objects contain too stays")
-    elif plan.shared:
-        lines.append(
-            f"you keep paying for {segments_text(plan.shared)} that your other objects still use; "
-            "nodes keep all of that, and may serve it, until it is compacted"
-        )
+    lines += map(printable, [*removal_effects(plan, erase=erase), *plan.notes])
+    if verbose and (plan.segments or plan.shared):
+        lines.append(f"rent ends for {segments_text(plan.segments)}, and goes on for {segments_text(plan.shared)}")
     if refund := refund_text(plan):
         lines.append(f"refund: about {refund}")
     if verbose and plan.refund > plan.refund_to_account:
         lines += [f"to take it out of escrow then, run: dds contract withdraw {name} all" for name in plan.contracts]
-    if plan.unread:
-        names = ", ".join(map(printable, plan.unread))
-        lines.append(f"the manifest of {names} is unavailable, so its prepaid term runs to the end without a refund")
     return [*lines, *(f"warning: {printable(each)}" for each in plan.warnings)]
 
 
