@@ -22,7 +22,7 @@ COPY release/entrypoint /usr/local/bin/entrypoint
 RUN chmod 755 /usr/local/bin/entrypoint \
     && useradd --uid 1000 --user-group --home-dir /data dds \
     && install -d -o dds -g dds -m 700 /data
-ENV PATH=/opt/dds/bin:/usr/local/bin:/usr/bin:/bin HOME=/data DDS_HOME=/data/home
+ENV PATH=/opt/dds/bin:/usr/local/bin:/usr/bin:/bin HOME=/data DDS_HOME=/data/home DDS_CONTAINER=1
 USER 1000:1000
 WORKDIR /data
 VOLUME /data

@@ -32,6 +32,15 @@ services:
       net.ipv4.ip_unprivileged_port_start: 0
     volumes: ["gateway:/data"]
 
+# Without IPv6 here, Docker relays IPv6 visitors from one address of its own, and they all share one rate limit.
+# Before version 27, Docker Engine also needs "experimental" and "ip6tables" in daemon.json.
+networks:
+  default:
+    enable_ipv6: true
+    ipam:
+      config:
+        - subnet: fd9c:41e7:6b2d::/64
+
 # They hold the keys, and with them the tokens: 'down --volumes' destroys both.
 volumes:
   node:

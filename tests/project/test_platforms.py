@@ -19,7 +19,7 @@ LINUX_ONLY = (  # paths that start so
     "runtime/daemon_metrics.py", "runtime/pidfds.py", "runtime/processes.py", "runtime/signals.py", "transport/borrowing.py",
     "apps/cli/start.py", "apps/cli/warm.py", "apps/cli/admin/systemd_units.py", "apps/cli/admin/top.py",
     "apps/cli/ledgers/ledger_host.py", "apps/cli/nodes/node_run.py", "gateway/_workers.py", "runtime/relay.py",
-    "runtime/stand_in.py", "runtime/succession.py", "apps/cli/admin/server_setup.py",
+    "runtime/stand_in.py", "runtime/succession.py", "apps/cli/admin/server_setup.py", "runtime/early_reloads.py",
 )  # fmt: skip
 PORTABLE = {  # names that mean the same on every system. `os.open` is not one: on Windows it translates line ends.
     "os": """DirEntry F_OK O_APPEND O_CREAT O_EXCL O_RDONLY O_RDWR O_TRUNC O_WRONLY PathLike R_OK SEEK_END SEEK_SET W_OK X_OK

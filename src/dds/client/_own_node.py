@@ -9,6 +9,7 @@ import os
 import shutil
 from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
@@ -57,9 +58,10 @@ async def fresh_health(files: NodeHome, network: str) -> Json | None:
     return dict(json.loads(raw))
 
 
-def verdict_of(health: Json | None) -> Verdict:
+def verdict_of(health: Json | None, start: str = "") -> Verdict:
+    """`start`: the command that starts the node here."""
     if health is None:
-        return Verdict((STOPPED,))
+        return Verdict((replace(STOPPED, todo=f"start it: {start}") if start else STOPPED,))
     found = msgspec.convert([*health.get("problems", ()), *health.get("warnings", ())], list[Finding])
     if not any(each.code == "old-release" for each in found):  # it may run from another installation
         found += release_findings(health["version"] if "verdict" in health else "an older release", __version__)

@@ -6,10 +6,15 @@ They pass every other request to the main process, so that one process has the k
 
 from __future__ import annotations
 
+import signal
+
+if __name__ == "__main__":  # before the slow imports. If every process gets one of these, the main one acts.
+    for _number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR2):
+        signal.signal(_number, signal.SIG_IGN)
+
 import asyncio
 import logging
 import os
-import signal
 import socket
 import sys
 from collections.abc import AsyncIterator, Sequence
@@ -148,8 +153,6 @@ async def _work(orders: Orders) -> None:
 
 
 def main(orders: Orders) -> None:
-    for number in (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR2):  # if every process gets one, the main one acts
-        signal.signal(number, signal.SIG_IGN)
     log = logging_to_file(Path(f"{orders.request_log}.worker-{orders.number}"), REQUESTS_LOG)
     with log if orders.request_log else nullcontext(), asyncio.Runner(loop_factory=platforms.new_event_loop) as runner:
         runner.run(_work(orders))

@@ -8,6 +8,11 @@ Source: docs/manual/engines.md.
 
 from __future__ import annotations
 
+from dds.runtime import early_reloads
+
+if __name__ == "__main__":  # before the other imports
+    early_reloads.hold()
+
 import argparse
 import asyncio
 import logging
@@ -61,6 +66,7 @@ def serve(root: Path, ready: Callable[[], None], *, today: date | None = None) -
     from dds.storage.ledger_state.ledger_home import LedgerHome
 
     reloads = reload_requests(signal.SIGHUP)
+    early_reloads.accept()
     try:
         home = LedgerHome(private_directory(root))
         home.config()

@@ -6,6 +6,11 @@ library. Exit codes: 0 stopped on request, 1 failed, 2 bad usage or configuratio
 
 from __future__ import annotations
 
+from dds.runtime import early_reloads
+
+if __name__ == "__main__":  # before the other imports
+    early_reloads.hold()
+
 import argparse
 import os
 import signal
@@ -48,7 +53,8 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
 
             from dds.runtime.signals import reload_requests
 
-            reloads = reload_requests(signal.SIGHUP)  # before the slow imports
+            reloads = reload_requests(signal.SIGHUP)
+            early_reloads.accept()
 
             import uvloop
 

@@ -2,6 +2,11 @@
 
 import sys
 
+from dds.runtime import early_reloads
+
+if __name__ == "__main__":  # before the other imports
+    early_reloads.hold()
+
 from dds.node.daemon import main, serve
 from dds.runtime.ready import announce
 

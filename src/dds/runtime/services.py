@@ -28,6 +28,9 @@ TERMINATED: Final = 143  # the exit status of a command after SIGTERM
 RESTART_PAUSE_S: Final = 10
 OPEN_FILES_MAX: Final = 16_384
 UNIT_VARIABLE: Final = "DDS_UNIT"  # set in a process that systemd runs
+_RESTART_AFTER_HANGUP: Final = "RestartForceExitStatus=SIGHUP"  # for a reload before Python runs early_reloads.py
+_WAIT_UNTIL_IT_SERVES: Final = ("Type=notify", "TimeoutStartSec=infinity")  # a ledger host may wait for others, so not daemons
+_ADDED_LINES: Final = (_RESTART_AFTER_HANGUP, *_WAIT_UNTIL_IT_SERVES)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,9 +118,22 @@ def services_of(home: Home) -> list[Service]:
 
 
 def exec_start(service: Service) -> str:
-    command = processes.python_command("dds.apps.cli.main")
-    arguments = "--home", str(service.home.root), service.name, "run", *service.options
-    return "ExecStart=" + " ".join(map(_quoted, (*command, *(each.replace("$", "$$") for each in arguments))))
+    command = map(_quoted, processes.python_command("dds.apps.cli.main"))
+    return "ExecStart=" + " ".join((*command, run_arguments(service), *map(_argument, service.options)))
+
+
+def run_arguments(service: Service) -> str:
+    """The part of its unit that tells it from the services of other homes."""
+    return " ".join(map(_argument, ("--home", str(service.home.root), service.name, "run")))
+
+
+def _argument(word: str) -> str:
+    return _quoted(word.replace("$", "$$"))
+
+
+def is_earlier_form(old: str, new: str) -> bool:
+    """Whether a unit lacks only lines that later releases have added, so that replacing it loses nothing."""
+    return old.splitlines() == [line for line in new.splitlines() if line not in _ADDED_LINES]
 
 
 def unit_text(
@@ -143,10 +159,12 @@ def unit_text(
         "",
         "[Service]",
         *([f"User={user}"] if user else []),
+        *(() if service.module else _WAIT_UNTIL_IT_SERVES),
         exec_start(service),
         "ExecReload=/bin/kill -HUP $MAINPID",
         f"Environment={UNIT_VARIABLE}={unit}",
         "Restart=on-failure",
+        _RESTART_AFTER_HANGUP,
         f"RestartSec={RESTART_PAUSE_S}",
         "KillMode=mixed",
         f"TimeoutStopSec={service.stop_grace_s}",

@@ -13,21 +13,14 @@ from contextlib import suppress
 from types import FrameType
 from typing import Final
 
+from dds.runtime.early_reloads import foreground_group
+
 FAILED: Final = 1
 TERMINAL_VARIABLE: Final = "DDS_ENDS_WITH_TERMINAL"
 
 
-def _foreground_group() -> int | None:
-    """None without a controlling terminal."""
-    try:
-        with open(os.ctermid(), "rb", buffering=0) as terminal:
-            return os.tcgetpgrp(terminal.fileno())
-    except OSError:
-        return None
-
-
 def is_in_foreground() -> bool:
-    return _foreground_group() == os.getpgrp()
+    return foreground_group() == os.getpgrp()
 
 
 def end_with_terminal() -> None:
@@ -35,7 +28,7 @@ def end_with_terminal() -> None:
     reload = signal.getsignal(signal.SIGHUP)
 
     def on_hangup(number: int, frame: FrameType | None) -> None:
-        if _foreground_group() is None:
+        if foreground_group() is None:
             signal.signal(number, signal.SIG_IGN)  # the shell and the kernel each send one, and a second would force the stop
             signal.raise_signal(signal.SIGTERM)
         elif callable(reload):

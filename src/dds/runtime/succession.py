@@ -21,7 +21,7 @@ import msgspec
 
 from dds import platforms
 from dds.primitives.errors import UnavailableError
-from dds.runtime import stand_in
+from dds.runtime import early_reloads, stand_in
 from dds.runtime.handover import Gate, Predecessor, Supervise
 from dds.runtime.http_server import SharedPort
 from dds.runtime.processes import python_command
@@ -67,9 +67,11 @@ class Succession:
                 self.port: SharedPort | None = port.copy_for(host, ports)
         else:
             self.port = None if platforms.IS_WINDOWS else _from_systemd()
-        self._has_terminal = not platforms.IS_WINDOWS and not is_nohup and stand_in.is_in_foreground()
+        is_in_foreground = not platforms.IS_WINDOWS and (early_reloads.began_in_foreground or stand_in.is_in_foreground())
+        self._has_terminal = is_in_foreground and not is_nohup
         if self._has_terminal:
             stand_in.end_with_terminal()
+        early_reloads.accept()
 
     def __enter__(self) -> Self:
         return self
@@ -88,6 +90,7 @@ class Succession:
 
     async def serve(self, gate: Gate, supervise: Supervise) -> None:
         """Return once a successor serves. Raises as `supervise`."""
+        _tell_systemd()
         if (port := self.port) is None:
             await supervise()
         try:
@@ -234,6 +237,13 @@ def _from_systemd() -> SharedPort:
     count = os.environ.pop("LISTEN_FDS", "")
     is_ours = os.environ.pop("LISTEN_PID", "") == str(os.getpid())
     return SharedPort([_inherited(FIRST_FD + at) for at in range(int(count) if is_ours and count.isdecimal() else 0)])
+
+
+def _tell_systemd() -> None:
+    """Let `systemctl start` return, and a waiting reload go ahead (sd_notify(3)). Successors have nothing to tell."""
+    if path := os.environ.pop("NOTIFY_SOCKET", ""):
+        with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as line:
+            line.sendto(b"READY=1", "\0" + path[1:] if path.startswith("@") else path)
 
 
 def _unless_hung_up(fd: int) -> int:

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, BinaryIO, Final, TypeVar
+from typing import Any, BinaryIO, Final, Literal, TypeVar
 
 from msgspec import structs
 from msgspec.structs import asdict, astuple
@@ -92,6 +92,7 @@ class OriginClient:
         state = home.node.read_state()
         if state is None or "origin" not in state.roles:
             raise _no_daemon()
+        self._home = home
         self._client = client
         self._node = NodeID(parse_id(state.id))
         client.learn(self._node, [parse_host_port(state.address)])
@@ -146,7 +147,7 @@ class OriginClient:
                 raise
             raise InputError(
                 "this home's daemon runs an older release that does not support --ack local",
-                hint="restart it: dds daemon stop; dds daemon start",
+                hint=f"restart it: {self._command('restart')}",
             ) from None
         while kept.job.result is None and kept.job.state != FAILED:
             self._report_progress(kept.job, progress)
@@ -213,8 +214,14 @@ class OriginClient:
         except PeerUnreachable:
             raise UnavailableError(
                 "lost the connection to the origin daemon",
-                hint="it resumes the put when restarted: dds service start, dds node status",
+                hint=f"it resumes the put when restarted: {self._command('start')}, dds node status",
             ) from None
+
+    def _command(self, action: Literal["start", "restart"]) -> str:
+        from dds.runtime.service_control import service_command  # it loads psutil
+        from dds.runtime.services import node_service
+
+        return service_command(action, node_service(self._home))
 
     def _report_progress(self, job: OriginJob, progress: Callable[[Progress], None]) -> None:
         progress(Progress("copying" if job.state == READING else "sending", job.done_bytes, job.content_bytes or None))

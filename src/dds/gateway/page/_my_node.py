@@ -17,8 +17,10 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import id_text, short_id
 from dds.primitives.money import largest, short_tokens
 from dds.protocol._node_history import INCOME
+from dds.runtime.service_control import manager_command
+from dds.runtime.services import node_service
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.home import NodeConfig, NodeHome, load_node_config
+from dds.storage.homes.home import Home, NodeConfig, NodeHome, load_node_config
 from dds.storage.homes.keyfile import load_key
 
 LEDGER_TIMEOUT_S: Final = 8.0
@@ -47,7 +49,7 @@ async def my_node(files: NodeHome) -> Json:
             row["text"] = {name: short_tokens(row[name], unit_of=unit_of) for name in MONEY}
     return {
         **found,
-        **verdict_of(health).to_dict(),
+        **verdict_of(health, "" if health else _start_command(files)).to_dict(),
         **{name: (health or {}).get(name) for name in ("version", "uptime_s", "used_bytes", "trash_bytes", "free_bytes")},
         "text": {name: short_tokens(found[name]) for name in ("estimate", "uncollected")},
         "id": id_text(node),
@@ -59,6 +61,10 @@ async def my_node(files: NodeHome) -> Json:
         "disks": await asyncio.to_thread(disks_of, files),
         "standing": standing,
     }
+
+
+def _start_command(files: NodeHome) -> str:
+    return manager_command("start", node_service(Home(files.root.parent))) or ""
 
 
 async def _standing(config: NodeConfig, node: bytes) -> list[tuple[str, str]]:

@@ -13,6 +13,7 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.node_home import daemon_start_hint, service_hint
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, printable, progress_on, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.nodes.node_workers import workers
@@ -55,10 +56,8 @@ def start(session: Session) -> None:
         node_service(home).start()
         process = _running(home)
     elif (state := home.node.read_state()) is not None and state.pid == process.pid and "origin" not in state.roles:
-        raise InputError(
-            "this home's node is running without the daemon role",
-            hint=f"restart it: {command_hint('daemon stop', session)}; {command_hint('daemon start', session)}",
-        )
+        hint = f"restart it: {service_hint('restart', session)}"
+        raise InputError("this home's node is running without the daemon role", hint=hint)
     pid = None if process is None else process.pid
     if pid is not None and sys.platform == "linux":
         _keep_warm(session, home, pid)
@@ -130,7 +129,7 @@ def status(session: Session) -> None:
         lines.append(f"{printable(each.name)}: {each.says}" + (f": {each.todo}" if each.todo else ""))
     session.result(data, "\n".join([*lines, *held_lines(held, session)]))
     if process is None:
-        session.say(f"start it with: {command_hint('daemon start', session)}")
+        session.say(f"start it with: {daemon_start_hint(session)}")
         raise typer.Exit(exits.UNAVAILABLE)
 
 

@@ -16,7 +16,7 @@ from typing import Any, Final
 from dds.apps.cli.admin.doctor_node import check_port
 from dds.apps.cli.common.ledger_session import with_ledger
 from dds.apps.cli.common.linux_only import require_linux
-from dds.apps.cli.common.node_home import warn_of_hazard
+from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity, prospects_json
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
@@ -253,8 +253,8 @@ def update_node(session: Session, home: Home, config: NodeConfig) -> None:
     write_node_config(home.node.config_file, config)
     if before is None or _unordered(before) == _unordered(config):
         return
-    if unit := service.unit():
-        session.say(f"next: apply the new settings: systemctl restart {unit} (with --user for a user unit)")
+    if service.unit():
+        session.say(f"next: apply the new settings: {service_hint('restart', session)}")
     elif service.stop():
         service.start()
         session.say("the node was restarted with the new settings")

@@ -13,7 +13,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
-from dds.apps.cli.admin.systemd_units import DirectoryOption, SystemOption, check_files, plan_units, write_files
+from dds.apps.cli.admin.systemd_units import (
+    DirectoryOption,
+    SystemOption,
+    check_files,
+    plan_units,
+    say_if_units_cannot_run,
+    write_files,
+)
+from dds.apps.cli.common.node_home import service_hint
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import InputError
 
@@ -190,7 +198,7 @@ def _install(
 ) -> None:
     from dds.apps.cli.admin.doctor_keys import PROTECT, ROOT_ON_SERVER
     from dds.runtime.caddyfile import caddyfile
-    from dds.runtime.services import services_of
+    from dds.runtime.service_control import as_root, is_in_container, systemctl
     from dds.storage.disk.config_file import write_config
     from dds.storage.homes.server_config import gateway_config, s3_config, server_file
     from dds.storage.homes.working_key import working_key_of
@@ -198,40 +206,62 @@ def _install(
     other = s3_config(home) if server == "gateway" else gateway_config(home)
     if other is not None and (other.port == config.port or set(other.domain) & set(config.domain)):
         raise InputError("the gateway and the S3 server cannot share a DNS name or a port", hint="choose another for this one")
-    services = services_of(home) if service.module else [service]
-    units, start = plan_units(session, services, options["system"], options["directory"], options["unit_name"])
-    unit = [*units][-1]
-    had_unit = unit.exists()
-    if service.module and had_unit:  # the node's units are those of `dds service install`
-        units = {}
+    units, steps = _units_and_steps(session, server, service, options)
     check_files(units, force=options["force"], option="--unit-name")
     path = server_file(home, server)
-    was_set_up = path.exists()
     write_config(path, config)
     proxy = home.root / "Caddyfile"
     text = caddyfile(gateway_config(home), s3_config(home))
     is_proxy_new = not proxy.exists() or proxy.read_bytes() != text.encode()
     write_files({**units, proxy: text})
 
-    sudo = "sudo " if os.geteuid() else ""
-    is_system = os.geteuid() == 0 if options["system"] is None else options["system"]
-    systemctl = f"{sudo}systemctl" if is_system else "systemctl --user"
-    steps = start if units else []
-    if had_unit:
-        steps = [f"{systemctl} daemon-reload", *steps] if options["force"] else steps
-        steps.append(f"{systemctl} {'reload-or-restart' if was_set_up and server == 'gateway' else 'restart'} {unit.name}")
-    if is_proxy_new or options["public_name"]:
-        steps.append(f"{sudo}install --backup=numbered -m 644 {shlex.quote(str(proxy))} {SYSTEM_CADDYFILE}")
-        steps.append(f"{sudo}systemctl reload-or-restart caddy")
+    needs_proxy = is_proxy_new or bool(options["public_name"])
+    if is_in_container():  # its Caddy reads the home's Caddyfile at each start
+        steps = [service_hint("restart" if is_proxy_new else "reload", session, service)]
+    elif needs_proxy:
+        steps.append(as_root(f"install --backup=numbered -m 644 {shlex.quote(str(proxy))} {SYSTEM_CADDYFILE}"))
+        can_reload = "\tadmin off\n" not in text  # Caddy reloads through its admin endpoint
+        steps.append(systemctl("reload-or-restart" if can_reload else "restart", "caddy", is_system=True))
     steps.append(command_hint("doctor", session))
     data = {"config": str(path), "caddyfile": str(proxy), "units": [*map(str, units)], "dns_names": names, "next": steps}
     session.result({**data, "url": config.public_url(config.domain[0])}, [*map(str, (path, proxy, *units))])
     if home.client_config().ledger and working_key_of(home) is None:
         session.say(f"first: {ROOT_ON_SERVER}; {PROTECT}")
-    if is_proxy_new or options["public_name"]:
+    if needs_proxy:
         session.say(
             f"next: in the DNS, point {', '.join(names)} to this machine, and open TCP ports 80 and {config.https_port}"
         )
+    if is_in_container():
+        session.say("note: GATEWAY_ARGS in .env replaces these settings at each start; if you use it, change it too")
+    elif needs_proxy:
         session.say("next: install Caddy; if it serves other sites already, merge the two Caddyfiles instead of replacing one")
+    if units and not is_in_container():
+        run = service_hint("start", session, service)
+        say_if_units_cannot_run(session, f"{run}, and beside it: caddy run --config {shlex.quote(str(proxy))}")
     for step in steps:
         session.say(f"next: {step}")
+
+
+def _units_and_steps(
+    session: Session, server: str, service: Service, options: Mapping[str, Any]
+) -> tuple[dict[Path, str], list[str]]:
+    """The units to write, and the commands after which the server runs with its new settings."""
+    from dds.runtime.service_control import systemctl, unit_of
+    from dds.runtime.services import services_of
+    from dds.storage.homes.server_config import server_file
+
+    services = services_of(service.home) if service.module else [service]
+    units, start = plan_units(session, services, options["system"], options["directory"], options["unit_name"])
+    planned = [*units][-1]
+    apply = "reload-or-restart" if server == "gateway" and server_file(service.home, server).exists() else "restart"
+    is_placed = options["system"] is not None or options["directory"] or options["unit_name"]
+    if (used := unit_of(service)) is not None and (service.module or not (is_placed or planned.exists())):
+        return {}, [systemctl(apply, used.name, is_system=used.is_system)]  # a second unit would compete for the port
+    if not planned.exists():
+        return units, start
+    if service.module:  # the node's units are those of `dds service install`, and have not been enabled
+        return {}, start
+    is_system = os.geteuid() == 0 if options["system"] is None else options["system"]
+    if systemctl("restart", planned.name, is_system=is_system) in start:
+        return units, start
+    return units, [*start, systemctl(apply, planned.name, is_system=is_system)]

@@ -7,8 +7,16 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.admin.systemd_units import DirectoryOption, SystemOption, check_files, plan_units, write_files
-from dds.apps.cli.common.session import Session, command, group
+from dds.apps.cli.admin.systemd_units import (
+    DirectoryOption,
+    SystemOption,
+    check_files,
+    plan_units,
+    say_if_units_cannot_run,
+    write_files,
+)
+from dds.apps.cli.common.node_home import service_hint
+from dds.apps.cli.common.session import Session, command, command_hint, group
 from dds.primitives.errors import ConfigError, InputError
 
 if TYPE_CHECKING:
@@ -28,8 +36,15 @@ def start(session: Session) -> None:
 
     Safe to repeat.
     """
-    pids = {service.name: service.start() for service in _services(session)}
+    from dds.runtime.service_control import manager_command
+
+    services = _services(session)
+    bypassed = [found for each in services if each.process() is None and (found := manager_command("start", each))]
+    pids = {service.name: service.start() for service in services}
     session.result({"pids": pids}, [f"the {name} is running, pid {pid}" for name, pid in pids.items()])
+    if bypassed:
+        steps = " && ".join((command_hint("service stop", session), *bypassed))
+        session.say(f"note: started this way, it is not restarted after a failure; for that, run: {steps}")
 
 
 def stop(session: Session) -> None:
@@ -69,6 +84,9 @@ def install(
     check_files(units, force=force, option="--name")
     write_files(units)
     session.result({"units": list(map(str, units)), "next": steps}, list(map(str, units)))
+    say_if_units_cannot_run(
+        session, command_hint("service start" if services[0].module else f"{services[0].name} run", session)
+    )
     for step in steps:
         session.say(f"next: {step}")
 
@@ -93,5 +111,5 @@ def _services(session: Session) -> list[Service]:
         return found
     hint = "set one up: dds network join INVITATION --node, or dds daemon start; for a gateway's unit: dds gateway setup DOMAIN"
     if servers := servers_of(home):
-        hint = f"start and stop its server with systemctl, or run it in the foreground: dds {servers[0].name} run"
+        hint = f"start its {servers[0].name} server with: {service_hint('start', session, servers[0])}"
     raise ConfigError(f"{home.root} has neither a node nor a ledger", hint=setup_hint(home.root, hint))

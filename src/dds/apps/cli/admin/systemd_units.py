@@ -32,6 +32,7 @@ def plan_units(
 ) -> tuple[dict[Path, str], list[str]]:
     """Return the units by their paths, and the commands that enable them."""
     from dds.client.alerts.channels import home_settings
+    from dds.runtime.service_control import is_in_container, systemctl, unit_directory
     from dds.runtime.services import services_of, unit_text
     from dds.storage.disk.config_file import checked
     from dds.storage.homes.home import Label
@@ -39,7 +40,7 @@ def plan_units(
     home = session.open_home()
     is_system = os.geteuid() == 0 if system is None else system
     label = checked(name or home.client_config().network, Label)
-    folder = (directory or _unit_directory(is_system=is_system)).absolute()
+    folder = (directory or unit_directory(is_system=is_system)).absolute()
     daemons = [f"dds-{label}-{each.name}.service" for each in services_of(home)]
     units: dict[Path, str] = {}
     for service in services:
@@ -50,8 +51,13 @@ def plan_units(
         disks = _disks_of(home.node) if is_node else []
         user = _user() if is_system else None
         units[folder / unit] = unit_text(service, unit, user=user, after=after, disks=disks, may_mail=may_mail)
+    if is_in_container():
+        return units, []
     steps = [command_hint("service stop", session)] if any(each.module for each in services) else []
     steps += _system_steps([*units]) if is_system else _user_steps([*units], is_elsewhere=directory is not None)
+    # `enable --now` leaves a running server as it is. The daemons have been stopped.
+    if replaced := [path.name for path in _differing(units) if path.name not in daemons]:
+        steps.append(systemctl("restart", *replaced, is_system=is_system))
     return units, steps
 
 
@@ -68,23 +74,49 @@ def _disks_of(node: NodeHome) -> list[Path]:
 
 def _system_steps(units: list[Path]) -> list[str]:
     """A system unit is copied, never linked: whoever can edit its file can run anything as root."""
-    sudo, target = "sudo " if os.geteuid() else "", _unit_directory(is_system=True)
-    copy = f"{sudo}install -o root -g root -m 644 {shlex.join(map(str, units))} {target}"
-    enable = f"{sudo}systemctl enable --now {shlex.join(path.name for path in units)}"
+    from dds.runtime.service_control import as_root, systemctl, unit_directory
+
+    target = unit_directory(is_system=True)
+    copy = as_root(f"install -o root -g root -m 644 {shlex.join(map(str, units))} {target}")
+    enable = systemctl("enable", "--now", *(path.name for path in units), is_system=True)
     return [enable] if units[0].parent == target else [copy, enable]
 
 
 def _user_steps(units: list[Path], *, is_elsewhere: bool) -> list[str]:
-    names = shlex.join(str(path) if is_elsewhere else path.name for path in units)
-    return [f"systemctl --user enable --now {names}", "loginctl enable-linger"]
+    from dds.runtime.service_control import systemctl
+
+    names = (str(path) if is_elsewhere else path.name for path in units)
+    return [systemctl("enable", "--now", *names, is_system=False), "loginctl enable-linger"]
 
 
 def check_files(units: dict[Path, str], *, force: bool, option: str) -> None:
     """Raises InputError if a unit would replace a different one. `option` chooses another name."""
+    if not force and (found := _differing(units)):
+        raise InputError(f"{found[0]} exists and differs", hint=f"replace it with --force, or choose another {option}")
+
+
+def _differing(units: dict[Path, str]) -> list[Path]:
+    """The existing units that somebody has edited, or that were written for other options."""
+    from dds.runtime.services import is_earlier_form
+
+    found = []
     for path, text in units.items():
         with suppress(OSError):  # it is new, or writing it will fail too
-            if not force and path.read_bytes() != text.encode():
-                raise InputError(f"{path} exists and differs", hint=f"replace it with --force, or choose another {option}")
+            if (old := path.read_bytes().decode(errors="replace")) != text and not is_earlier_form(old, text):
+                found.append(path)
+    return found
+
+
+def say_if_units_cannot_run(session: Session, instead: str) -> None:
+    """`instead`: the commands that start the same without systemd."""
+    from dds.runtime.service_control import has_systemd, is_in_container
+
+    if is_in_container():
+        session.say("note: a container does not use these units; its restart policy starts it at boot")
+    elif not has_systemd():
+        session.say(
+            f"note: systemd is not running on this machine, so the steps with systemctl will fail; instead run: {instead}"
+        )
 
 
 def write_files(units: dict[Path, str]) -> None:
@@ -94,12 +126,6 @@ def write_files(units: dict[Path, str]) -> None:
             path.write_bytes(text.encode())
     except OSError as error:
         raise ConfigError(f"cannot write {error.filename}: {error.strerror}", hint="write them elsewhere: --dir DIR") from None
-
-
-def _unit_directory(*, is_system: bool) -> Path:
-    if is_system:
-        return Path("/etc/systemd/system")
-    return Path(os.environ.get("XDG_CONFIG_HOME") or "~/.config").expanduser() / "systemd" / "user"
 
 
 def _user() -> str:

@@ -11,6 +11,8 @@ from dds.platforms._mounts import file_system
 from dds.primitives.errors import ConfigError
 
 if TYPE_CHECKING:
+    from dds.runtime.service_control import Action
+    from dds.runtime.services import Service
     from dds.storage.homes.home import NodeConfig, NodeHome
 
 
@@ -31,12 +33,33 @@ def node_home(session: Session) -> NodeHome:
     )
 
 
+def service_hint(action: Action, session: Session, service: Service | None = None) -> str:
+    """The command that does this to the service, by default the home's node, in the way in which it is run here."""
+    from dds.runtime.service_control import service_command
+    from dds.runtime.services import node_service
+    from dds.storage.homes.home import Home, home_path
+
+    service = service or node_service(Home(home_path(session.home)))
+    return service_command(action, service, lambda words: command_hint(words, session))
+
+
+def daemon_start_hint(session: Session) -> str:
+    """`dds daemon start` also gives the node the daemon's role, or creates it."""
+    from dds.runtime.service_control import manager_command
+    from dds.runtime.services import node_service
+    from dds.storage.homes.home import load_node_config
+
+    service = node_service(session.open_home())
+    is_daemon = service.exists and "origin" in load_node_config(service.home.node.config_file).roles
+    return (is_daemon and manager_command("start", service)) or command_hint("daemon start", session)
+
+
 def start_hint(session: Session, node: NodeHome) -> str:
     """The command that starts the node. `dds service` knows only the node inside a home."""
     from dds.storage.homes.home import Home, home_path
 
     if node.root == Home(home_path(session.home)).node.root:
-        return command_hint("service start", session)
+        return service_hint("start", session)
     return f"dds node run --home {shlex.quote(str(node.root))}"
 
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
+from dds.apps.cli.common.node_home import service_hint
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import ConfigError
 from dds.primitives.ids import account_text, id_text
@@ -41,6 +42,7 @@ def prepare(
     from dds.ledger_host.endpoint import choose_endpoint
     from dds.ledger_host.engines import program_of
     from dds.ledger_host.roster import home_config
+    from dds.runtime.services import ledger_service
     from dds.storage.ledger_state.ledger_home import LedgerConfig
 
     endpoint, files = choose_endpoint(host, port, advertise), _files(session.open_home(create=True))
@@ -51,9 +53,8 @@ def prepare(
     files.write_config(replace(config, host=endpoint.host, port=endpoint.port))
     session.result({"ledger": address, "home": str(files.root)}, address)
     if home_config(files) is not None:
-        session.say(
-            f"open TCP ports {endpoint.port} and {endpoint.port + 1}, and run: {command_hint('service start', session)}"
-        )
+        start = service_hint("start", session, ledger_service(session.open_home()))
+        session.say(f"open TCP ports {endpoint.port} and {endpoint.port + 1}, and run: {start}")
         session.say(f"then an operator proposes this host with: dds ledger propose --add {address}")
         return
     session.say(

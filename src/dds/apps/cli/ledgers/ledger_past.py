@@ -16,6 +16,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import duration_text
+from dds.apps.cli.common.node_home import service_hint
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import parse_id
@@ -88,6 +89,7 @@ def restore(
 
     Use it after losing a disk, or to set up another host. The home must not have a ledger database yet.
     """
+    from dds.runtime.services import ledger_service
     from dds.storage.homes.home import parse_node_address, private_directory
     from dds.storage.ledger_state.ledger_home import FETCHED_NAME
 
@@ -119,7 +121,8 @@ def restore(
         if is_remote:
             path.unlink(missing_ok=True)
     session.result({"home": str(made.root), "height": head.height, "root": head.root.hex()}, str(made.root))
-    session.say(f"restored to block {head.height:,}; start it with: {command_hint('service start', session)}")
+    start = service_hint("start", session, ledger_service(home))
+    session.say(f"restored to block {head.height:,}; start it with: {start}")
 
 
 def archive(

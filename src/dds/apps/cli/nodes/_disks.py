@@ -93,6 +93,7 @@ def _copy_and_switch(session: Session, plan: Move) -> None:
 @contextmanager
 def _stopped(session: Session, files: NodeHome) -> Iterator[None]:
     """Stop and restart a node that `dds service start` has started. Any other belongs to systemd or to a terminal."""
+    from dds.runtime.service_control import manager_command
     from dds.runtime.services import node_service
 
     service = node_service(session.open_home())
@@ -105,7 +106,7 @@ def _stopped(session: Session, files: NodeHome) -> Iterator[None]:
     except ConfigError as error:
         if not error.fields.get("in_use"):
             raise
-        stop = f"stop it (systemctl [--user] stop {unit})" if (unit := service.unit()) else "stop it"
+        stop = f"stop it ({command})" if process and (command := manager_command("stop", service)) else "stop it"
         hint = f"{stop}, repeat this command, which then copies only the changes, and start it again"
         raise ConfigError("the copy is ready, but the node is still running", hint=hint) from None
     finally:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 import typer
 
 from dds.apps.cli.common.further_keys import sync_further_keys
-from dds.apps.cli.common.node_home import warn_of_hazard
+from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity
 from dds.placement.roles import STORAGE_ROLES
@@ -156,7 +156,7 @@ def init(
         session.say(f"{home.root} is now connected to network {config.network} through this node")
     session.say(f"other nodes can join through it with: --bootstrap {address}")
     if not config.ledger:
-        session.say(f"start it with: {command_hint('service start', session)}")
+        session.say(f"start it with: {service_hint('start', session)}")
         return
     session.say(f"the stake is paid from account {account_text(home.identity().public)}, unless you pass --wallet")
     session.say(f"start and register it with: {command_hint('node run --join', session)}")

@@ -14,7 +14,7 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import parse_price, parse_span
-from dds.apps.cli.common.node_home import load
+from dds.apps.cli.common.node_home import load, service_hint
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
 from dds.apps.cli.nodes._capacity import prospects_json
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
 WITNESS: Final = "witness"
 WITNESS_ENDS_EPOCHS: Final = 3  # a witness completes its report on an epoch by revealing a secret two epochs later
 TRAFFIC_BYTES_USEFUL: Final = 2 * GIB
-RESTART: Final = "now: dds service stop && dds service start"
 READ_AT_START: Final = ("roles", "upload_bytes_per_s", "download_bytes_per_s")
 
 
@@ -169,7 +168,8 @@ def set_node(
         session.say(f"the node now advertises {where}; a running node tells its peers within seconds")
     if any(getattr(changed, name) != getattr(config, name) for name in READ_AT_START) and processes.find([files.root]):
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
-        when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else RESTART
+        now = f"now: {service_hint('restart', session)}"
+        when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else now
         session.say(f"the change takes effect after a restart; restart the node {when}")
 
 

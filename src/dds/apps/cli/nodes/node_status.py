@@ -62,7 +62,7 @@ def status(session: Session) -> None:
     jobs = _jobs(session, config.network) if "origin" in config.roles and data["state"] == "running" else []
     shown = {**data, "roles": roles_text(config.roles), "health": None}
     lines = [f"{name:<10} {value}" for name, value in shown.items() if value not in (None, "")]
-    verdict = verdict_of(data.get("health"))
+    verdict = verdict_of(data.get("health"), "" if process else start_hint(session, node))
     disks = _disks(node, config.network, is_running="health" in data)
     data |= {**verdict.to_dict(), "disks": disks}
     lines += [f"{name:<10} {text}" for name, text in health_facts(data.get("health", {}))]
