@@ -107,7 +107,7 @@ async def a_repetition_resumes_and_deletes_nothing(world):
     assert found == files | earlier | {"objects/1": data(21), "objects/1~2": data(1)}
     assert {path for path, row in rows.items() if row["state"] != "current"} == earlier.keys()
     assert "has other files" in await say(it, "get --all", out.parent, status=2)
-    await say(it, "get --all -o", out.parent.parent / "by option")
+    await it.dds(it.home, "get --all -o", out.parent.parent / "by option")
     assert written(out.parent.parent / "by option").items() == found.items() - earlier.items()
     for words in [], ["-o", "-"], [out, "-o", out]:
         assert "directory to write into" in await say(it, "get --all", *words, status=2)
