@@ -128,6 +128,26 @@ async def an_empty_source_follows_data_only_on_request(world):
     assert counts(it.home, "disk") == [2]
 
 
+async def another_home_continues_after_an_empty_version(world):
+    it, _ = await begin(world)
+    folder = photos(world.root / "photos")
+    first = await it.dds(it.home, "backup", folder, "--yes")
+    shutil.rmtree(folder)
+    folder.mkdir()
+    await it.dds(it.home, "backup", folder, "--allow-empty", "--yes")
+    home = await it.users.restore(it.owner)
+    assert (await it.dds(home, "backup", photos(folder), "--yes"))["history"] == first["history"]
+
+
+async def keeping_a_key_skips_an_erased_version(world):
+    it, _ = await begin(world)
+    folder = photos(world.root / "photos")
+    first = await night(it, folder, "one", "--private")
+    second = await night(it, folder, "two", "--private")
+    await it.dds(it.home, "rm", second["content"], "--erase", "--yes")
+    assert key(await night(it, folder, "three", "--keep-key")) == key(first) != key(second)
+
+
 async def only_a_change_adds_a_version_and_a_restore_brings_it_back(world):
     def versions(home=None):
         return [each.content for each in histories(home or it.home)[0].versions]
@@ -247,6 +267,8 @@ async def a_moved_folder_resumes_its_job(world):
         a_moved_folder_continues_and_its_copy_or_namesake_does_not,
         two_machines_have_other_folders_at_one_path,
         an_empty_source_follows_data_only_on_request,
+        another_home_continues_after_an_empty_version,
+        keeping_a_key_skips_an_erased_version,
         only_a_change_adds_a_version_and_a_restore_brings_it_back,
         a_new_key_outlasts_the_version_that_chose_it,
         an_older_releases_versions_are_adopted_by_their_files,

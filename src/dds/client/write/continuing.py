@@ -268,11 +268,11 @@ def _earlier(found: Continuing) -> list[CID]:
 
 
 def kept_key(catalog: Catalog, found: Continuing) -> tuple[bytes, bool]:
-    """The salt that the history keeps, or else that of its newest private version; and whether it is kept."""
+    """The salt that the history keeps, or else that of its newest private, unerased version; and whether it is kept."""
     if found.history is not None and found.history.newest.note.kept_salt:
         return found.history.newest.note.kept_salt, True
     for content in _earlier(found):
-        if (private := catalog.private_of(content)) is not None:
+        if (private := catalog.private_of(content)) is not None and not catalog.jobs.is_revoked(private.salt):
             return private.salt, False
     return b"", False
 
@@ -313,7 +313,7 @@ def record_version(
             files=result.files,
             size_bytes=result.content_bytes,
             is_folder=result.kind == "directory",
-            sample=sample,
+            sample=sample or (b"" if before is None else before.newest.note.sample),  # an empty version identifies nothing
             stamps=found.source.stamps,
             settings=settings_of(options),
             kept_salt=kept_salt,
