@@ -79,6 +79,7 @@ def test_every_rule_was_carried_out_many_times(worlds: dict[int, World]) -> None
     on_money -= {"ProposePayout", "VotePayout", "WidenRoom", "ClaimShare"}  # see test_small_network_rules.py
     on_money -= {"AnnounceAbsence", "PauseIntake", "Rebalance"}  # see test_ledger_volunteers.py
     on_money -= {"PinDrafts"}  # see test_ledger_drafts.py
+    on_money -= {"NameNode"}  # see test_ledger_names.py
     on_money -= {"DeclareRebuild"}  # see test_long_rebuild.py
     on_money -= {"AddKey", "RevokeKey", "MoveSegments", "RestoreEncoding"}  # see test_ledger_keys.py, test_ledger_replaced.py
     assert set(done) == on_money == set(MOVES)

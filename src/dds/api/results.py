@@ -196,6 +196,7 @@ class AuditProblem:
     index: int | None  # of the share
     node: str | None
     why: str
+    node_name: str | None = None  # chosen by its operator; it proves nothing
 
 
 @dataclass(frozen=True, slots=True)
@@ -336,7 +337,14 @@ def repaired_of(row: RepairedContent) -> Repaired:
 
 def audited_of(result: AuditResult) -> Audited:
     problems = [
-        AuditProblem(id_text(each.segment), str(each.found), each.index, id_text(each.node) if each.node else None, each.why)
+        AuditProblem(
+            id_text(each.segment),
+            str(each.found),
+            each.index,
+            id_text(each.node) if each.node else None,
+            each.why,
+            each.node_name,
+        )
         for each in result.problems
     ]
     content = cid_text(result.content)

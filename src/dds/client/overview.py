@@ -22,7 +22,8 @@ from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDING
 from dds.ledger_client._space import read_spaces
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
-from dds.primitives.ids import NodeID, id_text, parse_id
+from dds.primitives.ids import SHORT_ID_CHARS, NodeID, id_text, parse_id, short_id
+from dds.primitives.node_names import with_name
 from dds.primitives.text import and_more
 from dds.primitives.units import KIB
 from dds.protocol._space_report import Space
@@ -37,7 +38,7 @@ PAGE_TIMEOUT_S: Final = 3.0
 PAGES_AT_ONCE: Final = 32
 NODES_MAX: Final = 256  # polled per refresh, so that watching does not load a large network
 LOOK_EVERY_S: Final = 15.0  # between polls of the ledger and the home's content
-SHORT_CHARS: Final = 12
+SHORT_CHARS: Final = SHORT_ID_CHARS  # released name
 FIGURE_MAX: Final = 2.0**62  # a node may report any value
 FINDINGS_MAX: Final = 8
 _FINDING: Final = re.compile(r'dds_node_finding\{code="([a-z-]{1,24})"\}')
@@ -72,6 +73,11 @@ class NodeRow:
     pay: Pay | None = None
     verdict: str = ""  # its own: ok, warning or failing
     findings: Sequence[str] = ()  # their codes
+    node_name: str | None = None  # chosen by its operator; `name` is the start of its NodeID, or its place in a devnet
+
+    @property
+    def label(self) -> str:
+        return self.name if self.node_name == self.name else with_name(self.name, self.node_name)
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,6 +109,7 @@ class _Looked:
 
     epoch: int | None = None
     pay: dict[str, Pay] = field(default_factory=dict)
+    names: dict[str, str] = field(default_factory=dict)
     spaces: Sequence[Space] = ()
     contents: Mapping[str, int] | None = None
     segments: Mapping[str, int] | None = None
@@ -152,7 +159,7 @@ class Observer:
         looked = self._looked
         return Picture(
             network=self._home.client_config().network,
-            nodes=[replace(row, pay=looked.pay.get(row.id)) for row in rows],
+            nodes=[replace(row, pay=looked.pay.get(row.id), node_name=looked.names.get(row.id)) for row in rows],
             not_asked=not_asked,
             epoch=looked.epoch,
             contents=looked.contents,
@@ -180,7 +187,7 @@ class Observer:
             for node in network.known_nodes():
                 if id_text(node) not in rows:
                     region, operator = network.labels(node) if network.places([node]) else ("", "")
-                    rows[id_text(node)] = NodeRow(id_text(node)[:SHORT_CHARS], id_text(node), "running", region, operator)
+                    rows[id_text(node)] = NodeRow(short_id(node), id_text(node), "running", region, operator)
         chosen = list(rows.values())[:NODES_MAX]
         room = asyncio.Semaphore(PAGES_AT_ONCE)
         asked = await gather_all([self._ask(row, room) for row in chosen])
@@ -244,6 +251,8 @@ class Observer:
                 found.spaces = await read_spaces(client.network.ledger(address))
         except DDSError as error:
             found.notes = [f"cannot query the ledger: {error.message}"]
+        named = await client.network.names(map(parse_id, nodes))
+        found.names = {id_text(node): name for node, name in named.items()}
         try:
             await client.network.refresh()
             if not self._with_contents:

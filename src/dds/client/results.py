@@ -166,6 +166,7 @@ class Culprit:
 
     node: NodeID
     reason: str
+    node_name: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -239,6 +240,7 @@ class HolderStat:
     operator: str
     live: bool
     subnet: str = ""
+    node_name: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -137,10 +137,14 @@ class ClientSession(ContentWriter):
 
     async def stat(self, content: CID, *, as_listed: bool = False, address: str = "", measure: bool = False) -> ContentStat:
         """With `as_listed`, this home's objects get the dates that `contents` shows, and the nines cover all that they need.
-        `address`: the name that led to the content.
+        Holders then have their names. `address`: the name that led to the content.
         """
+        from dds.client.read.locations import with_names
+
         found = await self._log.with_term(await super().stat(content, measure=measure))
-        return await self.with_listed_dates(await self._with_links(found, address)) if as_listed else found
+        if not as_listed:
+            return found
+        return await with_names(await self.with_listed_dates(await self._with_links(found, address)), self.network)
 
     async def _with_links(self, stat: ContentStat, address: str) -> ContentStat:
         from dds.client.objects.dependencies import Dependencies
@@ -239,9 +243,14 @@ class ClientSession(ContentWriter):
             DDSError: an object's segments cannot be determined. A segment's own problems are reported in its row.
         """
         from dds.client.maintenance.repair.contents import Repair
+        from dds.ledger_client.names import remember_names
 
         contents = await self._log.with_anchor(contents)
-        return await Repair(self.network, self._catalog, self._paying_ledger()).explain(contents, segments)
+        if (ledger := self._paying_ledger()) is not None:
+            await remember_names(ledger)  # the reasons name the failing holders
+        found = await Repair(self.network, self._catalog, ledger).explain(contents, segments)
+        names = await self.network.names(each.repairer for each in found if each.repairer)
+        return [replace(each, repairer_name=names.get(each.repairer or b"")) for each in found]
 
     # -- terms ------------------------------------------------------------------------------------------------------------
 

@@ -106,6 +106,7 @@ class DevnetLayout:
             port = int(member.address.rpartition(":")[2])
             config = NodeConfig(
                 name=member.name,
+                public_name=member.name,
                 network=network,
                 port=port,
                 dht_port=port,

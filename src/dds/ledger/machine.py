@@ -102,6 +102,7 @@ from dds.wire.ledger import (
     HostReady,
     MarkRestorePoint,
     MoveSegments,
+    NameNode,
     OpenContract,
     OpposeHosts,
     PauseIntake,
@@ -187,6 +188,7 @@ RULES: Final[dict[type, Rule]] = {
     Rebalance: _rebalancing.rebalance,
     RetireNode: nodes.retire_node,
     SetRoles: nodes.set_roles,
+    NameNode: nodes.name_node,
     CollectPay: rates.collect_pay,
     OpenContract: contracts.open_contract,
     SetContract: contracts.set_contract,
@@ -281,6 +283,7 @@ BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has eac
     **dict.fromkeys((DeclareRebuild, SetNotice, EraseSegments), Rules.V10),
     **dict.fromkeys((MarkRestorePoint, AddKey, RevokeKey, MoveSegments, RestoreEncoding), Rules.V10),
     PinDrafts: Rules.V11,
+    NameNode: Rules.V11,
 }
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (

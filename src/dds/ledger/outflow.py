@@ -34,7 +34,7 @@ _FREE: Final = frozenset(
         *(tx.WitnessReport, tx.SubmitEvidence, tx.Heartbeat, tx.ReportRefusals, tx.ReportLocations, tx.AcceptRules),
         *(tx.AllowMoves, tx.AllowWidening, tx.BoostSegment, tx.ForbidMoves, tx.VoteMoves, tx.BeginMove, tx.FinishMove),
         *(tx.ProposeHosts, tx.VoteHosts, tx.HostReady, tx.HandOverHosts, tx.AppointHost, tx.ExpelHost),
-        *(tx.MarkRestorePoint, tx.PinDrafts),
+        *(tx.MarkRestorePoint, tx.PinDrafts, tx.NameNode),
         *(tx.AddKey, tx.RevokeKey, tx.MoveSegments, tx.RestoreEncoding),  # the money stays with the same owner
     }
 )

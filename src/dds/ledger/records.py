@@ -82,6 +82,12 @@ class Node(Message, frozen=True):
     fault_reason: str = ""
 
 
+class NodeName(Message, frozen=True):
+    """Rules 11. It is apart from `Node`, which readers of earlier releases must still be able to decode."""
+
+    name: str
+
+
 class Standing(Message, frozen=True):
     """A node's audit history: small, and updated every epoch."""
 
@@ -403,6 +409,7 @@ OPERATORS: Final = Table(b"o", Operator, hot=True)  # account
 NODES: Final = Table(b"n", Node, hot=True)  # number_key
 STANDINGS: Final = Table(b"g", Standing, hot=True)  # number_key
 NUMBERS: Final = Table(b"i", NumberOf)  # node id
+NAMES: Final = Table(b"A", NodeName)  # node id
 CONTRACTS: Final = Table(b"c", Contract)  # contract id
 RESERVATIONS: Final = Table(b"r", Reservation)  # reservation id
 SEGMENTS: Final = Table(b"s", Segment)  # segment id
@@ -455,7 +462,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, REPLACED, NOTICES, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES, WORKING_KEYS, KEY_RINGS, PREDECESSORS,
-    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES,
+    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES, NAMES,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
 

@@ -51,6 +51,7 @@ class NodeStanding:
     standing: Standing | None = None
     checks: list[Check] = field(default_factory=list)
     rules: int = 0
+    name: str = ""  # as others see it
 
     @property
     def missing(self) -> list[Check]:
@@ -121,7 +122,13 @@ class NodeStanding:
 
     def to_dict(self) -> dict[str, object]:
         number = None if self.node is None else self.node.number
-        return {"number": number, "earns": self.earns, "standing": self.text(), "missing": self.missing}
+        return {
+            "number": number,
+            "earns": self.earns,
+            "standing": self.text(),
+            "missing": self.missing,
+            "node_name": self.name or None,
+        }
 
 
 async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes) -> NodeStanding:
@@ -131,6 +138,7 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
     """
     from dds.ledger.records import (
         CHAIN,
+        NAMES,
         NODES,
         NUMBERS,
         OPERATORS,
@@ -143,6 +151,7 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
         number_key,
     )
     from dds.ledger_client._standing_text import is_leaving, seat_checks, standing_checks
+    from dds.ledger_client.names import shown_name
 
     params, chain, upgrade, entry = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b""), (NUMBERS, node_id)])
     assert params is not None
@@ -152,21 +161,23 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
         unregistered = Check("ledger", "fail", "the node is not registered on the ledger", f"dds {JOIN_CHECKED}")
         return NodeStanding(params, checks=[unregistered])
     epoch, rules = chain.epoch, (upgrade or Upgrade()).version
-    standing, operator, seat, survey = await ledger.find_many(
-        [(STANDINGS, number_key(node.number)), (OPERATORS, node.operator), (SEATS, number_key(node.number)), (SURVEY, b"")]
+    key = number_key(node.number)
+    standing, operator, seat, survey, named = await ledger.find_many(
+        [(STANDINGS, key), (OPERATORS, node.operator), (SEATS, key), (SURVEY, b""), (NAMES, node_id)]
     )
+    name = shown_name(named)
     siblings = await ledger.find_many([(NODES, number_key(number)) for number in (operator.nodes if operator else ())])
     price = price_now(chain, node.roles)
-    checks = standing_checks(node, standing, operator, offered_bytes(siblings), params, epoch, price, rules)
+    checks = standing_checks(node, standing, operator, offered_bytes(siblings), params, epoch, price, rules, name)
     if is_leaving(node) and not node.assignments:
-        return NodeStanding(params, node, standing, checks, rules)
+        return NodeStanding(params, node, standing, checks, rules, name)
     witnesses = await read_witness_health(ledger, params, epoch)
     alarm = witnesses.alarm(params, node.roles) or await dispute_alarm(ledger, node.number, standing, params, epoch)
     checks.append(alarm or check_witnesses(node, witnesses.seats))
     checks += [*seat_checks(node, seat, params, epoch), *check_offer(node, config)]
     if survey is not None and not STORAGE_ROLES.isdisjoint(node.roles):
         checks.append(check_location(node, epoch))
-    return NodeStanding(params, node, standing, checks, rules)
+    return NodeStanding(params, node, standing, checks, rules, name)
 
 
 def offered_bytes(nodes: Iterable[Node | None]) -> int:

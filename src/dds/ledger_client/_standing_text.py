@@ -65,12 +65,13 @@ def standing_checks(
     epoch: int,
     price: int,
     rules: int = 0,
+    name: str = "",
 ) -> list[Check]:
     """Check a node's standing on the ledger. `offered_bytes` is the total of its operator's storage nodes."""
     if is_leaving(node):  # it takes no new data, so it needs no bond, pool or price
-        return [_status(node), *_unreadable(standing, params), _score(standing, params)]
+        return [_status(node, name), *_unreadable(standing, params), _score(standing, params)]
     return [
-        _status(node),
+        _status(node, name),
         *_unreadable(standing, params),
         *_offline(standing, params, epoch),
         _vetting(node, standing, params, epoch),
@@ -83,10 +84,10 @@ def standing_checks(
     ]
 
 
-def _status(node: Node) -> Check:
+def _status(node: Node, name: str) -> Check:
     from dds.ledger.records import NodeStatus
 
-    text = f"{node_text(node)} of operator {short_id(node.operator)}, {counted(node.assignments, 'share')}"
+    text = f"{node_text(node, name)} of operator {short_id(node.operator)}, {counted(node.assignments, 'share')}"
     match NodeStatus(node.status):
         case NodeStatus.ACTIVE if is_leaving(node):
             todo = "check the progress with: dds node leave --status"

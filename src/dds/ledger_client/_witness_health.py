@@ -8,6 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+from dds.primitives.node_names import with_name
 from dds.protocol._ledger_words import span_text
 from dds.protocol._verdict import Check
 
@@ -34,6 +35,7 @@ class WitnessHealth:
     lacks_votes: bool = False  # so waiting does not help
     missing: tuple[int, ...] = ()  # the present witnesses that reported on none of the last epochs
     abstaining: int = 0  # the most in any of the last epochs
+    names: tuple[tuple[int, str], ...] = ()  # of missing witnesses, by number
 
     def text(self) -> str:
         if not self.seats:
@@ -55,7 +57,8 @@ class WitnessHealth:
         found += f": for at least {STALLED_EPOCHS} epochs no node was paid and no failure was detected"
         if self.lacks_votes:
             found += ". Meanwhile no term ends, and nodes repair provisionally"
-        named = f" ({', '.join(f'node {each}' for each in self.missing)})" if self.lacks_votes and self.missing else ""
+        down = ", ".join(with_name(f"node {each}", dict(self.names).get(each)) for each in self.missing)
+        named = f" ({down})" if self.lacks_votes and down else ""
         todo = f"start the witnesses that are down{named}, or "
         if roles is None or "witness" in roles:
             todo += "make other nodes witnesses ('dds doctor' on such a node prints the command)"
@@ -111,6 +114,7 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     from dds.ledger.records import EPOCHS, UPGRADE, number_key
     from dds.ledger.rules.seats import EPOCH_STEPS, reporters_of, steps_in
     from dds.ledger.versions import Rules
+    from dds.ledger_client.names import names_by_number
 
     first = _last_closed(epoch).start
     epochs = range(epoch, max(0, first - 1), -1)
@@ -128,6 +132,7 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     closed = dict(zip(epochs, records, strict=True)).get(_last_closed(epoch)[-1])
     last = closed.reported.bit_count() if closed is not None and closed.committee else None
     is_stalled = first > 0 and seats > 0 and not has_verdict and await _any_joined_before(ledger, committee, first)
+    missing = tuple(sorted(set(committee).difference(*map(reporters_of, reported))))
     return WitnessHealth(
         seats,
         quorum(params, seats),
@@ -137,8 +142,9 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
         last,
         votes_percent=max(percents, default=0) if has_panel else None,
         lacks_votes=has_panel and not unseating,
-        missing=tuple(sorted(set(committee).difference(*map(reporters_of, reported)))),
+        missing=missing,
         abstaining=max((each.abstained.bit_count() for each in reported), default=0),
+        names=tuple((await names_by_number(ledger, missing)).items()) if is_stalled else (),
     )
 
 

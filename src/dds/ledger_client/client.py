@@ -100,6 +100,7 @@ def ledger_at(address: str | LedgerAccess, peers: PeerClient, network: str) -> L
     access = LedgerAccess((address,)) if isinstance(address, str) else address
     client = LedgerClient(peers, *contacts_in(access.hosts or ("",)), network=network, genesis=access.genesis)
     client.follow(HostFollower(access, network))
+    client.directory = access.directory
     return client
 
 

@@ -12,6 +12,7 @@ from __future__ import annotations
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import suppress
+from pathlib import Path
 from typing import Any, Final, TypeVar, cast
 
 from dds.ledger.events import Event
@@ -94,6 +95,7 @@ class LedgerReader:
         self.rollbacks = 0  # noticed so far; entries read before one may be wrong
         self.follower: HostFollower | None = None
         self.own_copy: OwnCopy | None = None
+        self.directory: Path | None = None  # of the home or node, which remembers the names of nodes
         self._asked_ms = 0  # when the host was last asked for its head, and answered
         self._appointed_ms = 0
         self._outgoing: tuple[Signers, int] | None = None  # the hosts before the last vote, and when it was noticed

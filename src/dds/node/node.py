@@ -95,7 +95,7 @@ ANNOUNCING: Final = AnnouncerConfig(puts_per_s_max=10, first_after_s=5.0)
 # Keys of node.toml that start so apply while the node runs.
 LIVE_KEYS: Final = (
     "advertised", "alert_", "capacity_bytes", "gateway_", "heartbeat_url", "log_level", "monthly_traffic_bytes", "rebalance",
-    "traffic_reset_day",
+    "public_name", "traffic_reset_day",
 )  # fmt: skip
 
 _log: Final = logging.getLogger("dds.node")

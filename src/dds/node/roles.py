@@ -223,6 +223,15 @@ def make_asking(node: NodeContext, audits: NodeAudits | None) -> Part | None:
     return AskFollower(node.key, node.files, audits.ledger)
 
 
+def make_naming(node: NodeContext, audits: NodeAudits | None) -> Part | None:
+    """Only for a paid node."""
+    if audits is None:
+        return None
+    from dds.node.naming import NamePublisher
+
+    return NamePublisher(node.key, node.files, audits.ledger)
+
+
 def make_provider_index(node: NodeContext, audits: NodeAudits | None, client: OwnClient | None = None) -> list[Part]:
     """A storage node keeps a part of the provider index, and lists its own holdings there."""
     if not node.stores:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 from dds.ledger.months import month_price
 from dds.primitives.amounts import duration_text
-from dds.primitives.ids import short_id
 from dds.primitives.money import about_tokens
+from dds.primitives.node_names import node_label
 from dds.primitives.units import GIB
 
 if TYPE_CHECKING:
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
 ROLE_WORDS: Final = {"ssn": "storage", "asn": "archive", "ecn": "edge cache", "origin": "own content"}
 
 
-def node_text(node: Node) -> str:
+def node_text(node: Node, name: str = "") -> str:
     """Commands accept both the number and the short ID."""
-    return f"node {node.number} ({short_id(node.node_id)})"
+    return node_label(node.node_id, name, node.number)
 
 
 def roles_text(roles: Iterable[str]) -> str:

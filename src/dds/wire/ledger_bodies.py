@@ -36,6 +36,7 @@ AnyBody = (
     | DeclareRebuild
     | RetireNode
     | SetRoles
+    | NameNode
     | CollectPay
     | OpenContract
     | SetContract

@@ -25,6 +25,7 @@ import msgspec
 from dds import __version__
 from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import SHORT_ID_CHARS
+from dds.primitives.node_names import with_name
 from dds.primitives.text import printable
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, NodeConfig, load_node_config, private_directory
@@ -53,6 +54,10 @@ class HomeChannels:
 Settings = NodeConfig | HomeChannels
 
 
+def sender_name(config: Settings) -> str | None:
+    return config.public_name or None if isinstance(config, NodeConfig) else None
+
+
 @dataclass(frozen=True, slots=True)
 class Alert:
     state: Literal["problem", "warning", "resolved", "test"]
@@ -63,10 +68,11 @@ class Alert:
     node: str  # empty: a home without one
     network: str
     time_ms: int
+    node_name: str | None = None
 
     @property
     def title(self) -> str:
-        sender = f"node {self.node[:SHORT_ID_CHARS]}" if self.node else "home"
+        sender = with_name(f"node {self.node[:SHORT_ID_CHARS]}", self.node_name) if self.node else "home"
         return f"DDS {sender} on {self.network}: {self.state}"
 
     @property
@@ -105,7 +111,8 @@ def _ntfy_headers(alert: Alert, options: set[str]) -> dict[str, str]:
     if options.isdisjoint(("template", "tpl", "message", "m")):
         headers |= {"X-Template": "yes", "X-Message": "{{.message}}"}
     if options.isdisjoint(("title", "t")):
-        headers["X-Title"] = alert.title
+        encoded = f"=?UTF-8?B?{base64.b64encode(alert.title.encode()).decode()}?="  # RFC 2047: a header holds only ASCII
+        headers["X-Title"] = alert.title if alert.title.isascii() else encoded
     if options.isdisjoint(("priority", "prio", "p")):
         headers["X-Priority"] = NTFY_PRIORITIES[alert.state]
     return headers

@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 import msgspec
 
-from dds.client.alerts.channels import Alert, Settings, channels_of
+from dds.client.alerts.channels import Alert, Settings, channels_of, sender_name
 from dds.primitives.errors import ConfigError, DDSError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.protocol._verdict import Finding
@@ -87,7 +87,17 @@ class Alerts:
     async def _send(
         self, send: Callable[[Alert], str], config: Settings, each: Finding, state: Literal["problem", "warning", "resolved"]
     ) -> None:
-        alert = Alert(state, each.code, each.found, each.todo, each.until_ms, self._node, config.network, wall_clock_ms())
+        alert = Alert(
+            state,
+            each.code,
+            each.found,
+            each.todo,
+            each.until_ms,
+            self._node,
+            config.network,
+            wall_clock_ms(),
+            sender_name(config),
+        )
         await asyncio.to_thread(send, alert)
 
 

@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from dds.client.alerts.channels import TIMEOUT_S, Alert, channels_of, ping
+from dds.client.alerts.channels import TIMEOUT_S, Alert, channels_of, ping, sender_name
 from dds.primitives.errors import PeerRefused, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -38,7 +38,7 @@ async def send_trial(config: NodeConfig, node_id: bytes, now_ms: int) -> Trial:
     """`node_id` is empty in a home without a node."""
     node = id_text(node_id) if node_id else ""
     found = f"alerts from this {'node' if node else 'home'} arrive here"
-    alert = Alert("test", "test", found, "", None, node, config.network, now_ms)
+    alert = Alert("test", "test", found, "", None, node, config.network, now_ms, sender_name(config))
     sends = {name: partial(send, alert) for name, send in channels_of(config).items()}
     if config.heartbeat_url:
         sends["heartbeat"] = partial(ping, config.heartbeat_url)

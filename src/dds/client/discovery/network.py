@@ -29,6 +29,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
+from dds.primitives.node_names import is_name, node_label
 from dds.primitives.regions import is_same_region, standard_region
 from dds.primitives.units import MIB
 from dds.protocol._speeds import SourceLoads, SpeedMeter
@@ -41,6 +42,7 @@ from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.addresses import LedgerAccess
 from dds.storage.homes.home import ClientConfig, Home
+from dds.storage.homes.known_names import load_names
 from dds.transport.borrowing import BorrowingClient
 from dds.transport.client import Payer, PeerClient
 from dds.transport.dht import DHTNode
@@ -376,10 +378,26 @@ class Network:
         record = self._nodes.get(node)
         return self._config.simulated_rtt_ms / 1000 if record is not None and record.region != self._config.region else 0.0
 
+    async def names(self, nodes: Iterable[bytes]) -> dict[bytes, str]:
+        """The names of those nodes that have one. It never fails; see `read_names`."""
+        if (ledger := self.configured_ledger()) is None:
+            return {}
+        from dds.ledger_client.names import read_names
+
+        return await read_names(ledger, nodes)
+
+    def label(self, node: NodeID) -> str:
+        return node_label(node, self.saved_name(node))
+
+    def saved_name(self, node: NodeID) -> str:
+        """The name that this home saw last, so that no transfer waits for a name. Empty: none."""
+        name = load_names(self._ledger_access.directory).get(node, "")
+        return name if is_name(name) else ""
+
     def describe(self, node: NodeID) -> str:
-        """Describe a node for messages: the start of its NodeID and its declared location."""
+        """Describe a node for messages: its label and its declared location."""
         record = self._directory.latest(node)
-        return id_text(node)[:12] + (f" ({record.region}, {record.addresses[0]})" if record and record.addresses else "")
+        return self.label(node) + (f" ({record.region}, {record.addresses[0]})" if record and record.addresses else "")
 
     # -- requests ---------------------------------------------------------------------------------------------------------
 

@@ -442,7 +442,7 @@ class Reading:
             moved_bytes=self.network.received_bytes() - self._moved_before,
             seconds=time.monotonic() - self._started,
             decoded_stripes=self.fetcher.decoded_stripes,
-            culprits=list(self.fetcher.culprits),
+            culprits=[replace(each, node_name=self.network.saved_name(each.node) or None) for each in self.fetcher.culprits],
             edge_bytes=self._sources.edge_bytes,
             resumed_bytes=sum(each.found_bytes for each in self._local if each.is_staged),
             present_bytes=sum(each.found_bytes for each in self._local if not each.is_staged),

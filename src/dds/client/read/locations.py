@@ -26,6 +26,16 @@ from dds.primitives.text import counted
 Locations = dict[NodeID, tuple[str, str]]  # region and subnet
 
 
+async def with_names(stat: ContentStat, network: Network) -> ContentStat:
+    """Add the names of the holders."""
+    names = await network.names(each.node for segment in stat.segments for each in segment.holders)
+    segments = [
+        replace(segment, holders=[replace(each, node_name=names.get(each.node)) for each in segment.holders])
+        for segment in stat.segments
+    ]
+    return replace(stat, segments=segments)
+
+
 async def with_observed(stat: ContentStat, network: Network, ledger: LedgerClient, survey: Survey) -> ContentStat:
     """Raises DDSError if the ledger is unreachable."""
 

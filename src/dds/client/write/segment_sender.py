@@ -533,7 +533,7 @@ class SegmentSender:
     def _failure(self, failed: Failed) -> NotEnoughNodes:
         said = {node: why.value for node, why in failed.reasons.items()}
         said |= {node: f"{said[node]}: {why}" for node, why in self._refusals.items() if node in said}
-        reasons = ", ".join(f"{id_text(node)[:12]} {why}" for node, why in sorted(said.items()))
+        reasons = ", ".join(f"{self.network.label(node)} {why}" for node, why in sorted(said.items()))
         need, tried = len(self.draw.chosen), len(self.draw.chosen) + len(self.draw.spares)
         return NotEnoughNodes(
             f"{need} nodes are needed, but {len(failed.reasons)} of the {tried} selected did not accept their fragments "

@@ -16,6 +16,7 @@ from dds.ledger_client.client import open_ledger
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import id_text, short_id
 from dds.primitives.money import largest, short_tokens
+from dds.primitives.node_names import node_label
 from dds.protocol._node_history import INCOME
 from dds.runtime.service_control import manager_command
 from dds.runtime.services import node_service
@@ -54,6 +55,8 @@ async def my_node(files: NodeHome) -> Json:
         "text": {name: short_tokens(found[name]) for name in ("estimate", "uncollected")},
         "id": id_text(node),
         "name": short_id(node),
+        "node_name": config.public_name or None,
+        "label": node_label(node, config.public_name),
         "network": config.network,
         "is_paid": bool(config.ledger),
         "has_alerts": bool(config.alert_url or config.alert_command),

@@ -16,6 +16,7 @@ from dds.client.objects.listing import ContentRow, HistoryRow
 from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import until_text
 from dds.client.overview import NodeRow, Observer
+from dds.client.read.locations import with_names
 from dds.client.results import SegmentStat
 from dds.client.session import ClientSession
 from dds.client.write.local_puts import held_here, notes_of
@@ -26,6 +27,7 @@ from dds.ledger.records import NUMBERS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import about_tokens, format_tokens, largest
+from dds.primitives.node_names import node_label
 from dds.primitives.text import valid_name
 from dds.protocol._space_report import Space
 from dds.storage.homes.home import Home
@@ -79,7 +81,10 @@ class Figures:
         told = explain_node(events, entry.number)
         income = ("pay", "subsidy", "retrieval", "repair-pay", "witness-pay")
         earned = sum(total.delta for total in told.totals if total.name in income)
+        name = (await self._client.network.names([node])).get(node)
         return {
+            "node_name": name,
+            "label": node_label(node, name, entry.number, whole=True),
             "earned": format_tokens(earned),
             "totals": [[total.what, total.count, _money(total.delta or total.amount)] for total in told.totals],
             "events": [
@@ -89,7 +94,7 @@ class Figures:
         }
 
     async def content(self, content: CID) -> Json:
-        stat = await self._client.stat(content)
+        stat = await with_names(await self._client.stat(content), self._client.network)
         async with self._dating:
             stat = await self._client.with_listed_dates(stat)
         worst = sorted(stat.segments, key=lambda segment: segment.live - segment.k)[:SEGMENTS_SHOWN_MAX]
@@ -133,16 +138,20 @@ def _about(amount: int | None, unit_of: int = 0) -> str | None:
 
 
 def _node(row: NodeRow, unit_of: int) -> Json:
-    return {**asdict(row), "pay": None if row.pay is None else {**asdict(row.pay), "month": _about(row.pay.month, unit_of)}}
+    pay = None if row.pay is None else {**asdict(row.pay), "month": _about(row.pay.month, unit_of)}
+    return {**asdict(row), "label": row.label, "pay": pay}
 
 
 def _space(space: Space, rows: Sequence[NodeRow]) -> Json:
-    text = {"limit": space.limit_text({row.id: row.name for row in rows})}
+    text = {"limit": space.limit_text({row.id: row.label for row in rows})}
     return {**asdict(space), "text": text, "findings": [asdict(each) for each in space.findings()]}
 
 
 def _segment(segment: SegmentStat) -> Json:
-    holders = [{**asdict(holder), "node": id_text(holder.node)} for holder in segment.holders]
+    holders = [
+        {**asdict(holder), "node": id_text(holder.node), "label": node_label(holder.node, holder.node_name)}
+        for holder in segment.holders
+    ]
     return {"id": id_text(segment.segment), "k": segment.k, "n": segment.n, "live": segment.live, "holders": holders}
 
 

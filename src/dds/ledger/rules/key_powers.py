@@ -57,7 +57,7 @@ _KINDS: Final[dict[Power, tuple[type, ...]]] = {
         *(wire.Bond, wire.Unbond, wire.ReleaseBond, wire.FundPool, wire.DrainPool, wire.RegisterNode, wire.SetAsk),
         *(wire.AnnounceAbsence, wire.DeclareRebuild, wire.PauseIntake, wire.RetireNode, wire.SetRoles, wire.CollectPay),
         *(wire.HandOver, wire.AcceptRules, wire.ReportRollback, wire.ProposeHosts, wire.VoteHosts, wire.OpposeHosts),
-        *(wire.ProposePayout, wire.VotePayout),
+        *(wire.ProposePayout, wire.VotePayout, wire.NameNode),
     ),
     Power.ESCROW: (
         *(wire.Reserve, wire.RegisterSegments, wire.Sponsor, wire.ExtendSegments, wire.Reencode, wire.SealStripes),

@@ -1,4 +1,4 @@
-"""The node registry: registration, offers and retirement.
+"""The node registry: registration, offers, names and retirement.
 
 Assignments and earnings are handled by other rules.
 Source: docs/spec/ledger.md, "Operators, bonds, nodes".
@@ -14,7 +14,19 @@ from msgspec.structs import replace
 from dds.ledger.faults import require
 from dds.ledger.heirs import last_heir
 from dds.ledger.money import debit
-from dds.ledger.records import ACCOUNTS, NODES, NUMBERS, OPERATORS, Account, Node, NodeStatus, NumberOf, number_key
+from dds.ledger.records import (
+    ACCOUNTS,
+    NAMES,
+    NODES,
+    NUMBERS,
+    OPERATORS,
+    Account,
+    Node,
+    NodeName,
+    NodeStatus,
+    NumberOf,
+    number_key,
+)
 from dds.ledger.requirements import capacity_least
 from dds.ledger.rules import voters
 from dds.ledger.rules.locations import survey_of
@@ -27,7 +39,7 @@ from dds.primitives.ids import short_id
 from dds.primitives.keys import verify_tagged
 from dds.primitives.units import human_bytes
 from dds.wire.discovery import ROLES
-from dds.wire.ledger import CONSENT_TAG, NODES_MAX, RegisterNode, RetireNode, SetAsk, SetRoles, Tx
+from dds.wire.ledger import CONSENT_TAG, NODES_MAX, NameNode, RegisterNode, RetireNode, SetAsk, SetRoles, Tx
 
 NODES_PER_OPERATOR_MAX: Final = 1024
 
@@ -98,6 +110,15 @@ def set_roles(state: State, tx: Tx, body: SetRoles) -> None:
     _require_capacity(state, body.roles, node.capacity_bytes)
     state.put_node(replace(node, roles=tuple(body.roles)))
     state.emit("node-roles", node=node.number, detail=f"{'+'.join(body.roles)}, before {'+'.join(node.roles)}")
+
+
+def name_node(state: State, tx: Tx, body: NameNode) -> None:
+    """Readers check the name's characters. A rule must not: Unicode's tables differ between versions of Python."""
+    named = managed_node(state, tx.sender, body.node)
+    if body.name:
+        state.put(NAMES, named.node_id, NodeName(body.name))
+    elif state.find(NAMES, named.node_id) is not None:
+        state.delete(NAMES, named.node_id)
 
 
 def retire_node(state: State, tx: Tx, body: RetireNode) -> None:

@@ -8,6 +8,7 @@
       catalog.sqlite   what this home has published, and interrupted uploads
       catalog-sync     whether the catalog is kept on the network too (storage/homes/catalog_mode.py)
       file-cache.db    the chunks of files that puts have read (storage/trees/_file_cache.py)
+      node-names       the names of nodes, as last read (storage/homes/known_names.py)
       known-nodes      nodes that answered recently (storage/homes/known_nodes.py)
       commands.sock    the socket of the command server (apps/cli/warm.py)
       spool/           data space of uploads in progress
@@ -41,6 +42,7 @@ import msgspec
 from dds import platforms
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.money import TOKEN
+from dds.primitives.node_names import checked_name
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.config_file import (
     CONFIG_FILE_BYTES_MAX,
@@ -207,6 +209,7 @@ class NodeConfig:
     heartbeat_url: Url = dataclasses.field(default="", repr=False)
     use_relays: bool = True  # be reached through other members while nobody can dial this node
     offer_relay: bool = True  # carry the connections of members that cannot be dialled
+    public_name: str = ""  # published on the ledger, unlike `name`; empty: the name there stays
 
     @property
     def ledger_access(self) -> LedgerAccess:
@@ -510,6 +513,10 @@ def load_node_config(path: Path) -> NodeConfig:
     _check_addresses(path, config, config.dht_bootstrap + config.advertised)
     if config.ask_price_min > config.ask_price_max:
         raise ConfigError(f"{path}: ask_price_min is above ask_price_max", hint="raise ask_price_max, or remove both")
+    try:
+        config = dataclasses.replace(config, public_name=checked_name(config.public_name))
+    except InputError as error:
+        raise ConfigError(f"{path}: public_name: {error.message}", hint=error.hint, key="public_name") from None
     kept = kept_ports(path)
     return dataclasses.replace(
         config, port=config.port or kept.port, dht_port=config.dht_port or kept.dht_port, directory=str(path.parent)

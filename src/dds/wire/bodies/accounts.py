@@ -6,6 +6,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
+from dds.primitives.node_names import NAME_CHARS_MAX
 from dds.wire.bodies.base import (
     ID,
     REGIONS_MAX,
@@ -126,6 +127,13 @@ class SetRoles(Body, frozen=True, tag=23):
 
     node: NodeNumber
     roles: Annotated[list[Label], Meta(min_length=1, max_length=ROLES_MAX)]  # strictly ascending
+
+
+class NameNode(Body, frozen=True, tag=28):
+    """Rules 11: set a node's public name, or remove it with an empty one. Sent by its operator or the node."""
+
+    node: NodeNumber
+    name: Annotated[str, Meta(max_length=NAME_CHARS_MAX)]
 
 
 # -- rules ------------------------------------------------------------------------------------------------------------------

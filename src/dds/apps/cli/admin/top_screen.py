@@ -98,7 +98,7 @@ def _space(space: Space, rows: Sequence[NodeRow]) -> list[str]:
         *(f"  beyond  {each}" for each in [space.beyond_text()] if each),
         f"  repair  {space.repair_text()}",
         f"  default {space.geometry}, {space.nines:.1f} nines",
-        f"  limit   {printable(space.limit_text({row.id: row.name for row in rows}))}",
+        f"  limit   {printable(space.limit_text({row.id: row.label for row in rows}))}",
         f"  growth  one more disk of {space.additions_text()}",
     ]
 
@@ -137,7 +137,7 @@ def _nodes(rows: Sequence[NodeRow], width: int | None, spaces: Sequence[Space]) 
 def _cells(row: NodeRow) -> dict[str, str | Tokens]:
     pay = row.pay
     return {
-        "node": row.name,
+        "node": row.label,
         "state": row.state,
         "verdict": row.verdict + f": {', '.join(row.findings)}" * bool(row.findings),
         "used": _size(row.used_bytes),

@@ -21,6 +21,7 @@ from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.session import Session, command_hint, fields, plain, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, id_text, parse_account, parse_id
+from dds.primitives.node_names import node_label
 
 if TYPE_CHECKING:
     from dds.ledger.events import Event
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
 
 _SHORT_ID = re.compile(rf"[a-z2-7]{{{SHORT_ID_CHARS},{ID_TEXT_CHARS - 1}}}")
 T = TypeVar("T")
+NAMESAKES_SHOWN_MAX: Final = 8  # nodes in one message
 WALLET_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 JOURNAL_DIR: Final = "sent"  # in the home: transactions that were sent, but whose outcome is unknown
 IDENTITY: Final = "identity"  # the wallet name of the home's own key
@@ -161,21 +163,22 @@ class LedgerSession:
             self.session.say(f"warning: the ledger has never seen the account {id_text(account)}: {UNSEEN}")
         return account
 
-    async def node(self, text: str) -> Node:
-        """Resolve a node by its NodeID or the start of it, its number on the ledger, or its name in this home's devnet.
+    async def node(self, text: str, *, any_name: bool = False) -> Node:
+        """Resolve a node by its NodeID or the start of it, its number on the ledger, its name in this home's devnet, or its
+        public name.
+
+        Anybody can take any name, so a name stands only for a node of the wallet's operator. `any_name` lifts that, for
+        commands that only show something.
 
         Raises:
-            InputError: none of these.
+            InputError: none of these, or it fits several nodes.
             NotFoundError: the ledger does not know it.
         """
         from dds.ledger.records import NODES, NUMBERS, number_key
 
         number: int | None = int(text) if text.isascii() and text.isdigit() and len(text) < 8 else None
-        if number is None and _SHORT_ID.fullmatch(start := text.lower()):
-            named = [each.number for each in await self._nodes() if id_text(each.node_id).startswith(start)]
-            if len(named) > 1:
-                raise InputError(f"several NodeIDs begin with {text}", hint="give the node's number, or its whole NodeID")
-            number = named[0] if named else None
+        if number is None and len(text) != ID_TEXT_CHARS and text not in _devnet_nodes(self.home):
+            number = await self._number_of(text, any_name=any_name)
         elif number is None:
             entry = await self.client.find(NUMBERS, node_id_of(self.home, text))
             number = None if entry is None else entry.number
@@ -186,6 +189,38 @@ class LedgerSession:
                 hint="register it with 'dds stake register', or list nodes with 'dds market asks'",
             )
         return found
+
+    async def _number_of(self, text: str, *, any_name: bool) -> int | None:
+        """Resolve a name or the start of a NodeID. None: it is such a start, but of no registered node."""
+        from dds.ledger_client.names import nodes_named
+
+        is_start = _SHORT_ID.fullmatch(text.lower())
+        nodes = await self._nodes()
+        named = await nodes_named(self.client, text, nodes)
+        owner = await self.staker() if named and not any_name else None
+        usable = [each for each in named if any_name or each.operator == owner]
+        begun = [each for each in nodes if is_start and id_text(each.node_id).startswith(text.lower())]
+        if len(begun) > 1:
+            raise InputError(f"several NodeIDs begin with {text}", hint="give the node's number, or its whole NodeID")
+        if len(found := begun or usable) == 1:  # no name hides a NodeID
+            return found[0].number
+        if named:
+            listed = ", ".join(node_label(each.node_id, "", each.number) for each in (usable or named)[:NAMESAKES_SHOWN_MAX])
+            if usable:
+                raise InputError(f"{len(usable):,} nodes are named {text!r}: {listed}", hint="give the node's number")
+            raise InputError(
+                f"no node of this wallet is named {text!r}, and anybody can take a name: it now fits {listed}",
+                hint="give the node's number or NodeID, or pass its operator's --wallet",
+            )
+        if not is_start:
+            raise _not_a_node(self.home, text)
+        return None
+
+    async def label(self, node: Node) -> str:
+        """The node as it is shown to people."""
+        from dds.ledger_client.names import read_names
+
+        return node_label(node.node_id, (await read_names(self.client, [node.node_id])).get(node.node_id, ""), node.number)
 
     async def operator(self, text: str) -> bytes | None:
         """The one operator whose account begins with `text`. Only for looking: a short name can be imitated."""
@@ -338,17 +373,23 @@ def node_id_of(home: Home, text: str) -> bytes:
     """
     if len(text) == ID_TEXT_CHARS:
         return parse_id(text, "NodeID")
+    if text not in (members := _devnet_nodes(home)):
+        raise _not_a_node(home, text)
+    return parse_id(members[text], "NodeID")
+
+
+def _devnet_nodes(home: Home) -> dict[str, str]:
+    """NodeIDs by name."""
     from dds.devnet.devnet import Devnet
 
     devnet = Devnet(home)
-    members = {member.name: member.id for member in devnet.members()} if devnet.exists else {}
-    if text not in members:
-        raise InputError(
-            f"not a node: {text[:64]!r}",
-            hint="a NodeID has 52 characters"
-            + (f"; this home's devnet has {min(members)} to {max(members)}" if members else ""),
-        )
-    return parse_id(members[text], "NodeID")
+    return {member.name: member.id for member in devnet.members()} if devnet.exists else {}
+
+
+def _not_a_node(home: Home, text: str) -> InputError:
+    members = _devnet_nodes(home)
+    known = f"this home's devnet has {min(members)} to {max(members)}" if members else "for numbers and names: dds market asks"
+    return InputError(f"not a node: {text[:64]!r}", hint=f"a NodeID has 52 characters; {known}")
 
 
 def with_ledger(

@@ -14,6 +14,7 @@ from dds.apps.cli.content.own_contents import any_contents, version_at
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
+from dds.primitives.node_names import node_label
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -85,5 +86,5 @@ def _problem(problem: Problem) -> str:
     if problem.found == "incomplete":
         return f"{problem.found}: {problem.why}, so the object cannot be read in full"
     share = "" if problem.index is None else f" #{problem.index}"
-    node = "" if problem.node is None else f", node {id_text(problem.node)}"
+    node = "" if problem.node is None else f", node {node_label(problem.node, problem.node_name, whole=True)}"
     return f"{problem.found}: segment {id_text(problem.segment)}{share}{node}" + (f": {problem.why}" if problem.why else "")

@@ -16,8 +16,8 @@ from dds.apps.cli.common.links import split_content as split_content
 from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.content.names import default_name as default_name
 from dds.primitives.errors import DDSError, InputError, StorageError
-from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
+from dds.primitives.node_names import node_label
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
@@ -310,7 +310,8 @@ def summary(result: GetResult) -> list[str]:
     if result.paid:
         lines.append(f"download cost: {short_tokens(result.paid)}, promised to the nodes in vouchers")
     lines += _left_out(result)
-    lines += [f"warning: node {id_text(culprit.node)} sent corrupt data: {culprit.reason}" for culprit in result.culprits]
+    for each in result.culprits:
+        lines.append(f"warning: node {node_label(each.node, each.node_name, whole=True)} sent corrupt data: {each.reason}")
     if result.culprits:
         lines.append("hint: the download is correct; 'dds audit' checks what the content's holders store")
     return lines

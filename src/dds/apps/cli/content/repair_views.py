@@ -9,6 +9,7 @@ from dds.apps.cli.common.session import Session, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import SegmentID, id_text, parse_id
+from dds.primitives.node_names import node_label
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -95,5 +96,6 @@ def _reason_lines(each: ExplainedSegment) -> list[str]:
     there = "" if each.live is None else f", {each.live} of {each.fragments} fragments available, {each.needed} needed"
     lines = [f"{id_text(each.segment)}: {'healthy' if each.health == 'whole' else each.health}{there}", f"  {each.why}"]
     if each.repairer is not None and each.until_ms is not None:
-        lines.append(f"  the scheduled repairer is {id_text(each.repairer)} until {date_text(each.until_ms)}")
+        repairer = node_label(each.repairer, each.repairer_name, whole=True)
+        lines.append(f"  the scheduled repairer is {repairer} until {date_text(each.until_ms)}")
     return lines

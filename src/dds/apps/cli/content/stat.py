@@ -14,6 +14,7 @@ from dds.client.named_links import find_name
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
+from dds.primitives.node_names import node_label
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
@@ -226,8 +227,8 @@ def _segment(number: int, segment: SegmentStat) -> list[str]:
     if segment.sponsors is not None:
         head += f", paid by {counted(segment.sponsors, 'contract')}"
     rows = [
-        f"  {holder.index:>3}  {'live' if holder.live else 'lost'}  {id_text(holder.node)}  {holder.region}  {holder.operator}"
-        f"  {holder.subnet}"
+        f"  {holder.index:>3}  {'live' if holder.live else 'lost'}  {node_label(holder.node, holder.node_name, whole=True)}"
+        f"  {holder.region}  {holder.operator}  {holder.subnet}"
         for holder in segment.holders
     ]
     return [head, *rows]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
 
@@ -12,6 +13,7 @@ from dds.apps.cli.common.session import Session, command, plain
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import id_text, parse_id
 from dds.primitives.money import format_tokens
+from dds.primitives.node_names import node_label
 
 if TYPE_CHECKING:
     from dds.ledger.case import Slash, Verdict
@@ -59,7 +61,8 @@ def _own_hosts(session: Session) -> frozenset[bytes]:
     return signers
 
 
-def show_verdict(session: Session, verdict: Verdict) -> None:
+def show_verdict(session: Session, verdict: Verdict, names: Mapping[bytes, str] | None = None) -> None:
+    """`names`: of nodes. The evidence itself has none."""
     head = verdict.head
     where = [
         ("ledger", f"{head.network}, genesis {head.genesis_hash.hex()[:16]}"),
@@ -76,10 +79,10 @@ def show_verdict(session: Session, verdict: Verdict) -> None:
         "epoch": head.epoch,
         "slashes": plain(verdict.slashes),
     }
-    session.result(data, "\n\n".join([facts(where), *map(_describe, verdict.slashes), checked]))
+    session.result(data, "\n\n".join([facts(where), *(_describe(each, names or {}) for each in verdict.slashes), checked]))
 
 
-def _describe(slash: Slash) -> str:
+def _describe(slash: Slash, names: Mapping[bytes, str]) -> str:
     from dds.ledger.case import OWN_SIGNATURE, RECORD, WITNESSES
 
     grounds = {
@@ -88,11 +91,11 @@ def _describe(slash: Slash) -> str:
         RECORD: "the node's earlier record on the ledger",
     }
     pairs = [
-        ("node", f"number {slash.node}, {id_text(slash.node_id)}"),
+        ("node", f"number {slash.node}, {node_label(slash.node_id, names.get(slash.node_id), whole=True)}"),
         ("taken", f"{format_tokens(slash.amount)} of {slash.purse}"),
         ("reason", slash.reason),
         ("based on", grounds[slash.ground]),
-        *(("signed by", id_text(witness)) for witness in slash.witnesses),
+        *(("signed by", node_label(witness, names.get(witness), whole=True)) for witness in slash.witnesses),
     ]
     segment, index = (slash.leaves[0].segment_id, slash.leaves[0].index) if slash.leaves else (slash.segment, slash.index)
     if segment:

@@ -7,8 +7,8 @@ read from an archive.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Final
 
@@ -28,6 +28,7 @@ from dds.ledger_client._standing_text import serving_text, vetting_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, account_text, id_text, parse_id
 from dds.primitives.money import format_tokens
+from dds.primitives.node_names import is_same_name, with_name
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
@@ -52,6 +53,7 @@ class Subject:
     payout: bytes = b""  # nodes only: the account that receives its pay
     vetting: str = ""  # nodes only: its vetting progress
     serving: str = ""  # nodes only: its serving score
+    node_name: str | None = None  # nodes only: the name that its operator chose
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +80,7 @@ class Story:
     check: Check | None  # for the account itself, or for a node's payout account
     brought: int = 0  # what a node has earned for that account
     since: KeptReply | None = None  # where the host's events begin; None if it has all, or an archive was read
+    names: Mapping[int, str] = field(default_factory=dict)  # of the nodes in the listed events, by number
 
 
 def register(app: typer.Typer) -> None:
@@ -87,7 +90,7 @@ def register(app: typer.Typer) -> None:
 def explain(
     session: Session,
     what: Annotated[
-        str, typer.Argument(metavar="TX|NODE|CONTRACT|ACCOUNT", help="An ID, a wallet name, or a devnet node such as node-03.")
+        str, typer.Argument(metavar="TX|NODE|CONTRACT|ACCOUNT", help="An ID, a wallet's name, or a node's number or name.")
     ],
     limit: Annotated[int, typer.Option("--limit", min=1, help="Number of most recent events to list.")] = LIMIT_DEFAULT,
     source: Annotated[
@@ -115,7 +118,11 @@ def explain(
         return
 
     async def work(desk: LedgerSession) -> Story:
-        return await tell(desk, await resolve(desk, what), source)
+        from dds.ledger_client.names import names_by_number
+
+        told = await tell(desk, await resolve(desk, what), source)
+        others = {line.event.node for line in told.lines[-limit:]} - {-1, told.subject.number}
+        return replace(told, names=await names_by_number(desk.client, others))
 
     story = with_ledger(session, work)
     session.result(document(story, limit), describe(story, limit, verbose=session.verbose))
@@ -130,6 +137,7 @@ async def _explain_slash(desk: LedgerSession, what: str, archive: Path | None, e
     from dds.apps.cli.ledgers.evidence import show_verdict
     from dds.apps.cli.ledgers.ledger_case import case_of
     from dds.ledger.case import verify_case
+    from dds.ledger_client.names import read_names
     from dds.storage.disk.fileops import write_atomic
 
     if file is not None and file.exists():
@@ -143,7 +151,8 @@ async def _explain_slash(desk: LedgerSession, what: str, archive: Path | None, e
     verdict = verify_case(raw, desk.client.past_signers)
     if file is not None:
         write_atomic(file, raw)
-    show_verdict(desk.session, verdict)
+    named = (node for each in verdict.slashes for node in (each.node_id, *each.witnesses))
+    show_verdict(desk.session, verdict, await read_names(desk.client, named))
     if file is not None:
         desk.session.say(f"anyone can verify it with: dds verify-evidence {file} --host {id_text(verdict.host)}")
 
@@ -163,21 +172,24 @@ async def resolve(desk: LedgerSession, text: str) -> Subject:
     """
     from dds.ledger.records import ACCOUNTS, CONTRACTS, NODES, NUMBERS, SEGMENTS, STANDINGS, number_key
     from dds.ledger_client.heirs import last_heir
+    from dds.ledger_client.names import read_names
 
     is_id = len(text) == ID_TEXT_CHARS
     if not is_id and (len(text) > ID_TEXT_CHARS or text == IDENTITY or has_wallet(desk.home, text)):
         return Subject("account", account_named(desk.home, text), text if len(text) < ID_TEXT_CHARS else "")
     if (operator := await desk.operator(text)) is not None:
         return Subject("account", operator)
-    identifier = parse_id(text, "id") if is_id else (await desk.node(text)).node_id
+    identifier = parse_id(text, "id") if is_id else (await desk.node(text, any_name=True)).node_id
     entry = await desk.client.find(NUMBERS, identifier)
     node = None if entry is None else await desk.client.find(NODES, number_key(entry.number))
     if node is not None:
         standing = await desk.client.find(STANDINGS, number_key(node.number))
         vetting = vetting_text(node, standing, await desk.params(), (await desk.client.head()).epoch)
-        name = "" if text.isdecimal() or id_text(identifier).startswith(text.lower()) or is_id else text
+        public = (await read_names(desk.client, [identifier])).get(identifier)
+        is_shown = text.isdecimal() or id_text(identifier).startswith(text.lower()) or is_id or is_same_name(text, public or "")
+        name = "" if is_shown else text
         payout = await last_heir(desk.client, node.payout)
-        return Subject("node", identifier, name, node.number, payout, vetting, serving_text(standing))
+        return Subject("node", identifier, name, node.number, payout, vetting, serving_text(standing), public)
     for kind, known in (
         ("contract", await desk.client.find(CONTRACTS, identifier)),
         ("segment", await desk.client.find(SEGMENTS, identifier)),
@@ -293,6 +305,8 @@ def document(story: Story, limit: int) -> dict[str, object]:
         "kind": story.subject.kind,
         "id": id_text(story.subject.identifier),
         "node": story.subject.number if story.subject.kind == "node" else None,
+        "node_name": story.subject.node_name,
+        "node_names": {str(number): name for number, name in story.names.items()},
         "vetting": story.subject.vetting or None,
         "serving": story.subject.serving or None,
         "events": [
@@ -314,10 +328,10 @@ def describe(story: Story, limit: int, *, verbose: bool = False) -> str:
     name = f"{subject.name} " if subject.name else ""
     number = f"number {subject.number}, " if subject.kind == "node" else ""
     identifier = account_text(subject.identifier) if subject.kind == "account" else id_text(subject.identifier)
-    pairs = [(subject.kind, f"{name}{number}{identifier}"), ("events", f"{count:,}")]
+    pairs = [(subject.kind, with_name(f"{name}{number}{identifier}", subject.node_name)), ("events", f"{count:,}")]
     parts = [facts([*pairs, *([("vetting", subject.vetting), ("serving", subject.serving)] if subject.vetting else [])])]
     if count:
-        parts += [_total_table(story.explanation, verbose=verbose), _event_table(shown, verbose=verbose)]
+        parts += [_total_table(story.explanation, verbose=verbose), _event_table(shown, story.names, verbose=verbose)]
     if more := count - len(shown):
         parts.append(f"{counted(more, 'earlier event')} not listed (use --limit {count}); the totals include all {count:,}")
     if _slashes(story):
@@ -369,23 +383,23 @@ def _amount(amount: int, verbose: bool, *, signed: bool = False) -> str | Tokens
     return signed_tokens(amount) if signed else format_tokens(amount)
 
 
-def _event_table(lines: tuple[LedgerEvent, ...], *, verbose: bool) -> str:
+def _event_table(lines: tuple[LedgerEvent, ...], names: Mapping[int, str], *, verbose: bool) -> str:
     """Format the events, with only the columns that any of them fills."""
     head = ("epoch", "event", "amount", "account", "node", "contract", "segment", "reason", "evidence", "by", "transaction")
-    rows = [_event_row(line, verbose=verbose) for line in lines]
+    rows = [_event_row(line, names, verbose=verbose) for line in lines]
     used = [at for at in range(len(head)) if any(row[at] for row in rows)]
-    right = [place for place, at in enumerate(used) if at in (0, 2, 4)]
+    right = [place for place, at in enumerate(used) if at in (0, 2) or (at == 4 and not names)]
     return table([head[at] for at in used], [[row[at] for at in used] for row in rows], right=right)
 
 
-def _event_row(line: LedgerEvent, *, verbose: bool) -> tuple[str | Tokens, ...]:
+def _event_row(line: LedgerEvent, names: Mapping[int, str], *, verbose: bool) -> tuple[str | Tokens, ...]:
     event = line.event
     return (
         f"{event.epoch:,}",
         event.name,
         _amount(event.delta or event.amount, verbose, signed=bool(event.delta)),
         _short(event.account, verbose),
-        f"{event.node}" if event.node >= 0 else "",
+        with_name(f"{event.node}", names.get(event.node)) if event.node >= 0 else "",
         _short(event.contract, verbose),
         _short(event.segment, verbose) + (f" #{event.index}" if event.index >= 0 else ""),
         event.detail,

@@ -20,6 +20,7 @@ from dds.apps.cli.common.session import Session, command, fields, group, with_cl
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
+from dds.primitives.node_names import node_label
 
 if TYPE_CHECKING:
     from dds.apps.cli.ledgers.ledger_replay import Copy
@@ -65,7 +66,8 @@ def explain(
         return
     derived, names = _derive_from_file(source, segments) if source is not None else _derive_from_host(session, segments)
     for each in derived:
-        session.result(document(each, everyone=everyone), describe(each, names, everyone=everyone))
+        held = {id_text(seat.node): names[seat.node] for seat in each.seats if seat.node is not None and seat.node in names}
+        session.result({**document(each, everyone=everyone), "node_names": held}, describe(each, names, everyone=everyone))
     problems = [problem for each in derived for problem in each.problems]
     if problems:
         raise IntegrityError(
@@ -112,7 +114,7 @@ def _derive_from_host(session: Session, segments: Sequence[bytes]) -> tuple[list
     from dds.apps.cli.ledgers.placement_replay import DrawWatch
     from dds.ledger.records import SEGMENTS
 
-    async def work(desk: LedgerSession) -> list[Derived]:
+    async def work(desk: LedgerSession) -> tuple[list[Derived], dict[bytes, str]]:
         found = await desk.find_many(SEGMENTS, segments)
         wanted = {name: segment.reservation for name, segment in zip(segments, found, strict=True) if segment is not None}
         _insist_all(segments, wanted)
@@ -127,9 +129,9 @@ def _derive_from_host(session: Session, segments: Sequence[bytes]) -> tuple[list
                 report(copy.height)
         if not copy.problems and copy.tree.root != head.root:
             copy.problems.append(f"the root at height {copy.height} is not the one that the host signed")
-        return _derived(copy, watch, segments)
+        return _derived(copy, watch, segments), _devnet_names(session) | _names_in(copy)
 
-    return with_ledger(session, work), _devnet_names(session)
+    return with_ledger(session, work)
 
 
 async def _height_before(desk: LedgerSession, registered_epoch: int) -> int:
@@ -160,7 +162,7 @@ def _derive_from_file(path: Path, segments: Sequence[bytes]) -> tuple[list[Deriv
     for block in exported.blocks():
         if not copy.apply(block):
             break
-    return _derived(copy, watch, segments), {}
+    return _derived(copy, watch, segments), _names_in(copy)
 
 
 def _insist_all(segments: Sequence[bytes], known: dict[bytes, bytes]) -> None:
@@ -183,6 +185,13 @@ def _derived(copy: Copy, watch: object, segments: Sequence[bytes]) -> list[Deriv
             problems=copy.problems,
         )
     return [derive(copy, watch, each) for each in segments]
+
+
+def _names_in(copy: Copy) -> dict[bytes, str]:
+    from dds.ledger.records import NAMES
+    from dds.ledger_client.names import shown_name
+
+    return {each.node_id: name for each in copy.state.nodes() if (name := shown_name(copy.state.find(NAMES, each.node_id)))}
 
 
 def _devnet_names(session: Session) -> dict[bytes, str]:
@@ -285,8 +294,7 @@ def _full_text(place: NodePlace) -> str:
 
 
 def _name(node: bytes, names: dict[bytes, str]) -> str:
-    short = id_text(node)[:SHORT_CHARS]
-    return f"{names[node]} {short}" if node in names else short
+    return node_label(node, names.get(node))
 
 
 def _operator(label: str) -> str:

@@ -28,6 +28,7 @@ from dds.apps.cli.money.stake import score_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
+from dds.primitives.node_names import with_name
 from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
@@ -76,8 +77,9 @@ def asks(
 ) -> None:
     """List the nodes' asking prices, cheapest first."""
 
-    async def work(desk: LedgerSession) -> tuple[list[Node], list[str], int, int]:
+    async def work(desk: LedgerSession) -> tuple[list[Node], list[str], dict[bytes, str], int, int]:
         from dds.ledger.records import NODES, STANDINGS, number_key
+        from dds.ledger_client.names import read_names
 
         chain, params = await desk.chain(), await desk.params()
         keys = [number_key(number) for number in range(min(chain.nodes, NODES_LOOKED_AT_MAX))]
@@ -86,11 +88,15 @@ def asks(
         found.sort(key=lambda node: (node.ask_price, node.number))
         shown = found[:limit]
         standings = await desk.find_many(STANDINGS, [number_key(node.number) for node in shown])
-        return shown, [score_text(standing, params) for standing in standings], len(found), chain.nodes - len(keys)
+        names = await read_names(desk.client, (node.node_id for node in shown))
+        return shown, [score_text(standing, params) for standing in standings], names, len(found), chain.nodes - len(keys)
 
-    shown, scores, count, unseen = with_ledger(session, work)
-    data = [{**fields(node), "lanes": lanes_of(node), "score": score} for node, score in zip(shown, scores, strict=True)]
-    text = _ask_table(shown, scores) if shown else "no node offers space now"
+    shown, scores, names, count, unseen = with_ledger(session, work)
+    data = [
+        {**fields(node), "lanes": lanes_of(node), "score": score, "node_name": names.get(node.node_id)}
+        for node, score in zip(shown, scores, strict=True)
+    ]
+    text = _ask_table(shown, scores, names) if shown else "no node offers space now"
     session.result({"asks": data, "more": count - len(shown), "not_looked_at": unseen}, text)
     if count > len(shown):
         session.say(f"{count - len(shown):,} more; use --limit {count} to see all")
@@ -256,11 +262,11 @@ def describe(found: Estimate, params: Params) -> str:
     )
 
 
-def _ask_table(nodes: list[Node], scores: list[str]) -> str:
+def _ask_table(nodes: list[Node], scores: list[str], names: dict[bytes, str]) -> str:
     head = ("node", "ask", "free", "capacity", "longest term", "region", "pool free", "score", "sells", "roles", "NodeID")
     rows = [
         (
-            node.number,
+            with_name(f"{node.number}", names.get(node.node_id)),
             f"{node.ask_price:,}",
             human_bytes(node.capacity_bytes - node.promised_bytes),
             human_bytes(node.capacity_bytes),
@@ -274,4 +280,4 @@ def _ask_table(nodes: list[Node], scores: list[str]) -> str:
         )
         for node, score in zip(nodes, scores, strict=True)
     ]
-    return table(head, rows, right=(0, 1, 2, 3, 4, 6, 7))
+    return table(head, rows, right=(1, 2, 3, 4, 6, 7))

@@ -31,6 +31,7 @@ from dds.placement.roles import SSN, usual_ask
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens, parse_tokens, short_tokens
+from dds.primitives.node_names import with_name
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol._ledger_words import ask_text, node_text
@@ -41,7 +42,7 @@ if TYPE_CHECKING:
 
 AmountArgument = Annotated[str, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 100 or 0.25.")]
 NodeArgument = Annotated[
-    str, typer.Argument(metavar="NODE", help="A NodeID, a node number on the ledger, or a devnet node such as node-03.")
+    str, typer.Argument(metavar="NODE", help="A NodeID, a node number on the ledger, or the name of one of your nodes.")
 ]
 AskOption = Annotated[
     str | None,
@@ -158,6 +159,7 @@ def show(
 ) -> None:
     """Show an operator's bond and nodes."""
     from dds.ledger.records import NODES, OPERATORS, STANDINGS, number_key
+    from dds.ledger_client.names import read_names
 
     async def work(desk: LedgerSession) -> None:
         account = desk.key.public if operator is None else await desk.operator(operator) or desk.account(operator)
@@ -173,9 +175,13 @@ def show(
         standings = await desk.find_many(STANDINGS, keys)
         scores = [score_text(standing, params) for standing in standings]
         vetting = [vetting_text(node, standing, params, epoch) for node, standing in zip(nodes, standings, strict=True)]
-        registered = [{**fields(node), "vetting": text} for node, text in zip(nodes, vetting, strict=True)]
+        names = await read_names(desk.client, (node.node_id for node in nodes))
+        registered = [
+            {**fields(node), "vetting": text, "node_name": names.get(node.node_id)}
+            for node, text in zip(nodes, vetting, strict=True)
+        ]
         data = {"account": id_text(account), **fields(found), "epoch": epoch, "registered": registered}
-        listed = "\n\n" + node_table(nodes, scores, vetting) if nodes else ""
+        listed = "\n\n" + node_table(nodes, scores, vetting, names) if nodes else ""
         session.result(data, describe(account, found, params, epoch) + listed)
 
     with_ledger(session, work, wallet=wallet)
@@ -218,7 +224,8 @@ def register(
         epochs = parse_span(term or TERM_DEFAULT, params)
         pays = await desk.payout(payout)
         terms = f"{human_bytes(size)} at {ask_text(price, params)}, for terms up to {span_text(epochs, params)}"
-        question = f"Register {config.name} ({', '.join(roles)}) with {format_tokens(units)} of collateral: {terms}?"
+        called = config.public_name or config.name
+        question = f"Register {called} ({', '.join(roles)}) with {format_tokens(units)} of collateral: {terms}?"
         await desk.warn_of_draining(units)
         confirm(session, question, yes=yes or units == 0)
         consent = node_key.sign_tagged(CONSENT_TAG, (await desk.client.signed_networks())[0], await desk.staker())
@@ -267,7 +274,7 @@ def ask(
         if price is not None:
             _fix_price(session, found.node_id)
         text = (
-            f"{node_text(found)}: {human_bytes(offered)} at {ask_text(asked, params)}, for terms up to "
+            f"{await desk.label(found)}: {human_bytes(offered)} at {ask_text(asked, params)}, for terms up to "
             f"{span_text(epochs, params)}"
         )
         told(session, done, text, node=found.number, ask_price=asked)
@@ -289,10 +296,11 @@ def fund(
     async def work(desk: LedgerSession) -> None:
         found = await desk.node(node)
         await desk.warn_of_draining(units)
-        confirm(session, f"Move {format_tokens(units)} into the pool of node {found.number}? It can be slashed", yes=yes)
+        label = await desk.label(found)
+        confirm(session, f"Move {format_tokens(units)} into the pool of {label}? It can be slashed", yes=yes)
         done = await desk.send(FundPool(found.number, units))
         found = await desk.node(str(found.number))
-        text = f"node {found.number}: {short_tokens(found.pool_free)} free in its pool"
+        text = f"{label}: {short_tokens(found.pool_free)} free in its pool"
         told(session, done, text, node=found.number, amount=units)
 
     with_ledger(session, work, wallet=wallet)
@@ -333,11 +341,10 @@ def retire(session: Session, node: NodeArgument, wallet: WalletOption = None, ye
 
     async def work(desk: LedgerSession) -> None:
         found = await desk.node(node)
-        confirm(
-            session, f"Retire node {found.number} permanently? It will hand over {counted(found.assignments, 'share')}", yes=yes
-        )
+        label = await desk.label(found)
+        confirm(session, f"Retire {label} permanently? It will hand over {counted(found.assignments, 'share')}", yes=yes)
         done = await desk.send(RetireNode(found.number))
-        told(session, done, f"node {found.number} is retired and accepts no new data", node=found.number)
+        told(session, done, f"{label} is retired and accepts no new data", node=found.number)
         if found.assignments:
             session.say(f"hint: {HAND_OVER}")
 
@@ -357,12 +364,12 @@ def describe(account: bytes, found: Operator, params: Params, epoch: int) -> str
     return facts([*pairs, ("nodes", len(found.nodes))])
 
 
-def node_table(nodes: list[Node], scores: list[str], vetting: list[str]) -> str:
+def node_table(nodes: list[Node], scores: list[str], vetting: list[str], names: dict[bytes, str] | None = None) -> str:
     """Nodes by number."""
     head = ("node", "state", "region", "ask", "free", "capacity", "shares", "pool free", "locked", "score", "vetting", "NodeID")
     rows = [
         (
-            node.number,
+            with_name(f"{node.number}", (names or {}).get(node.node_id)),
             _STATUS[node.status] + (f": {node.fault_reason}" if node.fault_reason else ""),
             node.region,
             f"{node.ask_price:,}",
@@ -377,7 +384,7 @@ def node_table(nodes: list[Node], scores: list[str], vetting: list[str]) -> str:
         )
         for node, score, progress in zip(nodes, scores, vetting, strict=True)
     ]
-    return table(head, rows, right=(0, 3, 4, 5, 6, 7, 8, 9))
+    return table(head, rows, right=(3, 4, 5, 6, 7, 8, 9))
 
 
 def _fix_price(session: Session, node_id: bytes) -> None:

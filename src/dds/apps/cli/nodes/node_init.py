@@ -12,6 +12,7 @@ from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity
+from dds.apps.cli.nodes.node_name import initial_names
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import InputError
@@ -31,7 +32,9 @@ _KEYS: Final = {  # node.toml keys whose option has another name
 
 def init(
     session: Session,
-    name: Annotated[str, typer.Option(help="Name shown in status output and logs.")] = "node",
+    name: Annotated[
+        str, typer.Option(help="The node's name. If you give one, it becomes public once the node registers.")
+    ] = "node",
     network: Annotated[str | None, typer.Option(help="Name of the network. [default: network in config.toml]")] = None,
     role: Annotated[
         list[str] | None,
@@ -94,6 +97,7 @@ def init(
     from dds.storage.homes.node_roles import with_roles
     from dds.wire.discovery import format_address
 
+    local_name, public_name = initial_names(session, name) if "name" in session.given else (name, "")
     home = session.open_home(create=True)
     node = home.node
     if node.config_file.exists():
@@ -110,7 +114,8 @@ def init(
     is_homes = paid_by in known.ledger_access.hosts
     free = iter(free_ports((not port) + (not dht_port)))
     config = NodeConfig(
-        name=name,
+        name=local_name,
+        public_name=public_name,
         network=network or known.network,
         host=host,
         port=port or next(free),
@@ -158,6 +163,8 @@ def init(
     if not config.ledger:
         session.say(f"start it with: {service_hint('start', session)}")
         return
+    if public_name:
+        session.say(f'the name "{public_name}" becomes public when the node registers')
     session.say(f"the stake is paid from account {account_text(home.identity().public)}, unless you pass --wallet")
     session.say(f"start and register it with: {command_hint('node run --join', session)}")
     if not STORAGE_ROLES.isdisjoint(roles):

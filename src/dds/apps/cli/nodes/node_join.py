@@ -20,11 +20,13 @@ from dds.apps.cli.common.session import Session
 from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price, price_now
 from dds.apps.cli.nodes._capacity import is_proposal, prospects_json, tell_prospects
 from dds.apps.cli.nodes.node_init import connect_home
+from dds.apps.cli.nodes.node_name import publish_own_name
 from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
 from dds.placement.roles import SSN, STORAGE_ROLES, only_archives, usual_ask
-from dds.primitives.errors import ConfigError, LedgerRefused
+from dds.primitives.errors import ConfigError, DDSError, LedgerRefused
 from dds.primitives.ids import account_text, short_id
 from dds.primitives.money import format_tokens, parse_tokens
+from dds.primitives.node_names import node_label
 from dds.primitives.units import human_bytes
 from dds.protocol._ledger_words import ask_text, node_text, roles_text
 from dds.protocol._offer import affordable_capacity
@@ -79,7 +81,7 @@ def join(
     found = join_ledger(session, Terms(bond, pool, ask, term, payout, wallet, yes))
     assert found.node is not None, "it is registered now"
     data = {**found.to_dict(), "prospects": prospects_json(session, load(session)[1], found.node.number)}
-    session.result(data, f"{node_text(found.node)}: {roles_text(found.node.roles)}\nearns  {found.text()}")
+    session.result(data, f"{node_text(found.node, found.name)}: {roles_text(found.node.roles)}\nearns  {found.text()}")
     tell_missing(session, found)
 
 
@@ -116,10 +118,18 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
             asking = config
         if is_open and found.node is not None:  # also after an interruption, or on a new machine with the node's key
             asking = replace(asking, capacity_bytes=found.node.capacity_bytes)
+        if not asking.public_name:  # a node that is rebuilt from its key has one on the ledger
+            asking = replace(asking, public_name=found.name)
         if asking != config:
             write_node_config(files.config_file, asking)
             found = await read_standing(desk.client, asking, key.public)
         files.proposal_file.unlink(missing_ok=True)
+        if asking.public_name != found.name:
+            try:
+                if await publish_own_name(desk, key, asking.public_name):
+                    found = replace(found, name=asking.public_name)
+            except DDSError as error:  # the node has joined all the same
+                session.say(f"warning: {error.message}; {error.hint}")
         return found
 
     return with_ledger(session, work, wallet=terms.wallet, node=config)
@@ -205,7 +215,7 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     offer = f"{human_bytes(config.capacity_bytes)} at {ask_text(price, params)}" if stores else "no space"
     offer += f", rising to {ask_text(config.ask_price_max, params)} as it fills" if stores and config.ask_price_max else ""
     stake = f"{format_tokens(bond)} as the operator's bond and {format_tokens(pool)} as collateral"
-    desk.session.say(f"node {short_id(key.public)} offers {offer}")
+    desk.session.say(f"node {node_label(key.public, config.public_name)} offers {offer}")
     await tell_prospects(desk, config, None)
     if stores:
         _warn_of_shortfall(

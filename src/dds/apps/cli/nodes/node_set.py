@@ -19,12 +19,14 @@ from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
 from dds.apps.cli.nodes._capacity import prospects_json
 from dds.apps.cli.nodes.node_join import tell_worth, with_default_range
+from dds.apps.cli.nodes.node_name import name_node
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger_client._witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES, only_archives
 from dds.primitives.amounts import duration_text, parse_monthly, parse_rate
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused
+from dds.primitives.node_names import checked_name, with_name
 from dds.primitives.units import GIB, MIB, human_bytes
 from dds.protocol._ledger_words import ask_text, roles_text
 
@@ -76,8 +78,11 @@ def set_node(
     rebalance: Annotated[
         bool | None, typer.Option("--rebalance/--no-rebalance", help="Hand a few shares a day to much emptier nodes.")
     ] = None,
+    name: Annotated[
+        str | None, typer.Option("--name", "--node-name", metavar="NAME", help="The node's public name; '' removes it.")
+    ] = None,
 ) -> None:
-    """Change the node's roles, capacity, price, address or traffic limits.
+    """Change the node's name, roles, capacity, price, address or traffic limits.
 
     Data that the node already holds keeps its agreed price. What exceeds a lower capacity is handed over to other nodes.
     """
@@ -98,14 +103,15 @@ def set_node(
         "download_bytes_per_s": None if download is None else parse_rate(download),
         "rebalance": rebalance,
     }
-    line = {name: value for name, value in line.items() if value is not None}
-    if not (changes_offer or advertise or line):
-        raise InputError("nothing to change", hint="give --role, --capacity, --price, --term, --advertise or --traffic")
+    line = {key: value for key, value in line.items() if value is not None}
+    if not (changes_offer or advertise or line) and name is None:
+        raise InputError("nothing to change", hint="give --name, --role, --capacity, --price, --term, --advertise or --traffic")
     files, config = load(session)
     changed = replace(
         with_roles(config, cast("tuple[Role, ...]", tuple(dict.fromkeys(role)))) if role else config,
         capacity_bytes=config.capacity_bytes if capacity is None else session.size(capacity),
         advertised=_advertised(advertise) if advertise else config.advertised,
+        public_name=config.public_name if name is None else checked_name(name),
         **line,
     )
     key = load_or_create_key(files.key_file, files.store_dir)
@@ -136,9 +142,12 @@ def set_node(
     excess_bytes = 0 if node is None or capacity is None else max(0, node.promised_bytes - changed.capacity_bytes)
     if excess_bytes:
         write_atomic(files.shrinking_file, b"%d" % changed.capacity_bytes)
+    if name is not None:  # after node.toml, or the running node could publish the former name again
+        data |= {"node_name": changed.public_name or None, "is_name_public": name_node(session, key, changed)}
     if capacity is not None and node is not None:
         data["prospects"] = prospects_json(session, changed, node.number)
-    text = [f"the node offers {human_bytes(changed.capacity_bytes)}; roles: {roles_text(changed.roles)}"]
+    called = with_name("the node", changed.public_name)
+    text = [f"{called} offers {human_bytes(changed.capacity_bytes)}; roles: {roles_text(changed.roles)}"]
     session.result({**data, **line, "excess_bytes": excess_bytes}, text + _line_text(changed) * bool(line))
     if excess_bytes:
         session.say(f"while it runs, it hands {human_bytes(excess_bytes)} of promised space to other nodes, without a penalty")
@@ -154,7 +163,7 @@ def set_node(
             with_ledger(session, lambda desk: tell_worth(desk, entry, changed), node=config)
     if 0 < changed.monthly_traffic_bytes < TRAFFIC_BYTES_USEFUL and traffic is not None:
         session.say(f"warning: an idle node may use up a cap below {human_bytes(TRAFFIC_BYTES_USEFUL)}")
-    if any(0 < line.get(name, 0) < Requirements().bandwidth_bytes_per_s_min for name in READ_AT_START):
+    if any(0 < line.get(each, 0) < Requirements().bandwidth_bytes_per_s_min for each in READ_AT_START):
         session.say("warning: below about 9 Mbit/s a node may miss its audits; a rate without 'bit' is in bytes")
     if price_min is not None:
         session.say("a running node now adjusts its price to its free space, at most once an hour")
@@ -166,7 +175,7 @@ def set_node(
     if advertise:
         where = ", ".join(changed.advertised) or "this machine's addresses"
         session.say(f"the node now advertises {where}; a running node tells its peers within seconds")
-    if any(getattr(changed, name) != getattr(config, name) for name in READ_AT_START) and processes.find([files.root]):
+    if any(getattr(changed, each) != getattr(config, each) for each in READ_AT_START) and processes.find([files.root]):
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
         now = f"now: {service_hint('restart', session)}"
         when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else now

@@ -12,6 +12,7 @@ from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.node_home import load, start_hint
 from dds.apps.cli.common.session import Session, command_hint, printable, run_async
 from dds.apps.cli.nodes.node_lost import check_store_of
+from dds.apps.cli.nodes.node_name import why_unpublished
 from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing, tell_missing
 from dds.apps.cli.nodes.requirements import requirements_of, upload_text
@@ -60,7 +61,10 @@ def status(session: Session) -> None:
     elif process:
         data["state"] = "starting"
     jobs = _jobs(session, config.network) if "origin" in config.roles and data["state"] == "running" else []
-    shown = {**data, "roles": roles_text(config.roles), "health": None}
+    paid = _standing(config, key.public) if config.ledger else None
+    name = config.public_name or (paid.name if paid else "")  # a node that is rebuilt from its key has it only there
+    shown = {**data, "name": name or config.name, "roles": roles_text(config.roles), "health": None}
+    data["node_name"] = name or None
     lines = [f"{name:<10} {value}" for name, value in shown.items() if value not in (None, "")]
     verdict = verdict_of(data.get("health"), "" if process else start_hint(session, node))
     disks = _disks(node, config.network, is_running="health" in data)
@@ -80,11 +84,12 @@ def status(session: Session) -> None:
         data["rollback"] = alarm.detail
         lines.append(f"{'ROLLBACK':<10} {alarm.found}; {alarm.todo}")
     lines += [f"{'job':<10} {_job_text(job)}" for job in jobs]
-    paid = _standing(config, key.public) if config.ledger else None
     if paid is not None:
         data["paid"] = paid.to_dict()
         if paid.node is not None:
-            lines.append(f"{'ledger':<10} {node_text(paid.node)} of operator {short_id(paid.node.operator)}")
+            lines.append(f"{'ledger':<10} {node_text(paid.node, paid.name)} of operator {short_id(paid.node.operator)}")
+            if name != paid.name:
+                lines.append(f"{'':<10} others do not see the name yet; {why_unpublished(paid.rules)}")
         if speed := data.get("health", {}).get("measured_upload_bytes_per_s"):
             least = requirements_of(paid.params)
             slow = ", so reads and repairs are slow" * (speed < least.bandwidth_bytes_per_s_min)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.discovery.network import Network
@@ -39,6 +39,7 @@ class Problem:
     index: int | None = None
     node: NodeID | None = None
     why: str = ""
+    node_name: str | None = None
 
 
 @dataclass(slots=True)
@@ -115,6 +116,8 @@ async def audit_content(
         await _check_dag(network, found.manifest, rows[-1].segment_id, result)
     result.moved_bytes, result.seconds = _moved_bytes(network) - before_bytes, time.monotonic() - started_s
     result.paid = await _paid(network) - before_paid
+    names = await network.names(each.node for each in result.problems if each.node)
+    result.problems = [replace(each, node_name=names.get(each.node or b"")) for each in result.problems]
     return result
 
 

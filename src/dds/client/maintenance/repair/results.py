@@ -36,6 +36,7 @@ class ExplainedSegment:
     why: str
     repairer: NodeID | None = None
     until_ms: int | None = None  # when the next holder's turn begins
+    repairer_name: str | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -32,7 +32,7 @@ from dds.ledger._outages import provisional_contract
 from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments
-from dds.primitives.ids import NodeID, SegmentID, id_text, short_id
+from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import MIB
 from dds.protocol.repair.policy import Urgency
 from dds.runtime.tasks import gather_all
@@ -273,7 +273,7 @@ class _SegmentRepair:
     def _failing(self, missing: Sequence[int]) -> tuple[str, ...]:
         held = {} if self._assigned is None else self._assigned.active | self._assigned.away
         lost = [(index, held[index]) for index in missing if index in held and not self._holdings.has(index, held[index])]
-        return tuple(f"fragment {index}: {short_id(node)} {self._holdings.lack_of(node)}" for index, node in lost)
+        return tuple(f"fragment {index}: {self.network.label(node)} {self._holdings.lack_of(node)}" for index, node in lost)
 
     def _holder(self, index: int) -> NodeID | None:
         if index in self._made:

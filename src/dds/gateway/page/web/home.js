@@ -148,8 +148,8 @@ async function drawMine(place) {
 }
 
 function segmentView({ id, k, n, live, holders }) {
-  const fragment = ({ index, node, operator, live }) => {
-    const title = `Fragment ${index} on node ${node.slice(0, 12)} of ${shown(operator)}: ${live ? "available" : "missing"}`;
+  const fragment = ({ index, node, label, operator, live }) => {
+    const title = `Fragment ${index} on node ${label} of ${shown(operator)}: ${live ? "available" : "missing"}`;
     return el("a", { class: live ? "fragment" : "fragment gone", href: `#/node/${node}`, title, "aria-label": title }, index);
   };
   return el("section", null, el("h2", null, "Segment ", el("code", null, id.slice(0, 12))),
@@ -175,7 +175,7 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
 });
 
 const nodeRow = (node) => [
-  el("a", { href: `#/node/${node.id}` }, el("code", null, node.name)),
+  el("a", { href: `#/node/${node.id}` }, el("code", null, node.label)),
   [node.state === "running" ? marked("good", "online") : marked("bad", node.state),
     node.findings.length > 0 && el("div", { class: VERDICTS[node.verdict][0] }, `${node.verdict}: ${node.findings.join(", ")}`)],
   node.capacity_bytes ? `${bytesText(node.used_bytes ?? 0)} of ${bytesText(node.capacity_bytes)}` : "",
@@ -198,8 +198,8 @@ const drawNetwork = (place) => keepDrawn(place, NETWORK_MS, async () => {
 });
 
 async function drawNode(place, node) {
-  const { earned, totals, events } = await ask(`nodes/${node}`);
-  fill(place, el("h1", null, "Node earnings"), el("p", null, el("code", null, node)),
+  const { label, earned, totals, events } = await ask(`nodes/${node}`);
+  fill(place, el("h1", null, "Node earnings"), el("p", null, el("code", null, label)),
     el("div", { class: "card" }, el("strong", null, earned), "paid out within the history that the ledger host keeps. Nodes collect rent periodically."),
     el("h2", null, "Totals"), table(["Type", "Count", "Amount"], totals),
     el("h2", null, "Recent events"), table(["Epoch", "Event", "Reason", "Amount"], events));

@@ -59,7 +59,7 @@ const drawMyNode = (place) => keepDrawn(place, MY_NODE_MS, async () => {
     `${row.audits_passed} of ${row.audits_passed + row.audits_missed}`];
   return [
     el("h1", null, "My node"),
-    quiet(el("code", { title: node.id }, node.name), ` on ${shown(node.network)}`,
+    quiet(el("code", { title: node.id }, node.label), ` on ${shown(node.network)}`,
       node.version && `, version ${node.version}, running for ${spanText(node.uptime_s / 60)}`),
     verdictCard(node),
     el("h2", null, "Space"), spaceCard(node),

@@ -15,7 +15,7 @@ function diskBar(disk, name, largest) {
 }
 
 function spaceView(space, nodes) {
-  const names = new Map(nodes.map((node) => [node.id, node.name])), { disks, text } = space;
+  const names = new Map(nodes.map((node) => [node.id, node.label])), { disks, text } = space;
   const bar = (disk) => diskBar(disk, names.get(disk.node) ?? disk.node.slice(0, 12), disks[0].size_bytes);
   return el("section", { "data-space": space.role }, el("h2", null, space.role === "asn" ? "Archive space" : "Space"),
     space.findings.map((each) => el("p", { class: each.is_problem ? "bad" : "warn" }, sentence(each.found))),

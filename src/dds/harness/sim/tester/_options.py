@@ -29,7 +29,7 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
     "import": (HIGH_PRICE, LONG_TERM, ("--dedup", "off"), ("--partial",)),
     "recover": (LONG_TERM,),
     "s3 run": (HIGH_PRICE, ("--abort-uploads-after", "never")),
-    "node set": (("--upload", "100Mbit"), ("--download", "100Mbit"), ("--no-rebalance",)),
+    "node set": (("--upload", "100Mbit"), ("--download", "100Mbit"), ("--no-rebalance",), ("--name", "Zoë's attic")),
     "s3 repair": (HIGH_PRICE,),
     "s3 publish": (HIGH_PRICE,),
     "site rollback": (("--to", "1"),),

@@ -78,6 +78,7 @@ def _as_operator() -> Deeds:
     yield from (tx.Unbond(1), tx.ReleaseBond(), tx.FundPool(0, 1), tx.DrainPool(0, 1), tx.CollectPay(0), tx.SetAsk(0, 0, 0, 0))
     yield tx.RegisterNode(ACCOMPLICE.public, UNSIGNED, ["ssn"], "nowhere", "none", 0, ACCOMPLICE.public, 0, 0, 0)
     yield from (tx.AnnounceAbsence(0, 1), tx.DeclareRebuild(0, False), tx.PauseIntake(0, True), tx.SetRoles(0, ["ecn"]))
+    yield tx.NameNode(0, "thief")
     yield from (tx.RetireNode(0), tx.AcceptRules(1), tx.ReportRollback(), tx.Heartbeat(), tx.SubmitEvidence(b""))
     yield from (tx.WitnessReport(0, b"", [], b"", b""), tx.ReportRefusals(0, [0]), tx.ReportLocations(b"", []))
     yield from (tx.ProposeHosts(HOSTS), tx.VoteHosts(NOTHING), tx.OpposeHosts(NOTHING), tx.HostReady(NOTHING))
