@@ -14,6 +14,7 @@ from typing import Final
 from dds.ledger.host_records import quorum_of
 from dds.ledger_client.failover import HostLink
 from dds.ledger_host.members import Member
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import FormatError, RemoteError
 from dds.runtime.tasks import cancel_all
 from dds.transport.client import PeerClient
@@ -38,7 +39,7 @@ class Cosigner:
             task = self._heads[own] = asyncio.create_task(self._gather(own))
             if len(self._heads) > HEADS_KEPT:
                 self._heads.popitem(last=False)
-        return (await asyncio.shield(task))[0]
+        return (await shielded(task))[0]
 
     async def stop(self) -> None:
         await cancel_all(self._heads.values())

@@ -21,6 +21,7 @@ from dds.client.discovery.holders import LEDGER_TIMEOUT_S
 from dds.client.replicated.heads.holders import has_lapsed, ledger_group
 from dds.node.keep.service import CommitResult, NodeService, own_encoding
 from dds.node.part import Part
+from dds.platforms.shielding import shielded
 from dds.primitives._forwarding import load, or_released
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
@@ -285,10 +286,10 @@ class AnchorKeeper(Part, ABC):
             async with self._asked:
                 return await self._compare(anchor, is_scheduled=False)
 
-        if (running := self._comparing.get(anchor)) is not None and await asyncio.shield(running):
+        if (running := self._comparing.get(anchor)) is not None and await shielded(running):
             return  # a running sync may have started before the others were ready
         running = self._comparing.get(anchor)
-        await asyncio.shield(_track(self._comparing, anchor, compare()) if running is None or running.done() else running)
+        await shielded(_track(self._comparing, anchor, compare()) if running is None or running.done() else running)
 
     async def _compare(self, anchor: SegmentID, *, is_scheduled: bool) -> bool:
         """Synchronize one replica. Returns whether nothing is left to do."""

@@ -9,6 +9,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, TypeVar
 
+from dds.platforms.shielding import shielded
+
 Item = TypeVar("Item")
 T = TypeVar("T")
 
@@ -30,7 +32,7 @@ class Coalescer(Generic[Item, T]):
         items, task = self._next
         at = len(items)
         items.append(item)
-        if isinstance(result := (await asyncio.shield(task))[at], Exception):
+        if isinstance(result := (await shielded(task))[at], Exception):
             raise result
         return result
 

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager
 from math import inf
 from typing import Final, Generic, TypeVar
 
+from dds.platforms.shielding import shielded
 from dds.runtime.tasks import cancel_all
 
 Item = TypeVar("Item")
@@ -59,7 +60,7 @@ class Seat(Generic[Item, T]):
         task = group.task = group.task or asyncio.create_task(group.commit())
         self.decline()
         try:
-            return (await asyncio.shield(task))[self]
+            return (await shielded(task))[self]
         finally:
             del group.items[self]
             if not group.items:

@@ -7,6 +7,8 @@ from collections.abc import Awaitable, Coroutine, Iterable, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
+from dds.platforms.shielding import shielded
+
 T = TypeVar("T")
 
 
@@ -29,7 +31,7 @@ async def finished(work: Coroutine[Any, Any, T]) -> T:
     """Await work that cannot be interrupted, such as a thread's. A cancellation is raised only after it has ended."""
     task = asyncio.ensure_future(work)
     try:
-        return await asyncio.shield(task)
+        return await shielded(task)
     except asyncio.CancelledError:
         while not task.done():  # the caller may be cancelled more than once
             with suppress(asyncio.CancelledError):

@@ -21,6 +21,7 @@ from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
 from dds.client.undo.watch import watching
 from dds.ledger.records import PARAMS
+from dds.platforms.shielding import shielded
 from dds.primitives._forwarding import or_released_fields
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.units import human_bytes
@@ -285,7 +286,7 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
     predecessor = settings.predecessor
 
     async def handle(request: web.BaseRequest) -> web.StreamResponse:
-        ready = server.result() if server.done() else await asyncio.shield(server)
+        ready = server.result() if server.done() else await shielded(server)
         try:
             found = await gate.answer(request, lambda: ready.handle(request))
             return await found.forward(request) if isinstance(found, Relay) else found

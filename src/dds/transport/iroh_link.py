@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import ConfigError, PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
@@ -278,7 +279,7 @@ class IrohLink:
                 task = self._connections[node] = asyncio.create_task(self._connect(node))
             try:
                 async with asyncio.timeout(CONNECT_S):
-                    return await (await asyncio.shield(task)).open_bi()
+                    return await (await shielded(task)).open_bi()
             except (self._iroh.IrohError, TimeoutError) as failure:
                 error = failure
                 if self._connections.get(node) is task:

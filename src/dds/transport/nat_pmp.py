@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import FormatError, UnavailableError
 
 PORT: Final = 5351
@@ -164,7 +165,7 @@ class NatPmp:
                 transport.sendto(request)
                 try:
                     async with asyncio.timeout(wait_s):
-                        reply = await asyncio.shield(protocol.reply)
+                        reply = await shielded(protocol.reply)
                     self.note(reply, loop.time())
                     return reply
                 except TimeoutError:

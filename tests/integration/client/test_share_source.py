@@ -14,6 +14,7 @@ from dds.client.write.share_source import BATCH_BYTES, Counts, ShareSource
 from dds.content.block import Built, Ref
 from dds.content.builder import PostOrder, build_directory
 from dds.content.private import PIECE_EXTRA_BYTES, Cipher
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import RAW
 from dds.primitives.errors import FormatError
 from dds.primitives.units import MIB
@@ -103,7 +104,7 @@ async def test_reading_stays_a_window_ahead_and_a_cancellation_does_not_wait_for
     async def put():
         thread = asyncio.ensure_future(asyncio.to_thread(source.replay, lambda _, at: ahead.append(len(asked) * MIB - at)))
         try:
-            await asyncio.shield(thread)
+            await shielded(thread)
         finally:
             await asyncio.gather(thread, return_exceptions=True)
 

@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import pytest
 
+from dds.platforms.shielding import shielded
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.heads import HEADS_PATH, HeadRequest
@@ -97,7 +98,7 @@ class Victim:
             if not what:
                 return await sending
             self._sent.append(task := asyncio.create_task(sending))
-            return await asyncio.shield(task)
+            return await shielded(task)
 
         def traced(path: Any, **options: Any) -> sqlite3.Connection:
             db: sqlite3.Connection = connect(path, **options)

@@ -17,6 +17,7 @@ from dds.client.buckets.journal import Journal, NoRoom
 from dds.client.buckets.layers import Layers, directories_with
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
+from dds.platforms.shielding import shielded
 from dds.primitives._forwarding import or_released
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import OutOfMoney
@@ -55,7 +56,7 @@ class Checkpoints:
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._make())
         try:
-            await asyncio.shield(self._task)
+            await shielded(self._task)
         except OutOfMoney:
             self._journal.is_out_of_money = True
             raise

@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 from dds.client.buckets.packs import BucketPacks
 from dds.client.discovery.upkeep import metadata, upkeep
 from dds.client.recent_work import RecentWork
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import ALL_KEYS, Frame, KeyRange, NotLoaded, adjacent
@@ -94,7 +95,7 @@ class Loader:
         while left := [frame for frame in run if frame in self._index.unread]:
             if free := [frame for frame in left if frame not in self._reading]:
                 await self._fill(next(adjacent(free, RUN_FRAMES_MAX)))
-            elif failure := await asyncio.shield(self._reading[left[0]]):  # shared, or the callers' timeouts would add up
+            elif failure := await shielded(self._reading[left[0]]):  # shared, or the callers' timeouts would add up
                 raise failure.with_traceback(None)
 
     async def _fill(self, run: Sequence[Frame]) -> None:

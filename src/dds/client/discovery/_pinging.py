@@ -12,6 +12,7 @@ from dds.client.discovery.network import Network
 from dds.erasure.geometry import ARCHIVE_CLASS
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.selection import SPARES
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.wire.discovery import NODE_PATH
@@ -61,7 +62,7 @@ class Pings:
         if self._survey is None or (is_due and self._survey.done()):
             self._survey = asyncio.create_task(self._find_silent(network))
             network.connections.detach(self._survey)
-        return await asyncio.shield(self._survey)
+        return await shielded(self._survey)
 
     async def _find_silent(self, network: Network) -> Survey:
         now = asyncio.get_running_loop().time

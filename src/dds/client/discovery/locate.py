@@ -15,6 +15,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import N_MAX
@@ -148,7 +149,7 @@ class Locator:
         if task is None:
             task = self._asking[place.key] = asyncio.create_task(self._ask(place, subject, timeout_s))
             task.add_done_callback(lambda done: done.cancelled() or done.exception())  # waiters still get the error
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def _ask(self, place: DhtPlace, subject: bytes, timeout_s: float) -> _Answer:
         kinds = (CONTENT_PROVIDER, CONTENT_ANNOUNCE, SEGMENT_PROVIDER)

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dds.client.payment._read_budget import ReadBudget, current_budget
 from dds.ledger_client.spending import paying_for_reads
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import (
     ConfigError,
     DDSError,
@@ -223,7 +224,7 @@ class Purse:
         if task is None:
             task = self._paying[key] = asyncio.create_task(self._try_pay(node))
             task.add_done_callback(lambda _: self._paying.pop(key, None))
-        return await asyncio.shield(task)  # a voucher is sent even if the reader is cancelled
+        return await shielded(task)  # a voucher is sent even if the reader is cancelled
 
     def lied(self, node: NodeID) -> None:
         """Stop paying a node for the rest of the session, because it sent corrupt data."""

@@ -33,6 +33,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rent import quote
 from dds.ledger_client.client import LedgerClient, TxDone
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -152,7 +153,7 @@ class Payer:
         task = asyncio.create_task(work)
         self.in_flight.add(task)
         task.add_done_callback(self.in_flight.discard)
-        return await asyncio.shield(task)
+        return await shielded(task)
 
 
 def price_has_risen() -> UnavailableError:

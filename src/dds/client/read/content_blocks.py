@@ -22,6 +22,7 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.read.known_packs import KnownPacks
 from dds.client.read.read_ahead import ReadAhead
 from dds.content.block import Ref
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, cid_text, matches
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, LongBlockError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID, id_text
@@ -311,7 +312,7 @@ class ContentBlocks:
             if len(self._segments) >= self._kept.segments:
                 self._drop(next(iter(self._segments)))
             task = self._segments[row.segment_id] = self._resolver.start(row, self.found)
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def _body(self, at: int) -> Body:
         """Read a section's body from the meta segments, like any block."""

@@ -23,6 +23,7 @@ from dds.client.discovery.network import Network
 from dds.client.read.known_packs import PackedBlocks
 from dds.client.results import Culprit
 from dds.content.block import Ref
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, RAW, cid_text, codec_of, matches
 from dds.primitives.errors import DDSError, NotFoundError, PeerProtocolError, PeerRefused
 from dds.primitives.ids import NodeID, id_text
@@ -220,7 +221,7 @@ class Upcoming:
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Raises NotFoundError or UnavailableError if there is no source, and whatever the source raises."""
-        source = await asyncio.shield(finding := self.look_up())
+        source = await shielded(finding := self.look_up())
         if source is None:
             raise NotFoundError("blocks that the edge lacks have no other source")
         root = source.root

@@ -32,6 +32,7 @@ from dds.client.transfer.stripe import Piece, StripeDownload
 from dds.content.anchors import derive_block, find_anchor
 from dds.erasure.layout import Layout, SlotRange
 from dds.erasure.reed_solomon import decode
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.ids import id_text
@@ -293,7 +294,7 @@ class Fetcher:
         """Search for more holders, once per segment, and return whether any was found."""
         if segment.search is None:
             segment.search = asyncio.create_task(search_holders(self.network, segment))
-        return await asyncio.shield(segment.search)
+        return await shielded(segment.search)
 
     async def _known_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         machine = self._plan(segment, number, wanted)

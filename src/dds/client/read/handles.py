@@ -28,6 +28,7 @@ from dds.client.read.own_parts import OwnParts
 from dds.client.read.read_ahead import ReadAhead
 from dds.client.read.sources import Sources, first_working
 from dds.content.block import Ref
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.errors import (
     FormatError,
@@ -234,7 +235,7 @@ class _Search:
         """
         while at >= len(self._found):
             looking = self._next = self._next or asyncio.create_task(_next(self._further))
-            source = await asyncio.shield(looking)  # other readers wait for it even if this one is cancelled
+            source = await shielded(looking)  # other readers wait for it even if this one is cancelled
             if source is None:
                 return None
             if looking is self._next:

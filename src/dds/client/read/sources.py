@@ -26,6 +26,7 @@ from dds.client.read.hedged import HedgedSource
 from dds.client.read.origin_blocks import OriginBlocks
 from dds.client.read.own_parts import OwnPart, OwnParts
 from dds.client.read.size_guard import UnsignedSizeError
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import (
     DDSError,
@@ -93,7 +94,7 @@ class Sources:
                 upcoming = Upcoming(ordinary)
                 try:
                     if self.asks_nodes:
-                        await asyncio.shield(upcoming.look_up())
+                        await shielded(upcoming.look_up())
                     self.likely_nodes = list(filter(None, [self._edges.current()]))
                     yield EdgeFirst(self._edges, upcoming)
                 finally:
@@ -173,7 +174,7 @@ class Sources:
         again, because a put's origin stops once the network has the content.
         """
         try:
-            found = await asyncio.shield(upcoming)
+            found = await shielded(upcoming)
         except UnavailableError:
             self._resolver.ask_anew(self._content)
             async with contextlib.aclosing(self._resolver.manifests(self._content, self._hints)) as manifests:
@@ -184,12 +185,12 @@ class Sources:
         return ContentBlocks(found, self._resolver, self._fetcher, self._kept)
 
     async def _origin_if_any(self) -> BlockSource | None:
-        return await self._origin_blocks() if (await asyncio.shield(self._resolver.providers(self._content))).origins else None
+        return await self._origin_blocks() if (await shielded(self._resolver.providers(self._content))).origins else None
 
     async def _origin_blocks(self) -> OriginBlocks:
         """Return the source for the DHT's origins. The whole read shares it, so that a failed origin is not asked again."""
         if self._origin is None:
-            origins = (await asyncio.shield(self._resolver.providers(self._content))).origins
+            origins = (await shielded(self._resolver.providers(self._content))).origins
             self._origin = OriginBlocks(self._network, self._content, origins, self._fetcher.culprits)
         return self._origin
 

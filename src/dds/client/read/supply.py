@@ -22,6 +22,7 @@ from dds.content.expand import Part, SubShard, Whole
 from dds.content.names import looks_like_file
 from dds.content.reader import Request
 from dds.content.unixfs import NO_METADATA
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import DAG_PB, RAW, codec_of
 from dds.primitives.errors import IntegrityError, NotEnoughFragments, NotFoundError
 from dds.primitives.units import CHUNK_BYTES, MIB
@@ -122,7 +123,7 @@ class Supply:
         async with self._disk:
             finding = asyncio.ensure_future(asyncio.to_thread(look, wanted))
             try:
-                return await asyncio.shield(finding)
+                return await shielded(finding)
             except asyncio.CancelledError:
                 for each in self._local:
                     each.stop()

@@ -13,6 +13,7 @@ from types import TracebackType
 from typing import Final, Protocol, Self
 
 from dds.content.events import Data, Event
+from dds.platforms.shielding import shielded
 from dds.primitives.units import MIB
 
 GROUP_BYTES: Final = 4 * MIB
@@ -80,7 +81,7 @@ class WriteBehind:
         under_way, self._under_way = self._under_way, None
         if under_way is not None:
             try:
-                await asyncio.shield(under_way)
+                await shielded(under_way)
             except asyncio.CancelledError:
                 await asyncio.wait((under_way,))
                 raise

@@ -37,6 +37,7 @@ from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.erasure.geometry import Geometry
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
@@ -403,7 +404,7 @@ class Reuse:
         task = self._learning.get(key)
         if task is None:
             task = self._learning[key] = self._spawn(self._learn_once(segment_id, hook))
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def _learn_once(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
         self._vetting += 1
@@ -467,7 +468,7 @@ class Reuse:
         task = self._at_home.get(segment_id)
         if task is None:
             task = self._at_home[segment_id] = self._spawn(self._recall(segment_id))
-        return await asyncio.shield(task)
+        return await shielded(task)
 
     async def _recall(self, segment_id: SegmentID) -> _Usable | None:
         """Load a segment from the catalog, if it is still healthy and at least as redundant as requested."""

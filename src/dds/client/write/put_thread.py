@@ -46,6 +46,7 @@ from dds.content.block import Block
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.erasure.stripes import EncodedStripe
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, OverLimit, SourceChangedError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
@@ -224,7 +225,7 @@ class PutThread:
         task = asyncio.ensure_future(self._loop.run_in_executor(thread, copy_context().run, work))
         thread.shutdown(wait=False)  # the thread exits after this job
         try:
-            return await asyncio.shield(task)
+            return await shielded(task)
         except asyncio.CancelledError:
             self._stop = True
             await self._cancel_all()

@@ -21,6 +21,7 @@ from dds.content.block import Block, Ref
 from dds.content.builder import PostOrder, Sink, build_directory
 from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, SymlinkNode, parse_node
 from dds.content.private import Encrypting, entry_name
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, UnavailableError
 from dds.primitives.foreign_cid import is_kept
@@ -77,7 +78,7 @@ class ShareSource:
         """Await the put. If this is cancelled, reads end first, because the put waits for the thread that waits for them."""
         task = asyncio.ensure_future(put)
         try:
-            return await asyncio.shield(task)
+            return await shielded(task)
         finally:
             self._is_stopped = True
             await cancel_all([*self._steps, task])

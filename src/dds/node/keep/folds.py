@@ -16,6 +16,7 @@ from weakref import WeakValueDictionary
 from dds.node.keep.service import own_encoding
 from dds.node.keep.upkeep import Damaged
 from dds.node.part import Part
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import CorruptError, InputError, LimitError, NotFoundError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.possession_round import SEGMENTS_MAX
@@ -62,7 +63,7 @@ class Folds(Part):
         task = asyncio.create_task(self._fold(queue, peer, asked))
         queue.waiting[task] = peer
         task.add_done_callback(queue.waiting.pop)
-        return FoldReply(await asyncio.shield(task))  # a client that disconnects is still charged its time
+        return FoldReply(await shielded(task))  # a client that disconnects is still charged its time
 
     async def _fold(self, queue: _Queue, peer: NodeID, asked: FoldRequest) -> bytes:
         loop = asyncio.get_running_loop()

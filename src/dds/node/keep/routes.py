@@ -25,6 +25,7 @@ from dds.node.keep.receiving import receive_fragment, receive_frames
 from dds.node.keep.service import CommitResult, NodeService, check_read_request
 from dds.node.keep.staging import Staged, StagingQuota
 from dds.node.reads.port import Blocks, Fragments
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, LimitError, NotFoundError, PaymentRequired
 from dds.primitives.hashing import Buffer
@@ -266,7 +267,7 @@ class NodeRoutes:
             self._quota.take(peer, upload, wanted, self._now(), before=before)
             work = asyncio.get_running_loop().run_in_executor(self._pool, stage)
             work.add_done_callback(lambda done: self._quota.landed(peer, upload, wanted, kept=done.exception() is None))
-            return await asyncio.shield(work)
+            return await shielded(work)
 
         return await self._write(attempt, partial(self._pays, peer))
 

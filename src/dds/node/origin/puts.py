@@ -32,6 +32,7 @@ from dds.node.origin.jobs import Job, source_of
 from dds.node.origin.packs import RETRY_S_MAX, RETRY_S_MIN, OriginPacks
 from dds.node.origin.sending import Sending, result_here
 from dds.node.origin.small_copies import SmallCopies
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import CorruptError, DDSError, FormatError, InputError, LimitError, UnavailableError
 from dds.primitives.ids import NodeID
@@ -346,7 +347,7 @@ class Origin:
 
         reading = asyncio.ensure_future(asyncio.to_thread(read))
         try:
-            job.blocks = await asyncio.shield(reading)
+            job.blocks = await shielded(reading)
         except asyncio.CancelledError:
             await asyncio.gather(reading, return_exceptions=True)
             raise

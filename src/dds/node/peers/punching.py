@@ -12,6 +12,7 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dds.node.part import Part
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import ConfigError, InputError, LimitError, NotFoundError
 from dds.runtime.tasks import cancel_all
 from dds.transport.punching import dialable, is_public
@@ -53,7 +54,7 @@ class PunchHost(Part):
         task = asyncio.create_task(self._serve(address, asked, reply))
         self._callers[task] = address
         task.add_done_callback(self._callers.pop)
-        if (found := await asyncio.shield(reply)) is None:
+        if (found := await shielded(reply)) is None:
             raise NotFoundError("this node cannot use iroh", hint="keep using the relay")
         return found
 

@@ -22,6 +22,7 @@ from dds.ledger.read_records import RUNNING, ReadOffer, edge_subject
 from dds.ledger.records import CHAIN, NUMBERS, READ_OFFERS, SEGMENTS, Holding, Segment
 from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.reads.port import Blocks, Charge, Fragments
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
@@ -139,7 +140,7 @@ class SponsoredReads:
         if subject not in self._lookups and len(self._lookups) < LOOKUPS_MAX:
             self._lookups[subject] = asyncio.create_task(self._try_lookup(subject))
         if subject in self._lookups:
-            await asyncio.shield(self._lookups[subject])
+            await shielded(self._lookups[subject])
 
     async def _try_lookup(self, subject: bytes) -> None:
         try:

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from dds.client.named_links import NamedLink
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, NotFoundError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
@@ -42,7 +43,7 @@ class NameCache:
         """
         record, valid = self._cached.get(name, (None, range(0)))
         if is_fresh or self._clock_ms() not in valid:
-            record, valid = await asyncio.shield(self._lookups.get(name) or self._start(name))
+            record, valid = await shielded(self._lookups.get(name) or self._start(name))
         return record and replace(record, ttl_s=max(1, (valid.stop - self._clock_ms()) // 1000))
 
     def _start(self, name: str) -> asyncio.Task[tuple[Record | None, range]]:

@@ -7,6 +7,7 @@ from collections import deque
 from contextlib import suppress
 
 from dds.harness.sim.virtual.network import Connection
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import InputError
 from dds.runtime.tasks import cancel_all
 from dds.transport.certificate import parse_host_name
@@ -17,7 +18,7 @@ _SCRATCH = memoryview(bytearray(PIECE_BYTES))
 
 
 async def read_opening(plain: Connection) -> Opening:
-    await asyncio.shield(plain.greeted)
+    await shielded(plain.greeted)
     if isinstance(opening := plain.peer.opening, bytes):
         plain.greeted = asyncio.get_running_loop().create_future()  # the node's own greeting follows the caller's
         return Opening(ticket=opening)
