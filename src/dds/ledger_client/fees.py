@@ -87,7 +87,7 @@ class Fees:
             try:
                 await recorded.record(lambda: most, is_paid=False)
             except OverLimit as error:
-                error.hint = f"try again in the next epoch, or {error.hint}"
+                error.hint = f"try again in an hour, or {error.hint}"
                 raise
         return Allowance(rate if self._rules >= Rules.V10 else None, recorded)
 

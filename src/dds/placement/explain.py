@@ -38,19 +38,19 @@ class Reason(StrEnum):
 
 
 TEXTS: Final = {
-    Reason.NOT_ACTIVE: "takes nothing new: it retires, or was caught",
-    Reason.WRONG_ROLE: "has another role than this class is kept by",
+    Reason.NOT_ACTIVE: "takes no new data: it is leaving, or was penalized",
+    Reason.WRONG_ROLE: "does not have the role that stores this class",
     Reason.NO_BOND: "its operator has no bond",
     Reason.JAILED: "its operator is jailed",
     Reason.HOLDS: "holds a fragment of this segment already",
     Reason.OFFLINE: "is offline: the ledger has not heard from it for too long",
     Reason.NO_ROOM: "has no room for a fragment of this size",
     Reason.ASK: "asks more than the price",
-    Reason.TERM: "takes no content for so long",
-    Reason.NO_COLLATERAL: "has not enough collateral that is free",
+    Reason.TERM: "accepts only shorter terms",
+    Reason.NO_COLLATERAL: "has too little free collateral",
     Reason.SUSPENDED: "is suspended: it was down too often",
-    Reason.USED_UP: "had room or collateral for no more after earlier draws of the same transaction",
-    Reason.NOT_DEALT: "could have been dealt to the draw, by its weight, and was not",
+    Reason.USED_UP: "had no space or collateral left after earlier selections of the same transaction",
+    Reason.NOT_DEALT: "was eligible, but not in the sample from which the nodes were selected",
 }
 
 BRIEF: Final = {  # phrases that follow a number of nodes

@@ -137,7 +137,7 @@ def parse_epochs(text: str, epoch_ms: int) -> int:
     Raises:
         InputError: not a duration, or zero.
     """
-    hint = "a number of epochs, or for example 30d, 12h, 18 months, 5y"
+    hint = "for example 30d, 12h, 18 months or 5y; a bare number counts epochs, usually hours"
     number, scale, unit = _split(text, "a duration", hint=hint)
     if number == 0 or (unit in EPOCH_UNITS and scale > 1) or (unit not in EPOCH_UNITS and unit not in _SPANS_MS):
         raise InputError(f"not a duration: {text[:40]!r}", hint=hint)

@@ -18,6 +18,7 @@ from dds.ledger.rent import Quote, quote
 from dds.primitives.amounts import duration_text, minutes_warning, parse_duration_ms, parse_epochs
 from dds.primitives.errors import InputError
 from dds.primitives.ids import ID_BYTES
+from dds.primitives.money import format_tokens
 from dds.primitives.units import CHUNK_BYTES, KIB, SEGMENT_ENTRIES_MAX, SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import EPOCH_MAX
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX
@@ -56,6 +57,16 @@ class PutQuote:
 def price_per_tib_month(price: int) -> int:
     """Convert a price per MiB-epoch to one per TiB of fragments and 720 epochs."""
     return price * TIB_MIBS * MONTH_EPOCHS
+
+
+def month_text(epoch_ms: int) -> str:
+    """The period for which prices are quoted: `30 d`, or less where epochs are shorter than an hour."""
+    return duration_text(MONTH_EPOCHS * epoch_ms)
+
+
+def month_price_text(price: int, epoch_ms: int) -> str:
+    """A price per MiB-epoch, in the unit of `--max-price`."""
+    return f"{format_tokens(price_per_tib_month(price))} per TiB for {month_text(epoch_ms)}"
 
 
 def price_per_mib_epoch(per_tib_month: int) -> int:

@@ -447,4 +447,4 @@ def test_an_operator_sees_who_uses_his_node_and_frees_it(tmp_path: Path, capsys:
     shown = json.loads(capsys.readouterr().out)
     assert shown["keys"] == [{"key": key, "staged_bytes": 5000, "manifest_bytes": 0, "manifests": 0}]
     assert run([*home, "node", "usage", "--release", key]) == exits.OK
-    assert capsys.readouterr().out == "released   1 uploads and manifests\n"
+    assert capsys.readouterr().out == "deleted    1 uploads and manifests\n"

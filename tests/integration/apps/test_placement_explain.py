@@ -203,7 +203,7 @@ def test_a_dealt_draw_is_told_with_everybody_that_it_did_without() -> None:
     assert made is not None and drawn.drawing.found.chosen == tuple(state.node(number).node_id for number in made.chosen)
     text, dealt = draw_text(drawn, {}, everyone=False), len(drawn.drawing.pool)
     assert f"{dealt} ssn nodes of 300, sampled by weight" in text
-    assert f"{300 - dealt}  could have been dealt to the draw, by its weight, and was not" in text
+    assert f"{300 - dealt}  was eligible, but not in the sample from which the nodes were selected" in text
 
 
 # -- the command ------------------------------------------------------------------------------------------------------------

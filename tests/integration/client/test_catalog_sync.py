@@ -137,7 +137,7 @@ async def test_no_home_ends_what_another_needs_before_there_are_pins(tmp_path: P
             term = course(segment)
             for node in paid.nodes:
                 node.lies["POST", HEADS_PATH] = refuse
-            with pytest.raises(UnavailableError, match="nothing was released"):
+            with pytest.raises(UnavailableError, match="nothing was removed"):
                 await a.remove([first])
             for node in paid.nodes:
                 node.lies.clear()

@@ -52,7 +52,7 @@ async def test_who_is_away_for_long_is_replaced_by_whom_the_ledger_draws(tmp_pat
         left = await lose(paid.nodes, segment, 1, 3)
         gone = [node for node in paid.nodes if node not in left]
         early = await repair_segment(paid.network, paid.ledger, segment)
-        assert (early.there, early.made) == (2, {}) and "still lists 2" in early.problem
+        assert (early.there, early.made) == (2, {}) and "2 unresponsive holders may still come back" in early.problem
         told = await explain(paid.network, paid.ledger, segment)
         assert all(f"{id_text(node.node_id)[:12]} does not answer" in told.why for node in gone)
         await paid.pass_epochs(AWAY + 2, without=gone)

@@ -181,7 +181,7 @@ def test_a_contracts_end_is_not_that_of_what_was_removed(desk: LedgerDesk, capsy
     (contract,) = answer(desk, capsys, "contract", "list")["contracts"]
     assert (contract["segments"], contract["paid_until"]) == (2, row["paid_until"])
     assert desk.run("contract", "list") == exits.OK
-    assert "1 (+1 released)" in capsys.readouterr().out
+    assert "1 (+1 removed)" in capsys.readouterr().out
     answer(desk, capsys, "rm", "site", "--yes")
     assert answer(desk, capsys, "contract", "show", "custom")["paid_until"] is None
     assert desk.run("contract", "show", "custom") == exits.OK

@@ -83,7 +83,7 @@ async def test_only_the_default_is_fitted_and_an_outage_lowers_it_by_a_fifth_at_
         async with open_client(home) as client:
             assert (await client.put(io.BytesIO(DATA[::-1]))).losses_survived == 3
             await paid.nodes[-3].stop()
-            with pytest.raises(NotEnoughNodes, match="not lowered further during an outage"):
+            with pytest.raises(NotEnoughNodes, match="To store it now with less redundancy"):
                 await client.put(io.BytesIO(DATA[1:]))
 
 

@@ -312,7 +312,7 @@ async def test_shares_stored_in_the_hour_of_a_disk_failure_are_rebuilt_in_the_ne
                 return "".join(check.found for check in check_store_of(NodeHome(parts.root), config, dict(health)))
 
             assert told({}).startswith("rebuild pending: the node has not compared")
-            assert told(losses.health()).startswith("rebuild pending: 1 share stored in this epoch")
+            assert told(losses.health()).startswith("rebuild pending: 1 share that just arrived")
             assert told({"missing": {"shares": 2, "waits_for_operator": False}}).startswith("rebuild in progress: 2 paid")
             await paid.pass_epochs(2)  # the second one's block begins the next epoch
             await losses.look(is_all=False)

@@ -149,12 +149,14 @@ class Check:
             problems.append(f"kept {counted(len(unreachable), 'segment')} that holders may still have; try again later")
         released = set[SegmentID]()
         if found.unused and (found.unread or any(each.content in self._copies for each in found.short)):
-            problems.append("nothing was released, because one of these objects may need it; put them again, or remove them")
+            problems.append(
+                "the unused data stays paid, because one of these objects may need it; put them again, or remove them"
+            )
         elif found.unused:
             for each in found.unlisted if self.only_home else ():
                 told.warning("this gives up an object that is not listed here; to keep it: dds renew %s", cid_text(each))
             if not confirm_release(len(found.unused)):
-                raise InputError("nothing was released", hint="pass --yes to confirm")
+                raise InputError("no payment was stopped", hint="pass --yes to confirm")
             released = await self._release().run(found.unused)
         unused, extended = [at for at in found.unused if at not in released], max(0, len(first.short) - len(found.short))
         found = replace(found, unlisted=[]) if self.only_home and not unused else found

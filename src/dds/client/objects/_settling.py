@@ -170,7 +170,9 @@ async def _extend(
             try:
                 done.append(await keep_until(network, catalog, ledger, {cid: end_ms}))
             except (OverLimit, InsufficientBalance):
-                told.warning("%s has no prepaid rent left, and another home has released it; run: dds renew %s", cid, cid)
+                told.warning(
+                    "%s has no prepaid rent left, and another home has stopped paying for it; run: dds renew %s", cid, cid
+                )
     rent = sum(each.rent for each in done)
     fee = sum(each.fee for each in done)
     reserve = sum(each.reserve for each in done)

@@ -192,7 +192,7 @@ class Release:
         if set(segments).issubset(self.exclusive):  # an object with unknown needs is in none of them
             found.notes = [note for note in found.notes if note.cid in found.needs]
         found = await terms_of(catalog, None, self.key.public, found, self._now_ms)
-        outcome = "nothing was removed" if going else "nothing was released"
+        outcome = "nothing was removed" if going else "no payment was stopped"
         return set(segments) - needed_segments(found, found.notes, self._now_ms(), outcome)
 
     async def relied_on_elsewhere(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:

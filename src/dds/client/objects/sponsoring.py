@@ -144,7 +144,7 @@ async def sponsoring(
     _check_amount(amount, "amount")
     _check_amount(price, "price")
     if not 0 < epochs <= RELEASE_EPOCHS_MAX:
-        raise InputError(f"the money can be released over 1 to {RELEASE_EPOCHS_MAX:,} epochs, not {epochs:,}")
+        raise InputError(f"the money can be spread over 1 to {RELEASE_EPOCHS_MAX:,} epochs, not {epochs:,}")
     if len(set(edges)) > READ_EDGES_MAX or not 0 < edges_percent < 100:
         raise InputError(f"at most {READ_EDGES_MAX} edges can share 1 to 99 % of the amount")
     found = await after_moves(ledger, found, await _entries(ledger, found))

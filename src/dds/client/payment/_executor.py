@@ -285,7 +285,7 @@ class Executor:
         released = [(at, each) for at in segments if is_leaving(books, [at]) for each in own_sponsors(books, at)]
         await self.take_back(books, released)
         if any(at in self.problems or not own_sponsors(books, at) for at in segments):
-            raise UnavailableError("a part of the upload was released before it was finished", hint="upload it again")
+            raise UnavailableError("a part of the upload was removed before it was finished", hint="upload it again")
 
     async def release(self, books: LedgerSnapshot, known: Mapping[SegmentID, Collection[bytes]]) -> None:
         """End the rent of these segments, except where the ledger has a pin besides the known ones."""

@@ -57,6 +57,7 @@ from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.spending import amount_left, quote_left, require_within
 from dds.placement.roles import more_nodes, storage_role
 from dds.placement.selection import Draw
+from dds.primitives.amounts import duration_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
@@ -162,9 +163,12 @@ class PutPayment(PutQuoting):
                 with ahead.riding(self.ledger.prefetches):
                     identifier = await self._payer.shielded(self._reserve(width, m, fragment_bytes_max))
         except LedgerRefused as refusal:
-            hint = more_nodes(storage_role(self.class_name), width) if refusal.refusal == NO_NODES else refusal.hint
+            hint = refusal.hint
+            if refusal.refusal == NO_NODES:
+                more = more_nodes(storage_role(self.class_name), width)
+                hint = f"see which nodes are down or full with 'dds status', and try again when they are back; or {more}"
             raise LedgerRefused(
-                refusal.refusal, f"class {self.class_name}: {refusal.message}", hint=hint, share_bytes=fragment_bytes_max
+                refusal.refusal, f"this cannot be stored now: {refusal.message}", hint=hint, share_bytes=fragment_bytes_max
             ) from None
         reservation, ticket = await self._prove(identifier, ahead)
         if reservation is None:
@@ -411,9 +415,9 @@ class PutPayment(PutQuoting):
         if keep and (contract := await self.ledger.find(CONTRACTS, self.terms.contract)):
             told.warning(
                 "%s remain reserved for this put: run it again to resume. Otherwise the next put or 'dds contract "
-                "withdraw' releases them after %d epochs",
+                "withdraw' frees them after %s",
                 format_tokens(contract.reserved),
-                self.terms.params.reservation_epochs,
+                duration_text(self.terms.params.reservation_epochs * self.terms.params.epoch_ms),
             )
         await self._payer.withdraw_unspent()
 

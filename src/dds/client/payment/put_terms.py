@@ -21,7 +21,7 @@ from dds.placement.roles import storage_role
 from dds.primitives.errors import InputError, InsufficientBalance
 from dds.primitives.money import format_tokens, share_ppm
 from dds.protocol.contract_choice import Funds, as_good, shortening
-from dds.protocol.quote import PutQuote, parse_term, price_per_tib_month, segments_quote
+from dds.protocol.quote import PutQuote, month_price_text, parse_term, segments_quote
 from dds.protocol.terms import paid_until_ms
 from dds.wire.segment import StripeShape
 
@@ -109,8 +109,9 @@ class PutTerms:
     def offer_of(self, bound: PutQuote, needed: int, renewed_bytes: int, escrow: int, balance: int, *, sealed: bool) -> Offer:
         """Like `offer`. `needed`: the part of `bound` that must be at hand. `renewed_bytes`: what renewals must cover too."""
         if self.price_now > self.limit:
+            price = month_price_text(self.price_now, self.params.epoch_ms)
             raise InputError(
-                f"the price is {format_tokens(price_per_tib_month(self.price_now))} per TiB for 720 epochs, above your limit",
+                f"the price is {price}, above your limit",
                 hint="raise --max-price, or its default with 'dds contract set', or wait: dds market price",
             )
         deposit = max(0, bound.total - escrow)
@@ -118,7 +119,7 @@ class PutTerms:
         if balance < needed:
             raise InsufficientBalance(
                 f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(needed)}",
-                hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
+                hint="ask a member for tokens ('dds wallet send ACCOUNT AMOUNT'); 'dds wallet show' prints your account",
             )
         note = "" if self.funds is None else shortening(self.funds, self.contract, renewed_bytes, bound.total)
         return Offer(

@@ -16,7 +16,7 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.wire.segment import EncodingRecord
 
-UNPAID_HINT: Final = "put it again with --dedup off, or wait for the next epoch"
+UNPAID_HINT: Final = "put it again with --dedup off, or try again in an hour"
 
 Reused = tuple[EncodingRecord, set[int]]  # a stored segment, and the stripes that a put needs
 
@@ -64,10 +64,10 @@ def wanted_stripes(segment: Segment, record: EncodingRecord, stripes: set[int]) 
 
 
 def unpaid(refusal: DDSError) -> UnavailableError:
-    return UnavailableError(f"cannot pay for a previously stored segment: {refusal.message}", hint=UNPAID_HINT)
+    return UnavailableError(f"cannot pay for the part that the network already has: {refusal.message}", hint=UNPAID_HINT)
 
 
 def unregistered() -> UnavailableError:
     return UnavailableError(
-        "a previously stored segment is not registered on the ledger, so its storage is unpaid", hint=UNPAID_HINT
+        "the part that the network already has is not registered on the ledger, so its storage is unpaid", hint=UNPAID_HINT
     )

@@ -16,6 +16,7 @@ from dds.ledger.seals import first_term_price, seal_cost
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
+from dds.primitives.amounts import duration_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import SegmentID
 
@@ -51,8 +52,9 @@ async def seal_due(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID,
     most = sum(cost.work) + rent.rent(rent.sponsored_bytes(segment.stripes, ours.stripes), cost.price - ours.price, left)
     quoted = rent.rent(rent.sponsored_bytes(segment.stripes, wanted), first_term_price(terms.price, terms.epochs), terms.epochs)
     if left > terms.epochs and most > quoted:
+        span = duration_text(left * terms.params.epoch_ms)
         raise InputError(
-            f"part of it is paid for {left:,} more epochs; sealing it for that long costs more than the quote",
+            f"part of it is paid for another {span}; sealing it for that long costs more than the quote",
             hint=f"get a quote that covers it with --term {left}",
         )
     return Sealing(ours.contract, segment_id, wanted, cost.price, rent.quote_rent(terms.params, most + ROUNDED_UNITS).total)

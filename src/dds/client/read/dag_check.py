@@ -136,7 +136,7 @@ class DagCheck:
 
 def incomplete(content: CID, block: CID) -> IntegrityError:
     return IntegrityError(
-        f"the new manifest of {cid_text(content)} lacks block {cid_text(block)}, so nothing was replaced or released",
+        f"the new manifest of {cid_text(content)} lacks block {cid_text(block)}, so nothing was replaced or removed",
         hint="report this bug. A put of the content with --dedup off stores a complete copy",
     )
 

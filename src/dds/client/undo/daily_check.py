@@ -82,7 +82,7 @@ class Coverage:
         if self.ended:
             parts.append(f"no longer paid for: {counted(self.ended, 'object')}")
         if self.cancelled:
-            parts.append(f"cancelled the release of {counted(self.cancelled, 'segment')}")
+            parts.append(f"cancelled the removal of {counted(self.cancelled, 'segment')}")
         if self.incomplete:
             parts.append(f"found {counted(self.incomplete, 'incomplete manifest')}")
         if self.short:
@@ -90,7 +90,7 @@ class Coverage:
         if self.unknown:
             parts.append(f"{self.unknown:,} unknown ({'; '.join(self.gaps)})")
         elif not (self.cancelled or self.incomplete):
-            parts.append("nothing that they need is released")
+            parts.append("nothing that they need is being removed")
         return "; ".join(parts)
 
 
@@ -416,7 +416,7 @@ class _Check:
             try:
                 await self._secure([(at, each) for at, each in entries if at in due and at not in refused], wronged)
             except DDSError as error:
-                self._coverage.miss(f"what was released may end before its promised date: {error.message}")
+                self._coverage.miss(f"what was removed may end before its promised date: {error.message}")
         return refused | dict.fromkeys(waiting, "the catalog cannot be read, and another home may have removed it")
 
     async def _secure(self, entries: Sequence[tuple[SegmentID, SponsorEntry]], wronged: Mapping[Live, set[SegmentID]]) -> None:
@@ -445,13 +445,13 @@ class _Check:
         now_ms = self._network.now_ms()
         failed = {live: failures[min(left)] for live, each in wronged.items() if (left := each & failures.keys())}
         if kept := [live for live in wronged if live not in failed]:
-            found = f"{_named(kept)} was released although it is still needed; the daily check has cancelled that"
+            found = f"{_named(kept)} was being removed although it is still needed; the daily check has cancelled that"
             todo = "nothing is lost. Unless a removal was interrupted, report this bug; see: dds catalog check"
             leave_notice(home, CANCELLED, found, todo, now_ms)
         for live, why in failed.items():
-            self._coverage.miss(f"{live.name} stays released: {why}")
+            self._coverage.miss(f"{live.name} is still being removed: {why}")
         if failed:
-            found = f"{_named([*failed])} is released although it seems to be needed: {next(iter(failed.values()))}"
+            found = f"{_named([*failed])} is being removed although it seems to be needed: {next(iter(failed.values()))}"
             leave_notice(home, NOT_CANCELLED, found, TRY_AGAIN, now_ms)
 
     async def _tell_short(self) -> None:

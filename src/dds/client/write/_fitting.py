@@ -47,14 +47,14 @@ from dds.storage.homes.home import Home
 from dds.storage.homes.policy_file import load_policy
 
 OUTAGE_HINT: Final = (
-    "the default class is not lowered further during an outage: repeat the put when the nodes are back, or choose a geometry "
-    "with --class custom -k K -m M, which needs K + M nodes and survives the loss of M"
+    "repeat the put when the nodes are back; 'dds status' shows which are down. To store it now with less redundancy, pass "
+    "--class custom -k K -m M, which needs K + M nodes and survives the loss of M"
 )
 
 WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of them: --class standard"
-NARROWER_HINT: Final = "repeat the put: it then chooses a geometry for the nodes that answer"
+NARROWER_HINT: Final = "repeat the put: it then uses only the nodes that answer"
 
-NO_ROOM_HINT: Final = "some nodes are full: repeat the put, which then chooses a geometry for the space that is left"
+NO_ROOM_HINT: Final = "some nodes are full: repeat the put, which then fits the data into the space that is left"
 CHOICES_MAX: Final = 6
 CONTENT_ROLES: Final = (None, Role.PUT, Role.VERSION, Role.UPLOAD, Role.PACK)  # the others must work on a full network
 STREAM_BYTES: Final = GIB  # a stream cannot change its geometry, so it takes one with this much room,

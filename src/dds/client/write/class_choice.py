@@ -207,9 +207,7 @@ async def fit_network(
         with_room = sum(each.free_bytes > 0 for each in found.disks)
         is_copied = found.fitting.m <= geometry.m and nodes_in_outage(with_room) >= (width or geometry.n)
         return choice if is_copied and width and width < geometry.n else _laid_out(choice, found)
-    what, needed = (
-        ("the default class", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
-    )
+    what, needed = ("storing", NODES_MIN) if choice.is_default else (f"class {options.class_name}", width or geometry.n)
     advice = fitting_class(nodes) if role == SSN and nodes < NODES_MIN else "omit the class to use the best one that fits"
     raise LedgerRefused(
         NO_NODES,

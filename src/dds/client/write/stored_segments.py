@@ -276,7 +276,7 @@ class StoredSegments:
         if not any(each.contract in paying and each.end_epoch > chain.epoch for each in entry.sponsors):
             return "is no longer paid for"
         if entry.released:
-            return "was partly released because it was unpaid"
+            return "was partly deleted because it was unpaid"
         if len(entry.sponsors) >= sponsors_max and all(each.contract not in self.desk.terms.payers for each in entry.sponsors):
             return f"already has the maximum of {len(entry.sponsors)} sponsors"
         if max(entry.price, chain.lane(entry.role).price) > self.desk.terms.limit:

@@ -298,7 +298,7 @@ class Transaction(History):
             if piece is not None and (pack := self.pack(piece.pack)) is not None:
                 self._set(wire.PACK + piece.pack, replace(pack, live=pack.live + piece.size))
             elif piece is None or piece.pack:
-                raise errors.NoSuchKey(f"the data of {key[:100]!r} was released during the restore")
+                raise errors.NoSuchKey(f"the data of {key[:100]!r} was removed during the restore")
             self._set(wire.PIECE + piece_id, replace(piece, uses=0))
         if self.current(bucket, key) is None:  # the object keeps its date, which would hide that it was absent
             self._record_version(bucket, key)

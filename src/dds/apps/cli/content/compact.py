@@ -76,7 +76,7 @@ def compact(
         text = f"{'would pack' if dry_run else 'packed'} {packed}\n{text}"
     session.result({**compaction_json(result), "dry_run": dry_run}, text)
     if purge and result.released:
-        session.say("note: nodes keep and serve the old segments until their grace period ends, usually in 7 days")
+        session.say("note: nodes keep and serve the old segments until the notice period ends, usually in 14 days")
     for note in result.notes:
         session.say(f"note: {note}")
     for problem in result.problems:

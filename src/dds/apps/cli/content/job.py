@@ -64,4 +64,6 @@ def abandon(
             raise InputError("the put was not abandoned", hint="confirm with --yes")
         ask_yes(f"Give up what was uploaded of {printable(path)}?", abort=True)
     released = with_client(session, lambda client: client.abandon(path))
-    session.result({"path": path, "released": released}, f"abandoned the put; released {counted(released, 'segment')}")
+    session.result(
+        {"path": path, "released": released}, f"abandoned the put; stopped paying for {counted(released, 'segment')}"
+    )

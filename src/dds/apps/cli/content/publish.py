@@ -54,12 +54,12 @@ def publish(
         str,
         typer.Option(
             metavar="TERM",
-            help="How long to pay for: 30d, 18 months, 5y, or epochs. [default: as for a put, and at least as long "
+            help="How long to pay for, such as 30d, 18 months or 5y. [default: as for a put, and at least as long "
             "as the version before]",
         ),
     ] = "",
     max_price: Annotated[
-        str, typer.Option("--max-price", metavar="AMOUNT", help="Price limit per TiB of fragments and 720 epochs.")
+        str, typer.Option("--max-price", metavar="AMOUNT", help="Highest price to accept, as for 'dds put'.")
     ] = "",
     class_name: Annotated[ClassName, typer.Option("--class", help="Storage class, as for 'dds put'.")] = "auto",
     k: Annotated[int | None, typer.Option("-k", help="Data fragments per stripe (class custom).")] = None,

@@ -44,12 +44,14 @@ if TYPE_CHECKING:
     from dds.primitives.cid import CID
 
 ClassName = Literal["auto", "standard", "hot", "archive", "custom"]
-TermOption = Annotated[
-    str, typer.Option(metavar="TERM", help="How long to pay for: 30d, 18 months, 5y, or a number of epochs.")
-]
+TermOption = Annotated[str, typer.Option(metavar="TERM", help="How long to pay for, such as 30d, 18 months or 5y.")]
 MaxPriceOption = Annotated[
     str,
-    typer.Option("--max-price", metavar="AMOUNT", help="Highest price to accept, in ECHO per TiB of fragments for 720 epochs."),
+    typer.Option(
+        "--max-price",
+        metavar="AMOUNT",
+        help="Highest price to accept, in ECHO per TiB on the nodes for 30 days (on a devnet: 720 epochs).",
+    ),
 ]
 RereadOption = Annotated[
     bool, typer.Option("--reread", help="Read all files, even those whose size, times and inode are as at an earlier put.")
@@ -383,7 +385,7 @@ def quote_prompt(
 def quote_lines(offer: Offer) -> list[str]:
     """The quote in one line, followed by its breakdown."""
     from dds.client._receipts import sources_text, term_length
-    from dds.protocol.quote import price_per_tib_month
+    from dds.protocol.quote import month_text, price_per_tib_month
 
     quote = offer.quote
     length = term_length(offer)
@@ -400,9 +402,9 @@ def quote_lines(offer: Offer) -> list[str]:
     return [
         f"{label}: at most {short_tokens(quote.total, up=True)} for {length} ({human_bytes(quote.stored_bytes)} "
         f"with redundancy{', sealed' if offer.sealed else ''}){otherwise}",
-        f"       rent {short_tokens(quote.rent)} for {quote.term_epochs:,} epochs, fee "
+        f"       rent {short_tokens(quote.rent)}, fee "
         f"{short_tokens(quote.fee)}, repair reserve {short_tokens(quote.reserve)} (refunded if unused)",
-        f"       current price {short_tokens(price_per_tib_month(offer.price))} per TiB for 720 epochs; "
+        f"       current price {short_tokens(price_per_tib_month(offer.price))} per TiB for {month_text(offer.epoch_ms)}; "
         f"{sources_text(quote.total, offer.deposit)}",
     ]
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, with_ledger
-from dds.apps.cli.common.ledger_text import facts, span_text
+from dds.apps.cli.common.ledger_text import epoch_date, facts, span_text
 from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, with_sites
@@ -19,6 +19,7 @@ from dds.primitives.units import KIB, human_bytes
 
 if TYPE_CHECKING:
     from dds.client.objects.sponsoring import ReadSponsorship
+    from dds.ledger.params import Params
 
 
 def register(app: typer.Typer) -> None:
@@ -32,7 +33,7 @@ def sponsor(
     ],
     amount: Annotated[str | None, typer.Argument(metavar="AMOUNT", help="The most to spend, in ECHO.")] = None,
     over: Annotated[
-        str, typer.Option(metavar="TERM", help="Release the amount evenly over this time: 2d, 6mo, or epochs. [default: 30d]")
+        str, typer.Option(metavar="TERM", help="Spread the amount evenly over this time, such as 2d or 6mo. [default: 30d]")
     ] = "",
     max_price: Annotated[
         int | None, typer.Option(metavar="N", help="Highest price in base units per KiB. [default: the network's usual one]")
@@ -62,7 +63,10 @@ def sponsor(
 
     found = None if units is None else with_client(session, lambda client: client.parts_of(cid))
 
-    async def work(desk: LedgerSession) -> ReadSponsorship:
+    async def work(desk: LedgerSession) -> tuple[ReadSponsorship, Params]:
+        return await change(desk), await desk.params()
+
+    async def change(desk: LedgerSession) -> ReadSponsorship:
         if stop:
             return await patronage.stop(desk.client, desk.key.public, cid, desk.send)
         if found is not None and units is not None:
@@ -72,20 +76,22 @@ def sponsor(
             )
             span, size = span_text(body.release_epochs, await desk.params()), human_bytes(units * KIB // body.price_max)
             await desk.warn_of_draining(units)
-            confirm(session, f"Pay up to {format_tokens(units)} for about {size} of reads, released over {span}?", yes=yes)
+            confirm(session, f"Pay up to {format_tokens(units)} for about {size} of reads, spread over {span}?", yes=yes)
             await desk.send(body)
         return await patronage.sponsorship(desk.client, desk.key.public, cid)
 
-    result = with_ledger(session, work, wallet=wallet)
-    session.result(fields(result), _describe(result))
+    result, params = with_ledger(session, work, wallet=wallet)
+    session.result(fields(result), _describe(result, params))
 
 
-def _describe(found: ReadSponsorship) -> str:
+def _describe(found: ReadSponsorship, params: Params) -> str:
     pairs = [("content", found.content), ("spent", f"{short_tokens(found.spent)} of {short_tokens(found.given)}")]
     if found.returned:
         pairs.append(("returned", short_tokens(found.returned)))
     if found.state != "closed":
         pairs.append(("left", f"{short_tokens(found.left)}, of which nodes can claim {short_tokens(found.available)} now"))
         pairs.append(("at risk", f"{short_tokens(found.operator_share_max)} if one operator invents reads"))
-    later = f"; repeat --stop in epoch {found.refund_epoch:,} or later to take the rest back" if found.refund_epoch else ""
+    later = (
+        f"; to take the rest back, repeat --stop after {epoch_date(found.refund_epoch, params)}" if found.refund_epoch else ""
+    )
     return facts([*pairs, ("state", found.state + later)])

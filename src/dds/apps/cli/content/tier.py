@@ -138,7 +138,7 @@ def summary(result: MoveResult, until: str | None = None) -> list[str]:
 
 def _standing(standing: SegmentStanding) -> str:
 
-    rent = f", rent {short_tokens(standing.rent_month)} for 720 epochs" if standing.rent_month else ""
+    rent = f", rent {short_tokens(standing.rent_month)} for 30 days (on a devnet: 720 epochs)" if standing.rent_month else ""
     return f"{'+'.join(standing.class_names)}: {human_bytes(standing.stored_bytes)} on the nodes{rent}"
 
 

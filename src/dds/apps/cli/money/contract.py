@@ -100,7 +100,7 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
         session.say("k+m: data and parity fragments; price limit: base units (10^-12 token) per MiB and epoch")
         session.say(f"earliest end: of the content that is paid for the shortest time; see: {command_hint('list', session)}")
         if any(item.released for item in found):
-            session.say("released: left over from removed or repacked content; its rent ends with this epoch or the next")
+            session.say("removed: left over from removed or repacked content; it is paid until the notice period ends")
     else:
         session.say(f"hint: {command_hint('contract open standard --deposit 1', session)}")
 
@@ -423,7 +423,7 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
 
 
 def _released(found: ContractStanding) -> str:
-    return f" (+{found.released:,} released)" if found.released else ""
+    return f" (+{found.released:,} removed)" if found.released else ""
 
 
 def _reserved(record: Contract) -> str:
@@ -492,7 +492,7 @@ def _segment_table(found: ContractStanding, params: Params) -> str:
             Tokens(item.rent),
             Tokens(item.prepaid),
             item.end_epoch - 1,
-            epoch_date(item.end_epoch, params) + (" (released)" if item.released else ""),
+            epoch_date(item.end_epoch, params) + (" (removed)" if item.released else ""),
         )
         for item in found.paying
     ]

@@ -75,7 +75,7 @@ def endow(
     amount: Annotated[str | None, typer.Argument(metavar="AMOUNT", help="Amount in ECHO, for example 12 or 0.25.")] = None,
     show: Annotated[bool, typer.Option("--show", help="Show this endowment, or those of all your contracts.")] = False,
     spend: Annotated[
-        bool, typer.Option("--spend", help="Move the amount released by past epochs into the contract's escrow.")
+        bool, typer.Option("--spend", help="Move the amount that has become due into the contract's escrow.")
     ] = False,
     wallet: WalletOption = None,
     yes: YesOption = False,

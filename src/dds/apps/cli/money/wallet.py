@@ -25,12 +25,13 @@ from dds.apps.cli.common.ledger_session import (
     wallets,
     with_ledger,
 )
-from dds.apps.cli.common.ledger_text import facts, table
+from dds.apps.cli.common.ledger_text import epoch_date, facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, plain
 from dds.apps.cli.money.notice import notice
 from dds.primitives.errors import InputError, LedgerRefused
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import SYMBOL, format_tokens, parse_tokens
+from dds.primitives.text import counted
 
 if TYPE_CHECKING:
     from dds.client.objects.sponsoring import ReadSponsorship
@@ -257,16 +258,17 @@ def withdraw(
                 return
         asked = found.amount if units is None else units
         if not asked and found.leaving:
+            due = epoch_date(found.release_epoch, await desk.params())
             raise InputError(
-                f"a withdrawal of {format_tokens(found.leaving)} is pending until epoch {found.release_epoch}",
-                hint=f"the current epoch is {(await desk.chain()).epoch}; run the same command again later",
+                f"a withdrawal of {format_tokens(found.leaving)} is pending until {due}",
+                hint="run the same command again then",
             )
         if not asked:
             raise InputError("there is no deposit to withdraw", hint="see: dds wallet show")
         done = await desk.send(RequestWithdrawal(asked))
         release = (await desk.client.find(DEPOSITS, desk.key.public) or DepositEntry()).release_epoch
         again = command_hint("wallet withdraw", session)
-        text = f"requested {format_tokens(asked)}; collect it in epoch {release} or later with: {again}"
+        text = f"requested {format_tokens(asked)}; collect it after {epoch_date(release, await desk.params())} with: {again}"
         told(session, done, text, asked=asked, release_epoch=release)
 
     with_ledger(session, work, wallet=wallet)
@@ -279,7 +281,9 @@ def grant(
     ],
     amount: Annotated[str, typer.Argument(metavar="AMOUNT", help="Spending limit in ECHO for all downloads under this grant.")],
     out: Annotated[Path, typer.Option("--out", "-o", metavar="FILE", help="File to write the grant to.")],
-    epochs: Annotated[int, typer.Option("--epochs", min=1, help="How many epochs the grant is valid for.")] = 720,
+    epochs: Annotated[
+        int, typer.Option("--epochs", min=1, help="For how many epochs, usually hours, the grant is valid.")
+    ] = 720,
     wallet: WalletOption = None,
 ) -> None:
     """Let another account download at your expense.
@@ -296,12 +300,13 @@ def grant(
     if os.path.lexists(out):
         raise InputError(f"{out} already exists", hint="choose another file with -o")
 
-    async def work(desk: LedgerSession) -> Grant:
+    async def work(desk: LedgerSession) -> tuple[Grant, str]:
         last = (await desk.chain()).epoch + epochs
         network, *_ = await desk.client.signed_networks()
-        return Grant(GRANT_VERSION, network, desk.key.public, desk.account(to), units, ANY_NODE, last, os.urandom(ID_BYTES))
+        made = Grant(GRANT_VERSION, network, desk.key.public, desk.account(to), units, ANY_NODE, last, os.urandom(ID_BYTES))
+        return made, epoch_date(last + 1, await desk.params())
 
-    made = with_ledger(session, work, wallet=wallet)
+    made, until = with_ledger(session, work, wallet=wallet)
     write_atomic(out, sign_grant(wallet_key(session.open_home(), wallet), made))
     data = {
         "file": str(out),
@@ -310,9 +315,7 @@ def grant(
         "amount": units,
         "expires_epoch": made.expires_epoch,
     }
-    session.result(
-        plain(data), f"{out}: {format_tokens(units)} for {account_text(made.grantee)}, until epoch {made.expires_epoch}"
-    )
+    session.result(plain(data), f"{out}: {format_tokens(units)} for {account_text(made.grantee)}, until {until}")
     session.say(f"the reader uses it with: dds get CONTENTID --grant {out}")
 
 
@@ -372,4 +375,4 @@ def describe(found: Holdings) -> str:
     pairs += [
         ("sponsoring", f"{format_tokens(each.left)} left for {each.content} ({each.state})") for each in found.sponsorships
     ]
-    return facts([*pairs, ("nonce", found.nonce)])
+    return facts([*pairs, ("sent", counted(found.nonce, "transaction"))])

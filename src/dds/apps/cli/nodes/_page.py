@@ -16,7 +16,7 @@ def page(
     session: Session,
     port: Annotated[int | None, typer.Option(min=0, max=65535, help=f"TCP port. [default: {PORT}, or a free one]")] = None,
 ) -> None:
-    """Show the node's verdict, space, audits, earnings and traffic in a browser.
+    """Show the node's health, space, audits, earnings and traffic in a browser.
 
     The page is served to this machine only, until Ctrl-C. It changes nothing, and also works while the node is stopped.
     """

@@ -104,7 +104,7 @@ def check_store_of(files: NodeHome, config: NodeConfig, health: dict[str, Any] |
     elif missing:
         yield Check("store", "warn", f"{task} in progress: {counted(missing['shares'], 'paid share')} still missing", wait)
     if unchecked:
-        found = f"{task} pending: {counted(unchecked, 'share')} stored in this epoch cannot be checked until the next one"
+        found = f"{task} pending: {counted(unchecked, 'share')} that just arrived cannot be checked yet, usually for an hour"
         yield Check("store", "warn", found, wait)
     elif word is not None and not missing:
         yield Check("store", "warn", f"{task} pending: the node has not compared its store with the ledger yet", wait)

@@ -49,7 +49,7 @@ def usage(
         }
         for each in found
     ]
-    lines = [f"released   {released} uploads and manifests"] if keys else []
+    lines = [f"deleted    {released} uploads and manifests"] if keys else []
     lines += [_line(id_text(each.key), each) for each in found[:KEYS_SHOWN_MAX]]
     if len(found) > KEYS_SHOWN_MAX:
         lines.append(f"and {len(found) - KEYS_SHOWN_MAX} more keys; use --json to see all")

@@ -217,7 +217,7 @@ class Compaction:
         return Release(self.ledger, self.network.key, self.catalog, self.network, only_home=self.only_home)
 
     def _needed(self, found: HomeTerms) -> set[SegmentID]:
-        return needed_segments(found, found.notes, self.network.now_ms(), "nothing was released")
+        return needed_segments(found, found.notes, self.network.now_ms(), "nothing was repacked")
 
     async def _require_only_home(self, found: HomeTerms) -> None:
         """Homes with one key pay from the same contracts, so the ledger cannot tell which of them needs a segment.
@@ -227,16 +227,16 @@ class Compaction:
         """
         if kept := await asyncio.to_thread(damaged_copies, self.catalog.path):
             raise UnavailableError(
-                "the catalog was rebuilt after damage: content that it no longer lists may need what compaction would release",
+                "the catalog was rebuilt after damage: compaction could remove content that it no longer lists",
                 hint=f"add the missing content again (see dds doctor), then move {kept[-1].name} out of the home",
             )
         if self.only_home or found.books is None:
             return
         if (unknown := await self._count_unknown(found.books)) > 0:
-            delay = "; what they have released counts for a few more epochs" if found.books.rules < Rules.V10 else ""
+            delay = "; what they have removed counts for a few more hours" if found.books.rules < Rules.V10 else ""
             raise UnavailableError(
                 f"this key pays for {counted(unknown, 'segment')} that this home does not know: another home may need what "
-                "compaction would release",
+                "compaction would remove",
                 hint=f"run 'dds catalog sync' in the other homes{delay}. If no other home stores with this key: "
                 "dds compact --only-home",
             )

@@ -185,7 +185,7 @@ class Repacking:
             await self.ledger.submit(self.network.key, AllowMoves(self.job.contract, segment_id, present, other, after_epochs))
         except DDSError as error:
             told.warning(
-                "nodes cannot move a repacked segment until you run 'dds tier auto' again, in a few epochs: %s", error.message
+                "nodes cannot move a repacked segment until you run 'dds tier auto' again, in a few hours: %s", error.message
             )
 
     # -- manifests --------------------------------------------------------------------------------------------------------

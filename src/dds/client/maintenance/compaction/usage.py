@@ -182,7 +182,7 @@ def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str
     if why := obstacle(books, entry, used):
         return why
     if any(map(is_anchor, users)):
-        return "it anchors a name"
+        return "it keeps a site's address or a log"
     if entry is None or live is None or live.root != entry.segment_root:
         return "this home lacks its index or a manifest; run 'dds catalog sync' and 'dds repair', and purge again"
     size = stored_bytes(stripe_shapes(form_of(books, entry, live.class_name).geometry, live.size_bytes))

@@ -109,8 +109,10 @@ async def paid_places(
             continue
         places.found.append(Place(index, node, known.contract(index), ticket, index in known.pending))
     if waiting:
-        soon = f", for at least another {duration_text(max(waiting))}" if min(waiting) > 0 else ""
-        places.why = f"the ledger still lists {counted(len(waiting), 'unresponsive holder')}{soon}"
+        soon = (
+            f"in {duration_text(max(waiting))} at the earliest" if min(waiting) > 0 else "once the ledger counts it as failed"
+        )
+        places.why = f"{counted(len(waiting), 'unresponsive holder')} may still come back, and can be replaced {soon}"
     return places
 
 

@@ -168,7 +168,9 @@ class AutoTiering:
         if foreign := set(contents).difference(note.cid for note in notes):
             raise InputError(f"{cid_text(min(foreign))} was not put from this home", hint="see: dds tier status")
         if staying := set(contents).difference(listed):
-            raise InputError(f"{cid_text(min(staying))} anchors a head or holds the catalog", hint="leave it in its class")
+            raise InputError(
+                f"{cid_text(min(staying))} keeps a site's address, a log or the catalog", hint="leave it in its class"
+            )
         return list(contents) or listed, await needs_of_home(self.network, self.catalog, notes, wanted=contents)
 
     async def _neighbours(self, segments: Collection[SegmentID]) -> HomeNeeds:

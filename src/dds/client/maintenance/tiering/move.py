@@ -247,9 +247,9 @@ class Move:
                 hint="it was put again after a move; move it once that contract's term for it has ended",
             )
         if entry.released:
-            raise UnavailableError(f"stripes of {name} were released because they were unpaid", hint=UNLISTED_HINT)
+            raise UnavailableError(f"a part of {name} was deleted because it was unpaid", hint=UNLISTED_HINT)
         if entry.registered_epoch >= chain.epoch:
-            raise UnavailableError(f"{name} was stored in the current epoch", hint="move it in the next epoch")
+            raise UnavailableError(f"{name} was stored too recently to be moved", hint="try again in an hour")
         return entry, False
 
     async def _check_sponsors(self, payment: PutPayment, entry: LedgerSegment, segment_id: SegmentID) -> None:

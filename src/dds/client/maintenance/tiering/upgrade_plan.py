@@ -190,4 +190,4 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
         return "renew it before an upgrade: dds renew"
     if books.chain.lane(entry.role).price > contract.price_max:
         return "an upgrade waits until the price is within your limit for renewals"
-    return "it can be upgraded in the next epoch" if entry.registered_epoch >= books.chain.epoch else ""
+    return "it is too new; try again in an hour" if entry.registered_epoch >= books.chain.epoch else ""

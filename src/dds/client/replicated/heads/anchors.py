@@ -116,14 +116,12 @@ class Anchors:
         if end is not None and end.ends_ms >= (until_ms or 0):
             return
         if await self.was_removed(content):
-            raise UnavailableError(
-                f"the anchor of {label} was removed", hint=f"to bring it back: dds renew {cid_text(content)}"
-            )
+            raise UnavailableError(f"{label} was removed", hint=f"to bring it back: dds renew {cid_text(content)}")
         (row,) = (each for each in (await self._payer.renew([content], term, adopt=True)).contents if each.content == content)
         if row.after_ms is None:
             raise UnavailableError(
-                f"the anchor of {label} cannot be renewed: {row.problem}",
-                hint="try again later: an expired anchor is stored again once the ledger has released it",
+                f"{label} cannot be renewed: {row.problem}",
+                hint="try again later: it has expired, and can be stored again once the ledger has deleted its entry",
             )
         await asyncio.to_thread(self._catalog.add_reference, content, anchor_reference(label + ending))
 

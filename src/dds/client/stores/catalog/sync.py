@@ -157,7 +157,7 @@ class CatalogSync:
             try:
                 await self._pull(thorough=True)
             except (UnavailableError, RemoteError) as error:
-                message = f"nothing was released, because other homes with this key may need it: {error.message}"
+                message = f"nothing was removed, because other homes with this key may need it: {error.message}"
                 raise UnavailableError(message, hint=error.hint) from None
             yield
             async with _reporting_failure():

@@ -14,7 +14,7 @@ FAILED: Final = " failed"  # ends the name of the counter of an operation's fail
 UNRATED: Final = ("dds catalog check", "dds node fsck")  # run only after damage, which their exit status reports
 # What users may be told although nothing is broken, by command: the tester does not know enough to avoid asking.
 REFUSALS: Final = {
-    "tier move": "an endowment pays for its|other publishers also pay for it|was stored in the current epoch",
+    "tier move": "an endowment pays for its|other publishers also pay for it|was stored too recently",
     "site rollback": "keeps no (earlier )?version",
     "gateway deletion": "has not uploaded this blob",
     "compact": "an endowment or another payer keeps it|it is sealed|it is boosted",  # a purge
