@@ -45,7 +45,7 @@ async def small_part_of_a_stranger_s_segment(world):
     for home, size in (world.founder, 3_000_000), (it.home, 1_100_000):
         told = await it.dds(home, "put", it.users.write({"a": shared, "b": Random(size).randbytes(size)}, "folder"), "--yes")
         await asyncio.sleep(60)
-    assert "sharing their stripes would cost more" in str(told), told
+    assert "stored again, because that is cheaper" in str(told), told
 
 
 def test_blocks_found_on_the_network_are_copied_where_sharing_would_exceed_the_quote(tmp_path):

@@ -9,6 +9,7 @@ from dds.ledger_client._witness_health import dispute_alarm, read_witness_health
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol._ledger_words import period_text, roles_text
 from dds.protocol._verdict import AUDITS, EARN, REACH, STORE, Check, Finding
 
 if TYPE_CHECKING:
@@ -21,6 +22,7 @@ if TYPE_CHECKING:
 
 JOIN_CHECKED: Final = "network join INVITATION --node"  # unlike `node join`, it checks reachability before it stakes
 OBSERVED_WITHIN_EPOCHS: Final = 2  # of its registration, if witnesses reach it
+FIRST_AUDIT_EPOCHS: Final = 3  # from a share's arrival
 MISSED_PROBLEM: Final = 3  # audits in a row; a reboot costs fewer
 FINDINGS: Final = {  # by check: its code and aspect in the verdict. The other checks describe what is ordinary
     "ledger": ("registration", EARN),
@@ -99,7 +101,9 @@ class NodeStanding:
         if self._missed:
             return f"no: the node holds {shares} but missed the last {self._missed} audits; run 'dds doctor'"
         if not self._passed:
-            return f"soon: the node holds {shares}; its first audit is due within three epochs"
+            return (
+                f"soon: the node holds {shares}; its first audit is due within {period_text(FIRST_AUDIT_EPOCHS, self.params)}"
+            )
         return f"yes: the node holds {shares} and has passed {counted(self._passed, 'audit')}"
 
     def findings(self) -> list[Finding]:
@@ -194,9 +198,11 @@ def offered_bytes(nodes: Iterable[Node | None]) -> int:
 def check_witnesses(node: Node, committee: int) -> Check:
     """Check that witnesses judge proofs: no epoch is paid without a verdict."""
     if committee:
-        return Check("witnesses", "ok", f"{committee} on this epoch's committee")
+        return Check("witnesses", "ok", f"{committee} are checking the nodes' proofs")
     if "witness" in node.roles:
-        return Check("witnesses", "warn", "this epoch has no witnesses; this node becomes one in the next epoch", "wait")
+        return Check(
+            "witnesses", "warn", "no witness checks proofs yet; this node becomes one soon, usually within an hour", "wait"
+        )
     text = "the network has no witness, so no proofs are checked and no node is paid"
     return Check("witnesses", "fail", text, f"dds node set {roles_words([*node.roles, 'witness'])}")
 
@@ -208,7 +214,7 @@ def check_location(node: Node, epoch: int) -> Check:
     if node.subnet != UNOBSERVED:
         return Check("location", "ok", f"witnesses reach it in subnet {node.subnet}; it counts in region {node.region}")
     if epoch <= node.registered_epoch + OBSERVED_WITHIN_EPOCHS:
-        return Check("location", "ok", "witnesses will observe its subnet in the next epoch")
+        return Check("location", "ok", "witnesses will observe its subnet soon, usually within an hour")
     text = "most witnesses do not reach the node directly at one address, so it counts as sharing a subnet and gets less data"
     return Check("location", "warn", text, "open its TCP port, then run: dds node set --advertise HOST:PORT")
 
@@ -218,7 +224,7 @@ def check_offer(node: Node, config: NodeConfig) -> list[Check]:
     checks = []
     roles = sorted(set(config.roles))
     if roles != list(node.roles):
-        text = f"the roles are {'+'.join(node.roles)} on the ledger but {'+'.join(roles)} in node.toml"
+        text = f"the roles are {roles_text(node.roles)} on the ledger, but {roles_text(roles)} in node.toml"
         checks.append(Check("roles", "warn", text, f"dds node set {roles_words(roles)}"))
     if node.capacity_bytes > config.capacity_bytes and not STORAGE_ROLES.isdisjoint(roles):
         text = (

@@ -13,7 +13,7 @@ from dds.primitives.ids import short_id
 from dds.primitives.money import MILLION, mul_div_ceil, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, human_bytes
-from dds.protocol._ledger_words import ask_text, node_text, percent_text, ppm_text, span_text
+from dds.protocol._ledger_words import ask_text, node_text, percent_text, period_text, ppm_text
 from dds.protocol._verdict import Check
 from dds.runtime.dates import date_text
 
@@ -28,7 +28,7 @@ HAND_OVER = "the node hands over its shares while it runs; to start now, run in 
 
 
 def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: int) -> str:
-    """Return `vetted`, or the progress: `3 of 10 audits, 7 of 10 epochs`."""
+    """Return `vetted`, or the progress: `3 of 100 audits passed, at least 20 d to go`."""
     from dds.ledger.records import Standing
     from dds.ledger.rules.standing import is_vetted
 
@@ -36,8 +36,10 @@ def vetting_text(node: Node, standing: Standing | None, params: Params, epoch: i
     if is_vetted(node, found, params, epoch):
         return "vetted"
     passed = min(found.passed, params.vetted_audits)
-    there = min(epoch - node.registered_epoch, params.vetted_epochs)
-    return f"{passed} of {params.vetted_audits} audits, {there} of {params.vetted_epochs} epochs"
+    left = node.registered_epoch + params.vetted_epochs - epoch
+    return f"{passed} of {params.vetted_audits} audits passed" + (
+        f", at least {period_text(left, params)} to go" if left > 0 else ""
+    )
 
 
 def uptime_ppm(standing: Standing | None, params: Params, epoch: int) -> tuple[int, int]:
@@ -108,12 +110,12 @@ def _unreadable(standing: Standing | None, params: Params) -> list[Check]:
     if standing is None or not is_found_unreadable(standing):
         return []
     text = (
-        f"most witnesses could not read from the node for {span_text(standing.unreadable, params)}, so it counts as offline: "
-        f"it is not paid, and its shares can be reassigned after {span_text(params.down_epochs, params)}"
+        f"most witnesses could not read from the node for {period_text(standing.unreadable, params)}, so it counts as offline: "
+        f"it is not paid, and its shares can be reassigned after {period_text(params.down_epochs, params)}"
     )
     todo = (
         "let readers reach it: open its TCP port or set use_relays = true, check its advertised address, and keep "
-        f"read_debt_bytes_max above 0; this clears within {span_text(CLEARED_EPOCHS_MAX, params)} after that"
+        f"read_debt_bytes_max above 0; this clears within {period_text(CLEARED_EPOCHS_MAX, params)} after that"
     )
     return [Check("readable", "fail", text, todo)]
 
@@ -139,7 +141,9 @@ def _offline(standing: Standing | None, params: Params, epoch: int) -> list[Chec
         return [Check("absence", "warn", text, "if you are back early, run: dds node away --end", {"until_ms": until_ms})]
     if standing is None or not is_offline(standing, params) or is_found_unreadable(standing):
         return []
-    text = f"the ledger marked the node offline after {span_text(standing.silent, params)} without a heartbeat or passed audit"
+    text = (
+        f"the ledger marked the node offline after {period_text(standing.silent, params)} without a heartbeat or passed audit"
+    )
     return [Check("online", "fail", text, "keep it running: it is selected again after its next heartbeat or passed audit")]
 
 
@@ -149,7 +153,7 @@ def seat_checks(node: Node, seat: Seat | None, params: Params, epoch: int) -> li
 
     if seat is None or WITNESS_ROLE not in node.roles or not is_unseated(seat, params):
         return []
-    when = f"in {span_text(seat.barred_until - epoch, params)}" if seat.barred_until > epoch else "with its next heartbeat"
+    when = f"in {period_text(seat.barred_until - epoch, params)}" if seat.barred_until > epoch else "with its next heartbeat"
     todo = f"keep it running and check node.log; it regains its seat {when}"
     return [Check("seat", "warn", "the node stopped reporting as a witness and is excluded from committees", todo)]
 
@@ -159,9 +163,8 @@ def _vetting(node: Node, standing: Standing | None, params: Params, epoch: int) 
     if text == "vetted":
         return Check("vetting", "ok", text)
     share = ppm_text(params.unvetted_share_ppm)
-    return Check(
-        "vetting", "warn", f"{text}; until then, unvetted nodes together receive {share} of new data", "keep it running"
-    )
+    found = f"the node is new and still being vetted: {text}; until then, new nodes together receive {share} of new data"
+    return Check("vetting", "warn", found, "keep it running")
 
 
 def _score(standing: Standing | None, params: Params) -> Check:
@@ -213,8 +216,13 @@ def _bond(operator: Operator | None, offered_bytes: int, params: Params, epoch: 
             "bond", "fail", "the operator has no bond, so the node is never selected", "dds stake bond AMOUNT --region NAME"
         )
     if operator.jailed_until > epoch:
-        left = span_text(operator.jailed_until - epoch, params)
-        return Check("bond", "fail", f"the operator is jailed for another {left}", "wait; to see why, run: dds explain ACCOUNT")
+        left = period_text(operator.jailed_until - epoch, params)
+        return Check(
+            "bond",
+            "fail",
+            f"after a penalty, the operator is jailed: its nodes get no new data for another {left}",
+            "wait; to see why, run: dds explain ACCOUNT",
+        )
     need = max(params.bond_min, mul_div_ceil(offered_bytes, params.bond_need_per_tib, TIB))
     text = f"{short_tokens(operator.bond)} bonded, {short_tokens(need, up=True)} required for {human_bytes(offered_bytes)}"
     if operator.bond < need:

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from dds.primitives.node_names import with_name
-from dds.protocol._ledger_words import span_text
+from dds.protocol._ledger_words import period_text
 from dds.protocol._verdict import Check
 
 if TYPE_CHECKING:
@@ -54,7 +54,7 @@ class WitnessHealth:
             found += f"; {self.abstaining} of them abstain, because the nodes cannot reach them"
         if self.lacks_votes and self.reports:
             found += f"; they have {self.votes_percent} % of the earned votes, and need over half"
-        found += f": for at least {STALLED_EPOCHS} epochs no node was paid and no failure was detected"
+        found += f": for at least {period_text(STALLED_EPOCHS, params)} no node was paid and no failure was detected"
         if self.lacks_votes:
             found += ". Meanwhile no term ends, and nodes repair provisionally"
         down = ", ".join(with_name(f"node {each}", dict(self.names).get(each)) for each in self.missing)
@@ -65,7 +65,7 @@ class WitnessHealth:
         else:
             todo += f"make this node one: dds node set {roles_words([*roles, 'witness'])}"
         if self.reseats_after_epochs:
-            todo += f"; offline witnesses lose their seats after {span_text(self.reseats_after_epochs, params)}"
+            todo += f"; offline witnesses lose their seats after {period_text(self.reseats_after_epochs, params)}"
         if self.lacks_votes:
             todo += f". If they are running, the ledger's host does not hear them. If they are gone for good: {WAY_OUT}"
         return Check("witnesses", "fail", found, todo)

@@ -34,6 +34,7 @@ from dds.ledger.records import (
     signed_networks,
 )
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger_client._refusal_text import refusal_text
 from dds.ledger_client.failover import HostLink
 from dds.ledger_client.fees import Fees
 from dds.ledger_client.following import HostFollower, contacts_in
@@ -266,7 +267,7 @@ class LedgerClient(LedgerReader):
 
     def _outcome(self, raw: bytes, outcome: TxOutcome) -> TxDone | LedgerRefused:
         if outcome.code:
-            return LedgerRefused(outcome.code, outcome.message)
+            return LedgerRefused(outcome.code, refusal_text(outcome.message))
         events = tuple(self._parse(event, Event) for event in outcome.events)
         return TxDone(sha256(raw), outcome.height, events, outcome.whole)
 

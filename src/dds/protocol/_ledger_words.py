@@ -28,9 +28,14 @@ def roles_text(roles: Iterable[str]) -> str:
     return ", ".join(f"{ROLE_WORDS[each]} ({each})" if each in ROLE_WORDS else each for each in roles)
 
 
+def period_text(epochs: int, params: Params) -> str:
+    """`720` epochs of one hour -> `30 d`."""
+    return duration_text(epochs * params.epoch_ms)
+
+
 def span_text(epochs: int, params: Params) -> str:
-    """`720` epochs of one hour -> `720 epochs (30 d)`."""
-    return f"{epochs:,} epoch{'' if epochs == 1 else 's'} ({duration_text(epochs * params.epoch_ms)})"
+    """`720` epochs of one hour -> `720 epochs (30 d)`, for commands that also take or show epochs."""
+    return f"{epochs:,} epoch{'' if epochs == 1 else 's'} ({period_text(epochs, params)})"
 
 
 def ask_text(price: int, params: Params) -> str:

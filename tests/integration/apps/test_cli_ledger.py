@@ -828,7 +828,7 @@ def test_bond_comes_back_after_the_evidence_window_and_not_before(desk: LedgerDe
     desk.pass_epochs(504)
     capsys.readouterr()
     assert desk.run("stake", "release", "--wallet", "operator") == exits.OK
-    assert capsys.readouterr().out == "50 ECHO released\n"
+    assert capsys.readouterr().out == "50 ECHO returned\n"
     assert desk.run("explain", "operator") == exits.OK
     assert "500 ECHO at genesis + 50 ECHO by events = balance 550 ECHO" in capsys.readouterr().out
 

@@ -19,9 +19,20 @@ from dds.primitives.cid import cid_of
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
+from dds.runtime.dates import date_text
 from dds.wire.ledger import RedeemVouchers
 from dds.wire.vouchers import Voucher, grant_name, open_grant, sign_voucher
-from tests.support.ledger.ledger_desk import CREATOR, CREATOR_TOKENS, NETWORK, NODES, STRANGER, LedgerDesk, ledger_desk
+from tests.support.ledger.ledger_desk import (
+    BEGAN_MS,
+    CREATOR,
+    CREATOR_TOKENS,
+    EPOCH_MS,
+    NETWORK,
+    NODES,
+    STRANGER,
+    LedgerDesk,
+    ledger_desk,
+)
 
 Capture = pytest.CaptureFixture[str]
 READER = id_text(STRANGER.public)
@@ -102,7 +113,7 @@ def test_a_withdrawal_is_asked_for_waited_for_and_taken_with_the_same_command(de
     assert (deposit_of(desk).amount, deposit_of(desk).leaving) == (0, 3 * TOKEN)
     capsys.readouterr()
     assert desk.run("wallet", "withdraw") == exits.BAD_INPUT
-    assert f"epoch {WITHDRAWAL_EPOCHS}" in capsys.readouterr().err
+    assert f"until {date_text(BEGAN_MS + WITHDRAWAL_EPOCHS * EPOCH_MS)}" in capsys.readouterr().err
 
     desk.pass_epochs(WITHDRAWAL_EPOCHS)
     assert desk.run("wallet", "withdraw", "--json") == exits.OK

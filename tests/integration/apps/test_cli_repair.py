@@ -46,7 +46,7 @@ def test_status_shows_what_was_noted_last(desk: LedgerDesk, capsys: Capture) -> 
     assert (waiting["segment_id"], waiting["urgency"]) == (id_text(SEGMENT), "urgent")
     assert waiting["problem"] == outcome["problem"] == "too few other nodes"
     assert desk.run("repair", "status") == 0
-    assert "7 whole, 1 urgent; 1 to repair" in capsys.readouterr().out
+    assert "7 healthy, 1 urgent; 1 to repair" in capsys.readouterr().out
 
 
 def test_the_last_outcomes_outlive_a_restart_and_stay_few(tmp_path: Path) -> None:

@@ -84,7 +84,7 @@ def test_status_and_doctor_raise_an_alarm_while_the_witnesses_have_no_quorum(
         assert f"no: {alarm}" in told(desk, capsys, "node", "status")
         status = told(desk, capsys, "ledger", "status")
         assert f"ALARM: {alarm}" in status
-        assert ("lose their seats after 20 epochs" in status) == (rules == 7)
+        assert ("lose their seats after 20 h" in status) == (rules == 7)
         assert json.loads(told(desk, capsys, "ledger", "status", "--json"))["witnesses"]["is_stalled"]
         advice = WitnessHealth(2, 2, 1, is_stalled=True).alarm(desk.replica.params, ("ssn", "origin"))
         assert advice is not None and advice.todo.endswith("dds node set --role origin --role ssn --role witness")

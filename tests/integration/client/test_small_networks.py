@@ -65,7 +65,7 @@ async def test_only_the_default_is_fitted_and_an_outage_lowers_it_by_a_fifth_at_
             with pytest.raises(LedgerRefused, match="class custom needs 16 storage nodes, but the network has 7"):
                 await client.put(source, PutOptions(class_name="custom", k=8, m=8), confirm=quotes.append)
             home.policy_file.write_text('[[rule]]\nclass = "standard"')
-            with pytest.raises(LedgerRefused, match=r"class standard: .*16"):
+            with pytest.raises(LedgerRefused, match="cannot be stored now: 16 storage nodes are needed, but only 7 can take"):
                 await client.put(source)
             (tmp_path / "zeros").write_bytes(bytes(len(DATA)))
             assert (await client.put(tmp_path / "zeros")).class_name == "standard", "it fits once it is compressed"

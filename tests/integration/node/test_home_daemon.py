@@ -262,7 +262,7 @@ async def test_a_client_begins_with_nodes_that_answered_lately(tmp_path: Path) -
         config = ClientConfig(NETWORK, bootstrap=(f"{id_text(gone.node_id)}@{gone.address}",))
         async with open_network(PUBLISHER, config, remembered=records) as network:
             assert network.answered and set(network.known_nodes()) == {node.node_id for node in nodes}
-        with pytest.raises(UnavailableError, match="any of the 1 bootstrap nodes"):
+        with pytest.raises(UnavailableError, match="cannot reach any node of network"):
             async with open_network(PUBLISHER, config):
                 pass
 

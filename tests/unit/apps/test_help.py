@@ -47,7 +47,7 @@ def test_each_way_to_get_data_back_points_to_the_others(name: str, capsys: pytes
         "put .",
         "backup .",
         "publish . --name a",
-        "get --all out",
+        "repair --all",
         "list",
         "stat a",
         "renew --all",

@@ -70,8 +70,8 @@ def test_every_shortcoming_on_the_ledger_is_named() -> None:
 
 
 def test_a_newcomer_is_told_how_far_it_is() -> None:
-    assert vetting_text(NODE, None, PARAMS, 103) == "0 of 10 audits, 3 of 20 epochs"
-    assert vetting_text(NODE, Standing(passed=25), PARAMS, 119) == "10 of 10 audits, 19 of 20 epochs"
+    assert vetting_text(NODE, None, PARAMS, 103) == "0 of 10 audits passed, at least 17 h to go"
+    assert vetting_text(NODE, Standing(passed=25), PARAMS, 119) == "10 of 10 audits passed, at least 1 h to go"
     assert vetting_text(NODE, Standing(passed=10), PARAMS, 120) == "vetted"
     assert vetting_text(replace(NODE, genesis=True), None, PARAMS, 100) == "vetted"
 

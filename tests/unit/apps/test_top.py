@@ -39,7 +39,7 @@ PICTURE = Picture("home", ROWS, 0, 7, {"healthy": 4, "at-risk": 1}, {"whole": 9,
 def test_a_wide_terminal_shows_all_that_is_known() -> None:
     lines = lines_of(PICTURE, 160)
     assert "nodes     41: 1 stopped, 40 running" in lines
-    assert "segments  10 from this home: 9 whole, 1 at-once" in lines
+    assert "segments  10 from this home: 9 healthy, 1 at-once" in lines
     assert "  at risk 11/16  holidays" in lines and "note: the ledger sleeps" in lines
     row = next(line for line in lines if line.startswith("node-20"))
     assert " ".join(row.split()) == "node-20 running 5.0 MiB 1.0 GiB 2.0 KiB 0 B 2 1 3 1 ECHO 0 region-2 operator-2"

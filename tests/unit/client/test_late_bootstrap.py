@@ -51,13 +51,13 @@ def test_nodes_that_are_all_late_are_asked_again_with_more_patience() -> None:
 
 def test_nodes_that_are_gone_are_asked_once() -> None:
     nodes = Nodes(0, gone=True)
-    with pytest.raises(UnavailableError, match="any of the 5 bootstrap nodes"):
+    with pytest.raises(UnavailableError, match="cannot reach any node of network"):
         start(nodes)
     assert set(nodes.asked.values()) == {1}
 
 
 def test_nodes_that_stay_silent_are_not_waited_for_for_ever() -> None:
     nodes = Nodes(needs_s=1e9)
-    with pytest.raises(UnavailableError, match="any of the 5 bootstrap nodes"):
+    with pytest.raises(UnavailableError, match="cannot reach any node of network"):
         start(nodes)
     assert max(nodes.asked.values()) <= 3

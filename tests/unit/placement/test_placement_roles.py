@@ -11,8 +11,11 @@ from dds.client.discovery.network import Network
 from dds.client.results import PutOptions
 from dds.client.session import on_network
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_SMALL, class_geometry
-from dds.ledger.records import SEGMENTS, contract_id, reservation_id
+from dds.ledger.faults import Refused
+from dds.ledger.records import SEGMENTS, Contract, contract_id, reservation_id
+from dds.ledger.rules.funding import require_price
 from dds.ledger.rules.weights import Wanted, screen
+from dds.ledger_client._refusal_text import refusal_text
 from dds.placement.explain import Reason
 from dds.placement.roles import storage_role, too_few
 from dds.primitives.ids import NodeID
@@ -62,6 +65,15 @@ def test_a_refusal_names_the_role_and_how_many_could_take_it(ledger: Storage) ->
     refused = ledger.send(ledger.anna, Reserve(contract_id(ledger.anna.public, "archive"), 1, 6, 1, 2 * SLOT))
     assert refused.code == "not-enough-nodes"
     assert refused.message.startswith("6 asn nodes are needed, but only 5 are eligible")
+    told = refusal_text(refused.message)
+    assert told.startswith("6 archive nodes are needed, but only 5 can take new data; the others: ")
+    assert "with a different role" in told
+
+
+def test_a_refusal_over_the_price_is_told_without_the_ledgers_units() -> None:
+    with pytest.raises(Refused) as caught:
+        require_price(Contract(b"", "standard", 10, 6, TERM, PRICE_MAX), PRICE_MAX + 1)
+    assert refusal_text(caught.value.message) == "the price is above your limit; see: dds market price"
 
 
 def test_a_redraw_stays_with_the_role_that_the_segment_was_drawn_for(ledger: Storage) -> None:

@@ -264,8 +264,7 @@ class Network:
             )
         if self._config.bootstrap and not answered:
             raise UnavailableError(
-                f"cannot reach any of the {len(self._directory.bootstrap)} bootstrap nodes of network {self.name!r}, or any "
-                "other known node",
+                f"cannot reach any node of network {self.name!r}",
                 hint="check that this machine is online and the network is running: dds doctor (for a devnet: dds devnet "
                 "status)",
             )

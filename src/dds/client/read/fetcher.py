@@ -395,8 +395,8 @@ class Fetcher:
                 where.append(f"{index} at " + (", ".join(seen) or "no known node"))
         short = stuck.need - stuck.have
         return NotEnoughFragments(
-            f"segment {id_text(segment.segment_id)[:16]}, stripe {number}: only {stuck.have} of the {stuck.need} required "
-            f"fragments are available, {short} too few. Missing: " + "; ".join(where),
+            f"too few nodes answer to read this now: only {stuck.have} of the {stuck.need} required fragments are available, "
+            f"{short} too few (segment {id_text(segment.segment_id)[:16]}, stripe {number}). Missing: " + "; ".join(where),
             hint="restart some of these nodes or wait for them, then run the same command again",
             have=stuck.have,
             need=stuck.need,

@@ -164,7 +164,10 @@ class PutThread:
         for segment_id in copies.keys() - {run.segment for run in self._packer.runs}:
             del self._rows[segment_id]
         size = human_bytes(reused_bytes - self._packer.reused_bytes)
-        self._notes.append(f"{size} that the network has already were stored again: sharing their stripes would cost more")
+        self._notes.append(
+            f"{size} that the network already has were stored again, because that is cheaper: the existing copy lies "
+            "together with other data, which you would have to pay for too"
+        )
 
     def known(self, cid: CID) -> BlockPlace | None:
         assert self._ahead is not None

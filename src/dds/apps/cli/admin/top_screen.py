@@ -6,6 +6,7 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
+from dds.apps.cli.common._health_words import HEALTH_WORDS
 from dds.apps.cli.common.ledger_text import Tokens, table
 from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 HEAD: Final = (
     "node",
     "state",
-    "verdict",
+    "health",
     "used",
     "usable",
     "capacity",
@@ -47,7 +48,7 @@ DISPENSABLE: Final = (
     "usable",
     "used",
     "to repair",
-    "verdict",
+    "health",
 )  # in the order in which they are dropped
 ENDANGERED_MAX: Final = 5
 WIDTH_MIN, HEIGHT_MIN = 20, 8
@@ -72,9 +73,8 @@ def _summary(picture: Picture) -> list[str]:
     states = {state: sum(row.state == state for row in rows) for state in dict.fromkeys(row.state for row in rows)}
     used, capacity = sum(row.used_bytes or 0 for row in rows), sum(row.capacity_bytes or 0 for row in rows)
     received, sent = sum(row.received_per_s or 0 for row in rows), sum(row.sent_per_s or 0 for row in rows)
-    epoch = "" if picture.epoch is None else f", epoch {picture.epoch:,}"
     lines = [
-        f"network   {printable(picture.network)}{epoch}",
+        f"network   {printable(picture.network)}",
         f"nodes     {len(rows)}: {_counts(states)}",
         f"space     {human_bytes(used)} of {human_bytes(capacity)} used",
         f"traffic   in {human_bytes(received)}/s, out {human_bytes(sent)}/s",
@@ -115,7 +115,7 @@ def _told(counts: Mapping[str, int] | None) -> str:
 
 
 def _counts(counts: Mapping[str, int]) -> str:
-    return ", ".join(f"{count:,} {name}" for name, count in counts.items() if count)
+    return ", ".join(f"{count:,} {HEALTH_WORDS.get(name, name)}" for name, count in counts.items() if count)
 
 
 def _nodes(rows: Sequence[NodeRow], width: int | None, spaces: Sequence[Space]) -> list[str]:
@@ -139,7 +139,7 @@ def _cells(row: NodeRow) -> dict[str, str | Tokens]:
     return {
         "node": row.label,
         "state": row.state,
-        "verdict": row.verdict + f": {', '.join(row.findings)}" * bool(row.findings),
+        "health": row.verdict + f": {', '.join(row.findings)}" * bool(row.findings),
         "used": _size(row.used_bytes),
         "capacity": _size(row.capacity_bytes),
         "in /s": _size(row.received_per_s),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
+from dds.apps.cli.common._health_words import HEALTH_WORDS
 from dds.apps.cli.common.session import Session, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.primitives.errors import ConfigError, InputError
@@ -47,14 +48,16 @@ def show_status(session: Session) -> None:
 def _status_lines(who: str, notes: RepairNotes) -> list[str]:
     from dds.runtime.dates import date_text
 
-    health = ", ".join(f"{count:,} {name}" for name, count in notes.health.items() if count) or "none"
+    health = ", ".join(f"{count:,} {HEALTH_WORDS.get(name, name)}" for name, count in notes.health.items() if count) or "none"
     lines = [f"{who}, {date_text(notes.at_ms)}: segments: {health}; {notes.queued:,} to repair"]
     lines += [_waiting_line(each) for each in notes.waiting[:LINES_MAX]]
     return [*lines, *(_outcome_line(each) for each in notes.outcomes[:LINES_MAX])]
 
 
 def _waiting_line(each: Waiting) -> str:
-    return f"  {id_text(each.segment_id)} {each.urgency}" + (f": {each.problem}" if each.problem else "")
+    return f"  {id_text(each.segment_id)} {HEALTH_WORDS.get(each.urgency, each.urgency)}" + (
+        f": {each.problem}" if each.problem else ""
+    )
 
 
 def _outcome_line(each: Outcome) -> str:
@@ -94,7 +97,7 @@ def _reason_lines(each: ExplainedSegment) -> list[str]:
     from dds.runtime.dates import date_text
 
     there = "" if each.live is None else f", {each.live} of {each.fragments} fragments available, {each.needed} needed"
-    lines = [f"{id_text(each.segment)}: {'healthy' if each.health == 'whole' else each.health}{there}", f"  {each.why}"]
+    lines = [f"{id_text(each.segment)}: {HEALTH_WORDS.get(each.health, each.health)}{there}", f"  {each.why}"]
     if each.repairer is not None and each.until_ms is not None:
         repairer = node_label(each.repairer, each.repairer_name, whole=True)
         lines.append(f"  the scheduled repairer is {repairer} until {date_text(each.until_ms)}")

@@ -145,7 +145,7 @@ def release(session: Session, wallet: WalletOption = None, yes: UnaskedOption = 
     async def work(desk: LedgerSession) -> None:
         done = await desk.send(ReleaseBond())
         amount, where = refunded(done, desk.key.public)
-        told(session, done, f"{format_tokens(amount)} released{where}", amount=amount)
+        told(session, done, f"{format_tokens(amount)} returned{where}", amount=amount)
 
     with_ledger(session, work, wallet=wallet)
 

@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import facts, span_text
+from dds.apps.cli.common.ledger_text import facts, period_text
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.ids import account_text
 from dds.primitives.money import short_tokens
@@ -105,12 +105,12 @@ class Stake:
         node = self.node
         pairs = [("collateral", f"{short_tokens(node.pool_free)} free, {short_tokens(node.pool_locked)} locked for shares")]
         if self.operator.bond:
-            wait = span_text(self.params.unbonding_epochs, self.params)
-            pairs.append(("bond", f"{short_tokens(self.operator.bond)}, released {wait} after unbonding"))
+            wait = period_text(self.params.unbonding_epochs, self.params)
+            pairs.append(("bond", f"{short_tokens(self.operator.bond)}, returned {wait} after you unbond it"))
         for part in self.operator.unbonding:
             left = part.release_epoch - self.epoch
             pairs.append(
-                ("bond", f"{short_tokens(part.amount)} free " + (f"in {span_text(left, self.params)}" if left > 0 else "now"))
+                ("bond", f"{short_tokens(part.amount)} free " + (f"in {period_text(left, self.params)}" if left > 0 else "now"))
             )
         return pairs
 
@@ -135,7 +135,7 @@ class Stake:
         if operator.bond and not (node.assignments or node.promised_bytes or self.others):
             said.append(f"{'then ' if node.pool_free else ''}start unbonding: {command('stake unbond all')}")
         if any(part.release_epoch <= self.epoch for part in operator.unbonding):
-            said.append(f"withdraw the released bond: {command('stake release')}")
+            said.append(f"collect the bond: {command('stake release')}")
         return said
 
 
@@ -176,7 +176,7 @@ def look(session: Session, config: NodeConfig, files: NodeHome, *, is_running: b
         if stake.node.assignments or stake.node.promised_bytes:
             steps.append("wait until the ledger closes this node's unused reservations, then unbond")
         left = view.notes.empty_epoch + max(ASKED_EPOCHS, stake.params.release_epochs) - stake.epoch
-        when = f"in {span_text(left, stake.params)}; until then it may still be audited" if left > 0 else "now"
+        when = f"in {period_text(left, stake.params)}; until then it may still be audited" if left > 0 else "now"
         steps.append(f"shut the node down {when}")
     return LeavingView(view.is_leaving, is_running, view.notes, stake, steps)
 

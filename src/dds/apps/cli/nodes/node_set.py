@@ -178,7 +178,11 @@ def set_node(
     if any(getattr(changed, each) != getattr(config, each) for each in READ_AT_START) and processes.find([files.root]):
         late = WITNESS in config.roles and WITNESS not in changed.roles and node is not None
         now = f"now: {service_hint('restart', session)}"
-        when = f"in {WITNESS_ENDS_EPOCHS} epochs; an earlier restart is fined for missed witness reports" if late else now
+        when = (
+            f"in {WITNESS_ENDS_EPOCHS} epochs, usually hours; an earlier restart is fined for missed witness reports"
+            if late
+            else now
+        )
         session.say(f"the change takes effect after a restart; restart the node {when}")
 
 

@@ -96,7 +96,7 @@ def status(session: Session) -> None:
             lines.append(f"{'upload':<10} {upload_text(speed, least)}{slow}")
         earns = _earning_text(paid, verdict) if process else f"nothing while stopped; otherwise {paid.text()}"
         lines.append(f"{'earns':<10} {earns}")
-    lines.append(f"{'verdict':<10} {verdict.text()}")
+    lines.append(f"{'health':<10} {verdict.text()}")
     for each in verdict.findings:
         if each.code not in SHOWN_APART:
             lines.append(f"{'problem' if each.is_problem else 'warning':<10} {each.found}; {each.todo}")
