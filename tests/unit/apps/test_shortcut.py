@@ -57,9 +57,9 @@ def test_what_the_shortcut_accepts_typer_reads_the_same(monkeypatch: pytest.Monk
     assert accepted > 1000
 
 
-@pytest.mark.parametrize("line", ["get", "get a b", "get a --help", "get a -qf", "get a --out", "get -- a", "node", "nothing"])
+@pytest.mark.parametrize("line", ["ls", "get a b", "get a --help", "get a -qf", "get a --out", "get -- a", "node", "nothing"])
 def test_help_mistakes_and_rare_forms_are_left_to_typer(line: str) -> None:
-    assert shortcut.read(declared("get") | declared("node"), line.split()) is None
+    assert shortcut.read(declared("get") | declared("ls") | declared("node"), line.split()) is None
 
 
 def test_a_get_loads_neither_typer_nor_the_ledger() -> None:
