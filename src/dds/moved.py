@@ -31,6 +31,9 @@ PACKAGES: Final[dict[str, str]] = {  # their modules kept their names, unless MO
 }
 MODULES: Final[dict[str, str]] = {  # old name: new name
     "dds.api.ending": "dds.api.shutdown",
+    "dds.apps.cli.admin.doctor_keys": "dds.client._checks.identity",
+    "dds.apps.cli.admin.doctor_network": "dds.client._checks.network",
+    "dds.apps.cli.admin.doctor_upgrade": "dds.client._checks.upgrade",
     "dds.apps.cli.common.generated_code": "dds.runtime.generated_code",
     "dds.apps.cli.common.standing_text": "dds.ledger_client._standing_text",
     "dds.apps.cli.common.witness_health": "dds.ledger_client._witness_health",

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from dds.apps.cli.admin import doctor_network
 from dds.apps.cli.common.session import plain
+from dds.client._checks import network as network_checks
 from dds.client.results import ContentStat, HomeStat, PutResult
 from dds.client.session import open_client
 from dds.devnet.guard import guard
@@ -270,9 +270,9 @@ async def test_doctor_waits_longer_for_the_dht_than_a_read_before_it_blames_the_
     dds: Program, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("dds.client.discovery.dht_guest.CONTACT_WAIT_S_MAX", 0)  # every node is too late for a read
-    monkeypatch.setattr(doctor_network, "DHT_TIMEOUT_S", HANG_S)
+    monkeypatch.setattr(network_checks, "DHT_TIMEOUT_S", HANG_S)
     async with open_client(Home.open(dds.home)) as client:
-        assert (await doctor_network.check_dht(client.network)).grade == "ok"
+        assert (await network_checks.check_dht(client.network)).grade == "ok"
 
 
 def test_node_commands_work_on_a_node_of_the_devnet(dds: Program) -> None:

@@ -28,7 +28,7 @@ READ_ONLY = """
     market price, market quote, node earnings, node status, placement explain, plan, policy check, policy explain,
     policy show, s3 key list, s3 key show, s3 list, site history, site list, stake show, stat, tier log, tier status, top,
     verify-evidence, version, wallet list, wallet show, node workers, daemon workers,
-    job list, gateway users, ledger hosts, node page, key status, versions
+    job list, gateway users, ledger hosts, node page, key status, versions, status
 """
 LEFT_OUT = {
     "it starts or stops processes, which the tester does itself on the same code": """

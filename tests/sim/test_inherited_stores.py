@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dds.apps.cli.admin.doctor_keys import examine_identity
+from dds.client._checks.identity import examine_identity
 from dds.client.keys import stores
 from dds.client.session import open_client
 from dds.harness.sim.tester.theft import stores as thief

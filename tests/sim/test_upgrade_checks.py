@@ -1,7 +1,7 @@
 """`dds doctor` names what an upgrade still needs, until it is done."""
 
 from dds import __version__
-from dds.apps.cli.admin.doctor_upgrade import check_software
+from dds.client._checks.upgrade import check_software
 from dds.harness.sim.tester.world import DAY_S
 from dds.platforms._mounts import FileSystem
 from dds.storage.client_state.catalog import Catalog

@@ -18,7 +18,7 @@ import msgspec
 from dds import __version__
 from dds.ledger.records import EARNINGS, NUMBERS, PARAMS, STANDINGS, Earning, Standing, number_key
 from dds.ledger_client.client import LedgerClient, open_ledger
-from dds.primitives.errors import DDSError, PeerRefused
+from dds.primitives.errors import DDSError, PeerRefused, PeerTimeout
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
 from dds.protocol._node_history import NodeHistory, day_of, month_around, start_ms
@@ -45,16 +45,22 @@ Json = dict[str, Any]
 _log: Final = logging.getLogger("dds.node")
 
 
-async def fresh_health(files: NodeHome, network: str) -> Json | None:
-    """Have the node check itself now, and return its /healthz. None if it is stopped. Raises DDSError if it does not answer."""
+async def fresh_health(files: NodeHome, network: str, patience_s: float | None = None) -> Json | None:
+    """Have the node check itself now, and return its /healthz. None if it is stopped. Raises DDSError if it does not answer.
+
+    `patience_s`: after that long, take the result of its last check. The node may be waiting for its ledger.
+    """
     if (state := files.read_state()) is None:
         return None
     async with PeerClient(key := load_key(files.key_file), network=network) as client:
         client.learn(node := NodeID(key.public), [parse_host_port(state.address)])
+        timeout_s = patience_s or HEALTH_TIMEOUT_S
         try:
-            raw = await client.get(node, VERDICT_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
-        except PeerRefused:  # by an older release
-            raw = await client.get(node, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
+            raw = await client.get(node, VERDICT_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=timeout_s)
+        except (PeerRefused, PeerTimeout) as error:  # an older release refuses
+            if isinstance(error, PeerTimeout) and patience_s is None:
+                raise
+            raw = await client.get(node, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=timeout_s)
     return dict(json.loads(raw))
 
 

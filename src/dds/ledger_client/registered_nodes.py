@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dds.ledger.records import CHAIN, NODES, NUMBERS, PARAMS, SEGMENTS, STANDINGS, Holding, Node, NodeStatus, number_key
-from dds.ledger.rules.standing import is_offline
+from dds.ledger.rules.standing import is_gone, is_offline
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
@@ -16,8 +16,10 @@ from dds.primitives.regions import is_country, standard_region
 SAMPLE_MAX: Final = 64
 
 
-async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
+async def registered_nodes(ledger: LedgerClient, *, with_offline: bool = False) -> list[NodeID]:
     """Return all nodes that are not offline, or a random sample in a large network.
+
+    `with_offline`: leave out only those that have been offline for so long that they count as gone.
 
     Raises:
         DDSError: the ledger cannot be read.
@@ -26,10 +28,11 @@ async def registered_nodes(ledger: LedgerClient) -> list[NodeID]:
     count = 0 if chain is None else chain.nodes
     keys = [number_key(each) for each in random.SystemRandom().sample(range(count), min(count, SAMPLE_MAX))]
     found = await ledger.find_many([(table, key) for key in keys for table in (NODES, STANDINGS)])
+    is_left_out = is_gone if with_offline else is_offline
     return [
         NodeID(node.node_id)
         for node, standing in zip(found[::2], found[1::2], strict=True)
-        if node is not None and node.status == NodeStatus.ACTIVE and not (standing and is_offline(standing, params))
+        if node is not None and node.status == NodeStatus.ACTIVE and not (standing and is_left_out(standing, params))
     ]
 
 

@@ -1,7 +1,7 @@
-"""A node's verdict on itself: whether it can store, be reached, pass audits and earn; and if not, why.
+"""A node's health, as it judges itself: whether it can store, be reached, pass audits and earn; and if not, why.
 
-The running node reaches it (node/_monitor). Commands, /healthz, metrics, alerts and the page only show it. Its texts are
-public, so they name no files. Source: docs/manual/monitoring.md, "The verdict".
+The running node decides it (node/_monitor). Commands, /healthz, metrics, alerts and the page only show it. Its texts are
+public, so they name no files. Source: docs/manual/monitoring.md, "Node health".
 """
 
 from __future__ import annotations
@@ -17,6 +17,10 @@ AFTER_ROLLBACK: Final = "ask publishers to run 'dds recover', then clear the ala
 Grade = Literal["ok", "warn", "fail"]
 STORE, REACH, AUDITS, EARN = ASPECTS = ("store", "reach", "audits", "earn")
 STATES: Final = ("ok", "warning", "failing")
+SERVES: Final = "serves"  # names of checks
+OUTSIDE: Final = "outside"
+PEERS: Final = "peers"
+VERDICT: Final = "verdict"  # it only sums up other checks, and is shown as "health"
 VERDICT_PATH: Final = "/v1/verdict"  # with the node's own key: check again now, and answer as /healthz does
 CLOCK_FAIL_MS: Final = 60_000  # records from the future are refused, and receipts expire
 FULL_BYTES: Final = 64 * MIB  # the largest share
@@ -30,6 +34,15 @@ class Check:
     found: str
     todo: str = ""
     detail: object = None  # the underlying numbers, for JSON
+
+    def fact(self, name: str) -> Any:
+        """One entry of `detail`, or None."""
+        return self.detail.get(name) if isinstance(self.detail, dict) else None
+
+    @property
+    def is_advice(self) -> bool:
+        """Nothing is wrong, but its `todo` is worth showing."""
+        return bool(self.fact("is_advice"))
 
 
 @dataclass(frozen=True, slots=True)

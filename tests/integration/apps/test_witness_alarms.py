@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from dds.apps.cli.admin.doctor_network import check_quorum
 from dds.apps.cli.common import exits
+from dds.client._checks.network import check_quorum
 from dds.ledger.genesis import GenesisOperator
 from dds.ledger.records import SEATS, STANDINGS, number_key
 from dds.ledger_client._witness_health import WitnessHealth

@@ -58,7 +58,7 @@ SECTIONS: Final = {  # the headings of `dds --help-all`
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
     "Networks": ("network", "node", "service", "stake", "ledger", "fund", "devnet"),
-    "Diagnostics": ("doctor", "top", "version"),
+    "Diagnostics": ("status", "doctor", "top", "version"),
 }
 
 # The module of each command, and of each group of commands.
@@ -86,6 +86,7 @@ COMMANDS: Final = {
     "plan": "content.plan",
     "top": "admin.top",
     "version": "admin.version",
+    "status": "admin.status",
     "doctor": "admin.doctor",
     "endow": "money.endow",
     "sponsor": "content.sponsor",

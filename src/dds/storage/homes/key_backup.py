@@ -21,9 +21,9 @@ from typing import Final
 
 import msgspec
 
-from dds.primitives.errors import ConfigError, FormatError, InputError
+from dds.primitives.errors import ConfigError, DDSError, FormatError, InputError
 from dds.primitives.keys import SigningKey
-from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors
+from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors, write_atomic
 from dds.storage.homes.age import FILE_BYTES_MAX, decrypt, encrypt
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.homes.home import ClientConfig, Home, private_directory, write_client_config
@@ -34,6 +34,7 @@ from dds.storage.homes.working_key import working_key_of
 KEYS_MAX: Final = 1_000
 KEY_FILE_BYTES_MAX: Final = 256  # more than a key file has
 IDENTITY: Final = "identity.key"
+COVERED_FILE: Final = "backed-up-keys"  # in the home: the public keys that some backup holds
 _PATTERNS: Final = (IDENTITY, "node.key", "ledger.key", "node/node.key", "ledger/ledger.key", "wallets/*.key")
 KEY_NAME: Final = re.compile(r"(identity|(node/)?node|(ledger/)?ledger|wallets/[A-Za-z0-9][A-Za-z0-9._-]{0,62})\.key", re.ASCII)
 
@@ -109,6 +110,7 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
     if os.path.lexists(target):
         raise InputError(f"{target} already exists", hint="choose another file name")
     _write_new(target, encrypt(packed.getvalue(), passphrase))
+    _note_covered(Home(home), [key.public for _, key in keys])
     return [KeyOf(name, key.public) for name, key in keys]
 
 
@@ -161,7 +163,37 @@ def write_keys(home: Path, backup: Backup, *, replace: bool) -> list[KeyOf]:
             private_directory(path.parent)
             create_key(path, seed)
         restored.append(KeyOf(name, SigningKey(seed).public, state))
+    _note_covered(target, [key.public for key in restored])
     return restored
+
+
+def keys_without_backup(home: Home) -> list[str]:
+    """Name the keys that were never written to a backup, and came from none. For a home whose identity is a root.
+
+    Gifts are left out: their invitations have the keys. Raises ConfigError or StorageError.
+    """
+    names = {path.relative_to(home.root).as_posix(): path for path in key_files(home.root)}
+    keys = {name: path for name, path in names.items() if not name.startswith("wallets/gift-")}
+    with disk_errors(f"reading {home.root / COVERED_FILE}"):
+        if covered := _covered(home):
+            return [name for name, path in keys.items() if load_key(path).public.hex().encode() not in covered]
+        if not home.is_backed_up():
+            return list(keys)
+        # Earlier releases recorded only the identity, and so the time.
+        backed_up_ns = (home.root / "backed-up").stat().st_mtime_ns
+        return [name for name, path in keys.items() if name != IDENTITY and path.stat().st_mtime_ns > backed_up_ns]
+
+
+def _covered(home: Home) -> set[bytes]:
+    path = home.root / COVERED_FILE
+    return set(path.read_bytes().split()) if path.exists() else set()
+
+
+def _note_covered(home: Home, publics: Sequence[bytes]) -> None:
+    """Only advice depends on it, so a failure is ignored."""
+    with suppress(OSError, DDSError):
+        covered = _covered(home) | {each.hex().encode() for each in publics}
+        write_atomic(home.root / COVERED_FILE, b"\n".join(sorted(covered)))
 
 
 def _comment(home: Home) -> dict[str, str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import platform
-import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -14,26 +13,25 @@ import typer
 from dds import __version__
 from dds.apps.cli.admin.version import LIBRARIES, is_required
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.checks import Check, Grade, exit_code_of
-from dds.apps.cli.common.session import Session, command, printable, run_async
+from dds.apps.cli.common.checks import VERDICT, Check, Grade, exit_code_of
+from dds.apps.cli.common.session import Session, command, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
-from dds.platforms._mounts import file_system
+from dds.client._checks.machine import CLOCK_FAR_UNIX_S as CLOCK_FAR_UNIX_S
+from dds.client._checks.machine import DISK_FREE_BYTES_MIN as DISK_FREE_BYTES_MIN
+from dds.client._checks.machine import RELEASED_UNIX_S as RELEASED_UNIX_S
+from dds.client._checks.machine import check_clock as check_clock
+from dds.client._checks.machine import check_disk as check_disk
+from dds.client._checks.machine import check_keys as check_keys
 from dds.primitives.errors import DDSError
-from dds.primitives.text import counted
-from dds.primitives.units import GIB, human_bytes
 
 if TYPE_CHECKING:
     from dds.client.objects.home_terms import HomeTerms
-    from dds.client.objects.listing import ContentRow
     from dds.primitives.ids import NodeID
     from dds.protocol.terms import LedgerSnapshot
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home
 
 PYTHON_MIN: Final = (3, 11)
-RELEASED_UNIX_S: Final = 1_735_689_600  # 2025-01-01: a clock before it is wrong
-CLOCK_FAR_UNIX_S: Final = 4_102_444_800  # 2100-01-01
-DISK_FREE_BYTES_MIN: Final = GIB
 LEDGER_TIMEOUT_S: Final = 15.0
 LAN_TIMEOUT_S: Final = 5.0
 LAN_GRACE_S: Final = 1.0  # extra wait for other nodes after the first has answered
@@ -58,7 +56,7 @@ def doctor(
     """Diagnose problems with this machine, home, node and network.
 
     A public server is checked from its DNS record to its page.
-    Also runs the daily check, which cancels the release of data that is still needed.
+    Also runs the daily check, which resumes paying for data that is still needed. For a short summary, run 'dds status'.
     Exits with status 1 if a check fails, or with status 4 if the only failure is that the node is unreachable.
     """
     checks: list[Check] = []
@@ -67,8 +65,9 @@ def doctor(
             continue  # the node's checks repeat these
         checks.append(check)
         if not session.json:
-            session.line(f"{check.grade:<5} {check.name:<10} {check.found}")
-            if check.todo and check.grade != "ok":
+            name = "health" if check.name == VERDICT else check.name
+            session.line(f"{check.grade:<5} {name:<10} {check.found}")
+            if check.todo and (check.grade != "ok" or check.is_advice):
                 session.line(f"      {'':<10} -> {check.todo}")
     code = exit_code_of(checks)
     if session.json:
@@ -79,9 +78,10 @@ def doctor(
 
 def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     """Run all checks, cheap ones first, skipping those that depend on a failed one."""
-    from dds.apps.cli.admin.doctor_keys import examine_identity
     from dds.apps.cli.admin.doctor_node import examine_node
     from dds.apps.cli.admin.doctor_releases import examine_releases
+    from dds.client._checks.identity import examine_identity
+    from dds.client._checks.safeguards import check_safeguards
     from dds.storage.homes.home import NodeHome
     from dds.storage.homes.server_config import server_file
 
@@ -104,6 +104,7 @@ def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     if not any(each.grade == "fail" for each in identity):  # its heir pays now, so everything would seem to expire
         yield from examine_releases(home)  # first, because it may change the terms
         yield from check_contents(home)
+        yield from check_safeguards(home, identity)
     yield from check_node(session, home)
     yield from check_network(home)
     if sites or any(server_file(home, each).exists() for each in ("gateway", "s3")):
@@ -143,43 +144,14 @@ def check_libraries() -> Check:
     return Check("versions", "ok", f"dds {__version__} with " + ", ".join(f"{n} {metadata.version(n)}" for n in wanted))
 
 
-def check_clock(now_unix_s: float) -> Check:
-    """Records and receipts expire, so a clock that is years off makes everything look stale."""
-    shown = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(min(max(0.0, now_unix_s), 2.0**35)))
-    if not RELEASED_UNIX_S <= now_unix_s < CLOCK_FAR_UNIX_S:
-        return Check("clock", "fail", shown, "set the system clock, for example with NTP")
-    return Check("clock", "ok", shown)
-
-
-def check_keys(home: Home) -> Iterator[Check]:
-    from dds.apps.cli.admin.doctor_node import check_key_file
-
-    for path in (home.identity_file, home.node.key_file):
-        if path.exists():
-            yield check_key_file(path)
-
-
-def check_disk(home: Home) -> Check:
-    free = shutil.disk_usage(home.root).free
-    found = f"{human_bytes(free)} free in {home.root}"
-    if hazard := file_system(home.root).hazard:
-        return Check("disk", "warn", f"{found}, which is {hazard}", "move the home to a local disk")
-    if free < DISK_FREE_BYTES_MIN:
-        return Check("disk", "warn", found, f"uploads need temporary space; keep {human_bytes(DISK_FREE_BYTES_MIN)} free")
-    return Check("disk", "ok", found)
-
-
 def check_contents(home: Home) -> Iterator[Check]:
     """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
-    from dds.apps.cli.admin.doctor_upgrade import check_contracts, check_sources
-    from dds.client.objects.health import troubles
+    from dds.client._checks.contents import content_checks, read_records
+    from dds.client._checks.upgrade import check_contracts, check_sources
     from dds.client.objects.listing import scope
-    from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
-    from dds.client.stores.posts.listing import noted_list
-    from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
+    from dds.storage.client_state.catalog import Catalog
     from dds.storage.client_state.standing_terms import StandingTerms
     from dds.storage.disk.clock import wall_clock_ms
-    from dds.storage.disk.database import damaged_copies
 
     if not home.catalog_file.exists():
         return
@@ -187,10 +159,7 @@ def check_contents(home: Home) -> Iterator[Check]:
         with Catalog(home.catalog_file) as catalog:
             own = scope(catalog, summed=True)
             books = run_async(note_lost_contents(home, catalog, own))
-            now_ms, is_paid = wall_clock_ms(), bool(home.client_config().ledger)
-            found = troubles(catalog, now_ms, is_paid=is_paid, of=own)
-            rows = noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents
-            paid = [row for row in rows if row.term == "paid"]
+            records = read_records(home, catalog, own, wall_clock_ms())
             earlier = catalog.histories.of_earlier_releases()
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
@@ -199,53 +168,7 @@ def check_contents(home: Home) -> Iterator[Check]:
     if books is not None:
         yield from check_contracts(books, StandingTerms(home.terms_dir))
         yield from run_async(check_money(home, books))
-    if kept := damaged_copies(home.catalog_file):
-        found_text = f"the catalog was damaged and rebuilt; the damaged file is {kept[-1]}"
-        yield Check("catalog", "warn", found_text, f"{LOSS_ADVICE}. Then move the damaged file out of the home")
-    if soonest := first_to_end(paid):
-        until = f"stored until {earliest_text(soonest, now_ms, sum(row.count for row in paid))}"
-        problem = _renewal_problem(paid, books)
-        found_text, todo = (f"{until}; {problem[0]}", problem[1]) if problem else (until, "")
-        yield Check("renewal", "warn" if problem else "ok", found_text, todo, until_fields(soonest))
-    urgent = [each for each in found if each.todo]  # the rest are shown by 'dds daemon status'
-    if not urgent:
-        yield _health_coverage(rows)
-        return
-    first = next((each for each in urgent if each.code == "unregistered"), urgent[0])
-    more = sum(map(own.count, {each.content for each in urgent})) - 1
-    others = f"; {more:,} more in 'dds list'" if more else ""
-    grade: Grade = "fail" if first.code == "unregistered" else "warn"
-    yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo)
-
-
-def _health_coverage(rows: Sequence[ContentRow]) -> Check:
-    """Say how many objects the absence of warnings speaks for."""
-    objects, checked = sum(row.count for row in rows), sum(row.count for row in rows if row.looked_ms is not None)
-    found = f"{checked:,} of {counted(objects, 'object')} had a health check" if objects else "there are no objects to check"
-    if checked:
-        found += ", and none needed attention at the last one"
-    if checked < objects:
-        found += "; to check all, run: dds list"
-    return Check("contents", "ok", found, detail={"objects": objects, "checked": checked})
-
-
-def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tuple[str, str] | None:
-    """Explain why renewal will not keep these objects, and what to do."""
-    from dds.client.payment.renewal_budget import budget_problem
-
-    if books is None:
-        return None
-    if books.budget is not None and (problem := budget_problem(books, books.budget)):
-        found, _, todo = problem.partition(": ")
-        return found, todo
-    if not (count := sum(row.count for row in paid if not row.renews and not row.kept_term)):
-        return None
-    if books.budget is not None and books.budget.limit:
-        return (
-            f"the renewal budget does not renew {counted(count, 'object')}",
-            "to see why, run: dds contract list",
-        )
-    return "automatic renewal is off", "turn it on: dds renew --auto AMOUNT"
+    yield from content_checks(home, records, books)
 
 
 async def note_lost_contents(home: Home, catalog: Catalog, of: HomeTerms | None = None) -> LedgerSnapshot | None:
@@ -270,13 +193,13 @@ async def check_money(home: Home, books: LedgerSnapshot) -> list[Check]:
     import asyncio
     from contextlib import suppress
 
-    from dds.client.payment._runway import money_findings
+    from dds.client._checks.contents import money_checks
     from dds.ledger_client.client import open_ledger
 
     config = home.client_config()
     with suppress(DDSError, TimeoutError):
         async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
-            return [Check("money", "warn", each.found, each.todo) for each in await money_findings(ledger, home, books)]
+            return await money_checks(ledger, home, books)
     return []
 
 
@@ -290,7 +213,7 @@ def check_node(session: Session, home: Home) -> Iterator[Check]:
 
 def check_network(home: Home) -> Iterator[Check]:
     """Check config.toml, then the peers that it names."""
-    from dds.apps.cli.admin.doctor_network import examine_network
+    from dds.client._checks.network import examine_network
 
     try:
         config = home.client_config()

@@ -13,9 +13,8 @@ from pathlib import Path
 from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
-from dds import platforms
 from dds.apps.cli.admin.doctor_sizes import check_sizes
-from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, VERDICT, Check, Grade
+from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, Check, Grade
 from dds.apps.cli.common.node_home import start_hint
 from dds.apps.cli.common.session import Session, fields, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
@@ -24,13 +23,16 @@ from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
 from dds.apps.cli.nodes.node_status import SHOWN_APART
 from dds.apps.cli.nodes.requirements import Requirements, requirements_of, upload_text
+from dds.client._checks.machine import check_key_file as check_key_file
+from dds.client._checks.own_node import GRADES as GRADES
+from dds.client._checks.own_node import OF_PEERS, finding_check, health_check
 from dds.placement.roles import STORAGE_ROLES
 from dds.platforms._mounts import file_system
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
 from dds.protocol._ledger_words import roles_text
-from dds.protocol._verdict import CLOCK_FAIL_MS, STATES
+from dds.protocol._verdict import CLOCK_FAIL_MS
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -39,8 +41,6 @@ if TYPE_CHECKING:
     from dds.wire.dialback import Observation, SelfTestReply
 
 CLOCK_WARN_MS: Final = 2_000
-OF_PEERS: Final = ("no-peers", "few-peers", "dht-isolated")
-GRADES: Final[tuple[Grade, ...]] = ("ok", "warn", "fail")
 TRANSFER_BYTES: Final = 1 << 20  # fetched by each observer to measure speed
 OVERLAP_S: Final = 1  # transfers that take longer ran at the same time
 SHORT_CHARS: Final = 12
@@ -109,20 +109,14 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
 
 
 def _verdict_checks(health: dict[str, object] | None, ledger: list[Check]) -> Iterator[Check]:
-    """The findings that no other check shows, and the verdict."""
+    """The findings that no other check shows, and the node's health."""
     from dds.client._own_node import verdict_of
 
     verdict, shown = verdict_of(health), {each.found for each in ledger}
     for each in verdict.findings:
         if each.code not in (*OF_PEERS, *SHOWN_APART, "unreachable", "no-ledger") and each.found not in shown:
-            yield Check(each.aspect, "fail" if each.is_problem else "warn", each.found, each.todo, {"code": each.code})
-    yield Check(VERDICT, GRADES[STATES.index(verdict.state())], verdict.text(), detail=verdict.to_dict())
-
-
-def check_key_file(path: Path) -> Check:
-    if path.exists() and (exposed := platforms.exposure(path, path.stat())) is not None:
-        return Check("key", "fail", f"{path} {exposed[0]}", exposed[1])
-    return Check("key", "ok", f"{path} is readable only by its owner")
+            yield finding_check(each)
+    yield health_check(verdict)
 
 
 # -- requirements -----------------------------------------------------------------------------------------------------------

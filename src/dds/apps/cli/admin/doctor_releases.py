@@ -4,22 +4,18 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import asdict
 from typing import Final
 
 from dds.apps.cli.common.checks import Check, Grade
 from dds.apps.cli.common.session import printable, run_async
-from dds.client.alerts.backups import backup_findings
-from dds.client.alerts.notices import read_notices
+from dds.client._checks.contents import check_alerts
 from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.session import open_client
 from dds.client.undo.daily_check import Coverage, check_releases
-from dds.client.undo.large_removals import note_large_removals
 from dds.client.undo.schedule import INCOMPLETE_SINCE
 from dds.client.undo.watch import has_content
 from dds.primitives.errors import DDSError
-from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.catalog_mode import catalog_mode
@@ -35,16 +31,8 @@ def examine_releases(home: Home) -> Iterator[Check]:
         if _is_paying(home):
             yield _graded(run_async(_check(home)))
     except DDSError as error:
-        yield Check("releases", "warn", f"unknown whether anything that is needed is released: {error.message}", AGAIN)
-    backups = []
-    if home.catalog_file.exists():
-        with suppress(DDSError), Catalog(home.catalog_file) as catalog:  # the next check reports a damaged one
-            note_large_removals(home, catalog, wall_clock_ms())
-            backups = backup_findings(catalog, wall_clock_ms())
-    for finding in backups:
-        yield Check("alert", "warn", printable(finding.found), printable(finding.todo), {"code": finding.code})
-    for each in read_notices(home, wall_clock_ms()):
-        yield Check("alert", "warn", printable(f"{date_text(each.since_ms)}: {each.found}"), each.todo, {"code": each.code})
+        yield Check("releases", "warn", f"unknown whether all needed data is still paid for: {error.message}", AGAIN)
+    yield from check_alerts(home, wall_clock_ms())
 
 
 def _is_paying(home: Home) -> bool:
@@ -66,7 +54,7 @@ async def _check(home: Home) -> Coverage | None:
 
 def _graded(coverage: Coverage | None) -> Check:
     if coverage is None:
-        return Check("releases", "ok", "not checked: before ledger rules 10, a release has no notice period")
+        return Check("releases", "ok", "not checked: before ledger rules 10, a removal has no notice period")
     grade: Grade = "warn" if coverage.unknown or coverage.cancelled or coverage.incomplete or coverage.short else "ok"
     todo = UNLISTED_HINT if coverage.unregistered else AGAIN
     return Check("releases", grade, printable(coverage.text()), todo if coverage.unknown else "", asdict(coverage))

@@ -9,31 +9,21 @@ from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.ledger_text import table
-from dds.apps.cli.common.session import printable, run_async
-from dds.primitives.errors import DDSError, RemoteError
+from dds.apps.cli.common.session import run_async
+from dds.client._checks.hosts import HostRow as HostRow
+from dds.client._checks.hosts import check_hosts, state_text
+from dds.client._checks.hosts import graded as graded
+from dds.client._checks.hosts import host_rows as host_rows
+from dds.primitives.errors import RemoteError
 
 if TYPE_CHECKING:
     from dds.ledger_client.client import LedgerClient
-    from dds.storage.homes.addresses import LedgerAccess
     from dds.storage.homes.home import ClientConfig, NodeConfig
     from dds.wire.ledger_hosts import HostInfo
 
 EXPELLED: Final = "it signed two blocks at one height, and no longer votes"
 NOT_VOTING: Final = "it does not vote yet; CometBFT applies a change two blocks later"
 DOWN_HINT: Final = "run 'dds service start' on those machines; if they are gone for good, see 'dds ledger appoint --help'"
-
-
-@dataclass(frozen=True, slots=True)
-class HostRow:
-    address: str
-    state: str
-    height: int | None
-    problem: str
-    has_replica: bool | None = None  # on NATS: whether its server has the whole log
-
-    @property
-    def head_seen(self) -> bool:
-        return self.height is not None
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,29 +92,12 @@ def as_engine_counts(state: HostsState, infos: Sequence[HostInfo]) -> HostsState
     return replace(state, hosts=rows, may_fail=may_fail)
 
 
-async def host_rows(client: LedgerClient, access: LedgerAccess | None = None) -> list[HostRow]:
-    """`access` gives the addresses for a client that does not follow its hosts."""
-    from dds.storage.homes.addresses import parse_node_address
-
-    hosts = client.follower.hosts if client.follower is not None else access.hosts if access else ()
-    addresses = {parse_node_address(address)[0]: address for address in reversed(hosts)}
-    return [
-        HostRow(addresses[each.host], each.state, each.head.height if each.head else None, each.problem)
-        for each in await client.survey.run()
-        if each.host in addresses
-    ]
-
-
 def host_table(rows: Sequence[HostRow]) -> str:
-    cells = [(row.address, "" if row.height is None else f"{row.height:,}", _state(row)) for row in rows]
+    cells = [(row.address, "" if row.height is None else f"{row.height:,}", state_text(row)) for row in rows]
     if all(row.has_replica is None for row in rows):
         return table(("host", "height", "state"), cells, right=(1,))
     marked = [(*cell[:2], "yes" if row.has_replica else "no", cell[2]) for cell, row in zip(cells, rows, strict=True)]
     return table(("host", "height", "replica", "state"), marked, right=(1,))
-
-
-def _state(row: HostRow) -> str:
-    return f"{row.state}: {printable(row.problem)}" if row.problem else row.state
 
 
 def require_no_fork(rows: Sequence[HostRow]) -> None:
@@ -137,26 +110,8 @@ def require_no_fork(rows: Sequence[HostRow]) -> None:
 def check_ledger_hosts(config: ClientConfig | NodeConfig) -> Check:
     from dds.ledger_client.client import open_ledger
 
-    async def survey() -> list[HostRow]:
+    async def survey() -> Check:
         async with open_ledger(config.ledger_access, network=config.network) as client:
-            assert client.follower is not None
-            await client.follower.look()
-            if config.ledger_hosts and not config.ledger_genesis:
-                with suppress(DDSError):  # the rows say why
-                    await client.head()  # pins the genesis that the other hosts are held to
-            return await host_rows(client)
+            return await check_hosts(client, config)
 
-    return graded(run_async(survey()))
-
-
-def graded(rows: Sequence[HostRow]) -> Check:
-    """Fails on a fork or if no host is usable; warns if any is not."""
-    bad = [row for row in rows if row.state != "ok"]
-    found = f"{len(rows) - len(bad)} of {len(rows)} ledger hosts are in sync"
-    found += "".join(f"; {row.address.partition('@')[2]} is {_state(row)}" for row in bad)
-    if not bad:
-        return Check("hosts", "ok", found, detail=rows)
-    is_failed = len(bad) == len(rows) or any(row.state == "forked" for row in bad)
-    way_out = "appoint" if len(bad) == len(rows) else "propose"
-    todo = f"run 'dds service start' on those machines; to replace one that is gone for good, see 'dds ledger {way_out} --help'"
-    return Check("hosts", "fail" if is_failed else "warn", found, todo, rows)
+    return run_async(survey())

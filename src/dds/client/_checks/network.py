@@ -1,17 +1,16 @@
-"""The network checks of `dds doctor`: joins the network like any command, and reports how much of it this home sees."""
+"""Checks the network: joins the network like any command, and reports how much of it this home sees."""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
-from dds.apps.cli.admin.doctor_upgrade import check_rules, check_software
-from dds.apps.cli.common.checks import Check
-from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
+from dds.client._checks.upgrade import check_rules, check_software
 from dds.client.discovery.network import Network, open_network
 from dds.ledger_client._poll import read_poll
 from dds.ledger_client._space import read_spaces
@@ -20,10 +19,12 @@ from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.registered_nodes import SAMPLE_MAX, departed_nodes, registered_nodes
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.errors import DDSError
-from dds.primitives.ids import NodeID, short_id
+from dds.primitives.ids import NodeID, id_text, short_id
 from dds.primitives.keys import SEED_BYTES, SigningKey
+from dds.primitives.node_names import node_label
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol._verdict import Check
 from dds.protocol.connectivity import knows_too_few
 from dds.protocol.reach import sole_relays
 from dds.storage.homes.home import ClientConfig, Home
@@ -33,6 +34,8 @@ from dds.wire.api import PEERS_MAX
 from dds.wire.discovery import NODE_PATH, SIGNED_RECORD_BYTES_MAX, NodeRecord
 
 DHT_TIMEOUT_S: Final = 8.0
+HEALTH_TIMEOUT_S: Final = 5.0
+NAMED_MAX: Final = 3  # nodes in one sentence
 
 
 async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[Check]]:
@@ -41,8 +44,7 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     try:
         async with open_network(key, config, remembered=remembered) as network:
             if network.known_nodes():
-                checks = [await check_nodes(network, config), await check_dht(network), *check_software(network.software())]
-                checks += check_relays(network.records())
+                checks = [await check_nodes(network, config), await check_dht(network), *await check_records(network)]
                 if network.answered and (
                     network.is_small or home.catalog_file.exists()
                 ):  # a large network always has some nodes down
@@ -60,10 +62,15 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     ]
 
 
-async def _expected_nodes(network: Network, config: ClientConfig) -> list[NodeID]:
+async def check_records(network: Network) -> list[Check]:
+    """What the known nodes' own records show."""
+    return [*check_software(network.software(), network.label), *check_relays(network.records(), network.label)]
+
+
+async def _expected_nodes(network: Network, config: ClientConfig, *, with_offline: bool = False) -> list[NodeID]:
     """Raises like `registered_nodes`."""
     ledger = network.ledger(config.ledger_access)
-    registered = await registered_nodes(ledger)
+    registered = await registered_nodes(ledger, with_offline=with_offline)
     departed = await departed_nodes(ledger, registered)
     return [node for node in registered if node not in departed]
 
@@ -99,26 +106,52 @@ async def check_space(ledger: LedgerClient) -> list[Check]:
     for space in await read_spaces(ledger):
         name = "archive" if space.role == "asn" else "space"
         usual = f"{human_bytes(space.used_bytes)} of {human_bytes(space.usable_bytes)} is stored; {space.repair_text()}"
-        checks += [Check(name, "warn", each.found, each.todo) for each in space.findings()] or [Check(name, "ok", usual)]
+        detail = {"used_bytes": space.used_bytes, "usable_bytes": space.usable_bytes, "safe_bytes": space.safe_bytes}
+        warnings = [Check(name, "warn", each.found, each.todo, detail) for each in space.findings()]
+        checks += warnings or [Check(name, "ok", usual, detail=detail)]
     return checks
 
 
-def check_relays(records: Sequence[NodeRecord]) -> list[Check]:
+def check_relays(records: Sequence[NodeRecord], label: Callable[[NodeID], str] = short_id) -> list[Check]:
     """A class counts nodes as failing one by one, which those behind a single relay do not."""
     todo = "open port 4001 for TCP and UDP on another member's machine"
     found = "{} can be reached only through node {}; while that one is down, their data cannot be read or repaired"
     sole = sole_relays(records)
-    return [
-        Check("relays", "warn", found.format(counted(sole[relay], "node"), short_id(relay)), todo) for relay in sorted(sole)
-    ]
+    return [Check("relays", "warn", found.format(counted(sole[relay], "node"), label(relay)), todo) for relay in sorted(sole)]
 
 
-async def check_responding(network: Network, config: ClientConfig) -> list[Check]:
-    """Warn if nodes are down. Peers and the ledger keep listing a dead node for hours, so each is contacted."""
+@dataclass(frozen=True, slots=True)
+class RollCall:
+    """Which nodes answer now. In a large network, of a sample."""
+
+    asked: Sequence[NodeID]
+    silent: Sequence[NodeID]
+    names: Mapping[bytes, str]
+
+    def silent_text(self) -> str:
+        """Named nodes come first: their owners can be told."""
+        nodes = sorted(self.silent, key=lambda node: (node not in self.names, self.names.get(node, ""), node))
+        labels = [node_label(node, self.names.get(node)) for node in nodes[:NAMED_MAX]]
+        return ", ".join(labels) + (f" and {len(nodes) - NAMED_MAX:,} more" if len(nodes) > NAMED_MAX else "")
+
+    def checks(self) -> list[Check]:
+        if not self.silent:
+            return []
+        found = f"no response from {len(self.silent)} of {counted(len(self.asked), 'node')}: {self.silent_text()}"
+        todo = "ask the owners to run 'dds status' there; to see which of your objects are affected: dds list"
+        return [Check("nodes", "warn", found, todo, self.to_dict())]
+
+    def to_dict(self) -> dict[str, object]:
+        down = [{"node": id_text(node), "node_name": self.names.get(node)} for node in sorted(self.silent)]
+        return {"asked": len(self.asked), "down": down}
+
+
+async def roll_call(network: Network, config: ClientConfig, *, asks_ledger: bool = True) -> RollCall:
+    """Peers and the ledger keep listing a dead node for hours, so each is contacted."""
     nodes = network.storing_nodes()[:SAMPLE_MAX]
-    if config.ledger and len(network.known_nodes()) < PEERS_MAX:
+    if asks_ledger and config.ledger and len(network.known_nodes()) < PEERS_MAX:
         with suppress(DDSError):  # check_nodes reports that
-            nodes = await _expected_nodes(network, config)
+            nodes = await _expected_nodes(network, config, with_offline=True)
 
     async def responds(node: NodeID) -> bool:
         try:
@@ -127,9 +160,19 @@ async def check_responding(network: Network, config: ClientConfig) -> list[Check
             return False
         return True
 
-    silent = (await asyncio.gather(*map(responds, nodes))).count(False)
-    found = f"no response from {silent} of {len(nodes)} nodes, so content may be at risk"
-    return [Check("nodes", "warn", found, "check your objects with 'dds list', and the nodes with 'dds top'")] if silent else []
+    answering = asyncio.gather(*map(responds, nodes))
+    if asks_ledger:  # for all, so that the home has saved them when the ledger is down too
+        names, answers = await asyncio.gather(network.names(nodes), answering)
+    else:
+        answers = await answering
+        names = {node: name for node in nodes if (name := network.saved_name(node))}
+    silent = [node for node, has_answered in zip(nodes, answers, strict=True) if not has_answered]
+    return RollCall(nodes, silent, names)
+
+
+async def check_responding(network: Network, config: ClientConfig) -> list[Check]:
+    """Warn if nodes are down."""
+    return (await roll_call(network, config)).checks()
 
 
 async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:

@@ -1,4 +1,4 @@
-"""The part of `dds doctor` that finds what an upgrade still needs. It changes nothing, and is silent once all is done.
+"""Finds what an upgrade still needs. It changes nothing, and is silent once all is done.
 
 Source: CHANGELOG.md, "Upgrading".
 """
@@ -8,12 +8,11 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 from dds import __version__
-from dds.apps.cli.common.checks import Check
 from dds.client.payment.books import find_all
 from dds.ledger.host_records import Voters
 from dds.ledger.records import KNOWN_RULES, PARAMS, UPGRADE, VOTERS, Upgrade
@@ -27,6 +26,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, short_id
 from dds.primitives.text import counted, printable
 from dds.protocol._ledger_words import ask_text, span_text
+from dds.protocol._verdict import Check
 from dds.protocol.terms import LedgerSnapshot, above_limit, epoch_begins_ms
 from dds.runtime.dates import date_text
 from dds.storage.client_state.standing_terms import StandingTerms
@@ -98,10 +98,10 @@ def _release(software: str) -> list[int]:
     return [int(each) for each in found.groups()] if found else []
 
 
-def check_software(software: Mapping[NodeID, str]) -> list[Check]:
+def check_software(software: Mapping[NodeID, str], label: Callable[[NodeID], str] = short_id) -> list[Check]:
     """One upgraded node accepts new rules for its whole operator, so the votes do not show the others."""
     own = _release(f"dds/{__version__}")
-    older = sorted(short_id(node) for node, each in software.items() if [] < _release(each) < own)
+    older = sorted(label(node) for node, each in software.items() if [] < _release(each) < own)
     found = f"an older release runs on {len(older)} of {counted(len(software), 'known node')}: {_named(older)}"
     return [_warn("old-nodes", found, "their operators should upgrade and restart them, one at a time")] if older else []
 
