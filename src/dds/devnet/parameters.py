@@ -31,7 +31,7 @@ EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB
 
 # A member's identity and location. Every network has its own, so these are not differences.
 IDENTITY: Final = frozenset({
-    "name", "network", "port", "dht_port", "roles", "region", "operator", "subnet", "bootstrap", "dht_bootstrap",
+    "name", "public_name", "network", "port", "dht_port", "roles", "region", "operator", "subnet", "bootstrap", "dht_bootstrap",
     "ledger", "ledger_hosts", "ledger_genesis", "genesis_ms", "directory",
 })  # fmt: skip
 
