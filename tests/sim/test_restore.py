@@ -464,3 +464,20 @@ async def a_post_is_removed_from_an_expired_log(world, options):
 @pytest.mark.parametrize("options", [(), ("--erase",)])
 def test_reviving_the_log_brings_back_no_removed_post(tmp_path, options):
     play(a_post_is_removed_from_an_expired_log, tmp_path, options)
+
+
+async def a_post_is_removed_while_nothing_can_be_stored(world):
+    it, me = await begin(world, 3)
+    await me.put("regretted", data(1, 900), "--append-log")
+    await me.put("secret", data(2, 900), "--append-log")
+    with patch.object(PostPacks, "store", side_effect=UnavailableError("the nodes are full")):
+        assert "--erase" in await say(it, "rm", "regretted", "--yes", status=4)
+        assert "cannot be undone" in await say(it, "rm", "secret", "--erase", "--yes", status=4)
+    assert await me.names() == ["regretted"]
+    await me.rm("regretted")
+    await it.dds(it.home, "restore", "regretted", "--yes")
+    assert await me.get("regretted") == data(1, 900)
+
+
+def test_only_an_erasure_removes_a_post_that_could_not_be_restored(tmp_path):
+    play(a_post_is_removed_while_nothing_can_be_stored, tmp_path)

@@ -135,6 +135,7 @@ async def remove(
                 which=which,
                 confirm_repack=repack,
                 is_undoable=True,
+                must_be_undoable=not erase,
             )
         elif not confirm(explained(plan)):
             raise InputError(f"nothing was {'erased' if erase else 'removed'}", hint="pass --yes to confirm")

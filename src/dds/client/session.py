@@ -338,10 +338,12 @@ class ClientSession(ContentWriter):
         which: Which = lambda content, reference: True,
         confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
         is_undoable: bool = False,
+        must_be_undoable: bool = False,
     ) -> RemovalPlan:
         """Stop paying for objects and remove them from this home. Data that its other objects need stays paid, and is compacted
         if that saves money; a failed compaction is only reported in the result. `which` selects the references to remove;
-        an object with others stays. `is_undoable`: leave tombstones. What a user asks for goes through `removing.remove`.
+        an object with others stays. `is_undoable`: leave tombstones. `must_be_undoable`: fail rather than remove a post for
+        good. What a user asks for goes through `removing.remove`.
 
         Raises:
             InputError: an object is not this home's, or the plan was declined.
@@ -355,7 +357,9 @@ class ClientSession(ContentWriter):
             )
 
         if await self._log.involves(contents):
-            return await self.posts.remove(contents, confirm, remove_stored, which, is_undoable=is_undoable)
+            return await self.posts.remove(
+                contents, confirm, remove_stored, which, is_undoable=is_undoable, must_be_undoable=must_be_undoable
+            )
         return await remove_stored(contents, confirm)
 
     async def abandon(self, path: str | Path) -> int:

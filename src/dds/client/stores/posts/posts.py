@@ -172,10 +172,13 @@ class Posts:
         which: Which = every,
         *,
         is_undoable: bool = False,
+        must_be_undoable: bool = False,
     ) -> RemovalPlan:
         """See `ClientSession.remove`. Removing the anchor first packs the remaining posts."""
         if await self.anchor() not in contents:
-            return await self._remove(contents, confirm, remove_stored, which, is_undoable=is_undoable)
+            return await self._remove(
+                contents, confirm, remove_stored, which, is_undoable=is_undoable, must_be_undoable=must_be_undoable
+            )
         if (found := await self.log.logs.salvage(self.log.key)) is not None and found.gaps and found.silent:
             raise LogIncomplete(_missing(found.gaps, []), hint=GAP_HINT)
         with suppress(NotFoundError):  # it has expired
@@ -196,6 +199,7 @@ class Posts:
         which: Which = every,
         *,
         is_undoable: bool = False,
+        must_be_undoable: bool = False,
     ) -> RemovalPlan:
         def find_posts() -> tuple[list[PostRow], set[CID]]:
             rows = [row for content in dict.fromkeys(contents) if (row := self._catalog.posts.get(content))]
@@ -221,7 +225,7 @@ class Posts:
             await self._withdraw_names({content: going[content] for content in staying})
         gone = [row for row in rows if row.cid not in staying]
         if is_undoable and (only_logged := unpacked.intersection(row.cid for row in gone)):
-            await self._store_for_undo(only_logged)
+            await self._store_for_undo(only_logged, is_required=must_be_undoable)
         if gone and not await self._withdraw(gone):
             plan = replace(plan, in_log=len(gone))
 
@@ -245,7 +249,7 @@ class Posts:
             await self.log.close()
             told.warning("reviving the expired log to record the removal cost %s", format_tokens(limit.reported.total()))
 
-    async def _store_for_undo(self, contents: Collection[CID]) -> None:
+    async def _store_for_undo(self, contents: Collection[CID], *, is_required: bool) -> None:
         """A log has no notice period, so its posts first get the segment that their quotes cover, apart from the others."""
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
@@ -253,6 +257,11 @@ class Posts:
                 await self._packs.store(await self._still_to_store(posts), lambda amount, term_ms: False)
                 await asyncio.to_thread(self._catalog.keep_post_times, contents)
         except DDSError as error:
+            if is_required and not isinstance(error, NotFoundError):  # an expired log has nothing left to lose
+                error.hint = (
+                    "small objects stay until their removal can be undone: try again later, or remove them with --erase"
+                )
+                raise
             told.warning("the removal of small objects from the log cannot be undone: %s", error.message)
 
     async def _withdraw_names(self, going: Mapping[CID, Sequence[str]]) -> None:

@@ -295,7 +295,7 @@ class Objects:
             home = self._home_of(user, chosen)
             await self._remove(user, home, chosen, erases=self._users.aside(ERASE_CHANCE), by_name=by_name)
 
-    async def _remove(self, user: User, home: Host, chosen: Object, *, erases: bool = False, by_name: bool = False) -> None:
+    async def _remove(self, user: User, home: Host, chosen: Object, *, erases: bool = False, by_name: bool = False) -> Answer:
         """A ContentID stands for every put of it that the home knows of, and a name only for its own."""
         promises, is_valid = user.promises, _is_listed(chosen, home)
         same = [
@@ -324,6 +324,7 @@ class Objects:
                 # Nodes may still have a log that the ledger has forgotten, and a new anchor then finds its posts.
                 if each in unknown or (is_unseen and each.may_be_in_log and not each.is_promised(self._world.now_ms())):
                     each.is_stored.doubt(True)
+        return answer
 
     def _home_of(self, user: User, stored: Object) -> Host:
         """Choose a home that lists it, if there is one."""

@@ -64,8 +64,10 @@ class Undoing(Objects):
             return
         moment = await moment_of(self._world)
         erases = random.random() < 1 / 3
-        await self._remove(user, home, stored, erases=erases)
-        if any(stored.is_stored.allowed()):
+        calm = self._users.calm()
+        removal = await self._remove(user, home, stored, erases=erases)
+        is_final = erases and "cannot be undone" in removal.stderr and not self._users.stayed(calm)
+        if is_final or any(stored.is_stored.allowed()):
             return
         home = await self._later(user, home, is_shared=stored.only_listed_in is None)
         calm = self._users.calm()
