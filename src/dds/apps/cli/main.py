@@ -6,9 +6,11 @@ To start quickly, only the requested command is imported and built, and no comma
 from __future__ import annotations
 
 if __name__ == "__main__":  # before the slow imports
-    from dds.apps.cli.start import hold_reloads_of_server
+    import sys
 
-    hold_reloads_of_server()
+    from dds.apps.cli.common.command_line import hold_reloads_of_server
+
+    hold_reloads_of_server(sys.argv[1:])
 
 import gc
 import os

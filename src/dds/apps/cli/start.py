@@ -21,12 +21,12 @@ import os
 import signal
 import sys
 
-from dds.runtime import early_reloads, pidfds
+from dds.apps.cli.common.command_line import hold_reloads_of_server, home_and_words
+from dds.runtime import pidfds
 
 SOCKET_NAME = "commands.sock"
 WARM_VARIABLE = "DDS_WARM"
 WARM_COMMANDS = ("put", "get", "ls", "stat", "list", "cid", "version")  # they start no process and open no terminal
-SERVERS = (["gateway", "run"], ["s3", "run"], ["node", "run"], ["ledger", "run"])  # SIGHUP reloads them
 READY, GO, ENDED = b"ready", b"go", b"ended"
 READY_WITHIN_S = 1.0
 MESSAGE_BYTES_MAX = 128 << 10
@@ -37,7 +37,7 @@ _READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "OPENSSL")
 
 def main() -> None:
     try:
-        hold_reloads_of_server()
+        hold_reloads_of_server(sys.argv[1:])
         _run()
     except (KeyboardInterrupt, RuntimeError) as error:  # while loading, before main.py handles it
         cause = error.__cause__ if isinstance(error, RuntimeError) else error  # Python 3.11 wraps one in a class definition
@@ -47,11 +47,6 @@ def main() -> None:
         from dds.apps.cli.common import exits
 
         sys.exit(exits.tell_interrupted(cause, as_json="--json" in sys.argv))
-
-
-def hold_reloads_of_server() -> None:
-    if _split(sys.argv[1:])[1][:2] in SERVERS:
-        early_reloads.hold()
 
 
 def _run() -> None:
@@ -134,22 +129,9 @@ def hand_over(argv: list[str]) -> int | None:
         return exits.tell(why, hint="run the command again", code="interrupted", exit_code=exits.FAILED, as_json=as_json)
 
 
-def _split(argv: list[str]) -> tuple[str, list[str]]:
-    """The home, and the words that are no options. They begin with the command."""
-    home, words, rest = os.environ.get("DDS_HOME") or "~/.dds", [], iter(argv)
-    for word in rest:
-        if word == "--home":
-            home = next(rest, "")
-        elif word.startswith("--home="):
-            home = word.removeprefix("--home=")
-        elif not word.startswith("-"):
-            words.append(word)
-    return home, words
-
-
 def _home_of(argv: list[str]) -> str | None:
     """Return the home whose fork server to try, or None if the command must run here. The command finds its home itself."""
-    home, words = _split(argv)
+    home, words = home_and_words(argv)
     is_bound = any(mark in word for word in argv for mark in ("/dev/fd", "/dev/tty", "/proc/"))  # it refers to this process
     if is_bound or not words or words[0] not in WARM_COMMANDS or os.environ.get(WARM_VARIABLE) == "0":
         return None
