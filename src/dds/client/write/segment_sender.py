@@ -25,6 +25,7 @@ from dds.erasure.layout import SlotRange
 from dds.erasure.reed_solomon import decode
 from dds.erasure.stripes import EncodedStripe
 from dds.placement.selection import Draw
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import (
     DDSError,
     LinkDown,
@@ -219,7 +220,7 @@ class SegmentSender:
             ends: list[asyncio.Future[Any]] = [*self._turns, self._outcome]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         self._perform(self._machine.all_ready(self._now()))
-        holders = await asyncio.shield(self._outcome)  # a cancelled caller must leave the future for `cancel` to settle
+        holders = await shielded(self._outcome)  # a cancelled caller must leave the future for `cancel` to settle
         keepers = tuple(node for node in holders if node not in self._without_manifest)
         return SegmentOutcome(holders, self.receipts, self._sent_bytes, self._machine.replaced, keepers)
 
@@ -445,7 +446,7 @@ class SegmentSender:
             return True
         if node not in self._already:
             self._already[node] = asyncio.create_task(self._begin(node))
-        staged = await asyncio.shield(self._already[node])  # shared by the lane's requests
+        staged = await shielded(self._already[node])  # shared by the lane's requests
         return root in staged or (self.resume and not staged and await self._share(node).holds(root))
 
     async def _begin(self, node: NodeID) -> set[bytes]:

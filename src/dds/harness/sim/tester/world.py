@@ -28,6 +28,7 @@ from dds.harness.sim.virtual.process import Machine, Process, resolve
 from dds.ledger.params import HOUR_MS, Params
 from dds.ledger_host import daemon as ledger_daemon
 from dds.node import daemon as node_daemon
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import id_text
 from dds.primitives.units import GIB
@@ -102,7 +103,7 @@ class Program:
     async def stop(self) -> None:
         self.process.resume()
         self.process.signal(signal.SIGTERM)
-        await asyncio.shield(self.exited)
+        await shielded(self.exited)
 
 
 @dataclass(frozen=True, slots=True)
