@@ -66,7 +66,7 @@ if TYPE_CHECKING:
         UnsupportedVersion,
     )
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "AuditProblem", "Audited", "BackedUp", "Change", "Client", "Compacted", "ConfigError", "CorruptError", "DDSError",
