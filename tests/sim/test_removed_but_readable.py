@@ -5,6 +5,7 @@ import shlex
 
 import pytest
 
+from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.versions import Rules
 from dds.runtime.dates import date_text
@@ -55,6 +56,9 @@ async def every_kind(world, rules):
     assert "shares are separate copies, and stay readable" in await check(it, ["diary"], [diary["link"]], PRIVATE)
     await check(it, ["share/diary"], [share["link"]], PRIVATE)
 
+    links = [(await me.put("open", data(8)))["content"], (await me.put("secret", data(9), "--private"))["link"]]
+    await check(it, ["open", "secret"], links, f"{PUBLIC} (for private content, its private link)")
+
     versions = [(await me.put("notes", data(seed)))["content"] for seed in range(10, 19)]
     await check(it, versions[:4], versions[:4])  # the name would take the other versions too
     assert await is_readable(world, it, versions[4])
@@ -73,6 +77,21 @@ async def every_kind(world, rules):
 @pytest.mark.parametrize("rules", [9, int(max(Rules))])  # rules 9 have no notice period
 def test_a_removal_says_that_the_content_stays_readable_and_how_to_erase_it(tmp_path, rules):
     play(every_kind, tmp_path, rules)
+
+
+async def a_put_that_never_left(world):
+    it = await village(world, 4, with_content=False)
+    me = Owner(world, it)
+    assert await Objects(it.users).start_daemon(it.home)
+    for node in world.nodes[1:]:
+        world.power_off(node)
+    await me.put("draft", data(1), "--ack", "local")
+    text = await say(it, "rm", "draft", "--yes")
+    assert "removed baf" in text and "stays readable" not in text
+
+
+def test_a_put_that_no_node_has_got_does_not_stay_readable(tmp_path):
+    play(a_put_that_never_left, tmp_path)
 
 
 async def a_chosen_notice_period(world):

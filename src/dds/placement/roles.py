@@ -55,7 +55,7 @@ def more_nodes(role: str, needed: int) -> str:
     """Advice for a role that has too few nodes."""
     devnet = f"dds devnet up --asn {needed}" if role == ASN else f"dds devnet up --nodes {needed}"
     command = "dds network join INVITATION --node" + " --archive" * (role == ASN)
-    return f"add nodes: 'dds network invite' prints an invitation, and each new member runs '{command}' (on a devnet: {devnet})"
+    return f"add nodes: invite each with 'dds network invite --gift 200', and have it run '{command}' (on a devnet: {devnet})"
 
 
 def fitting_class(nodes: int) -> str:

@@ -371,7 +371,7 @@ class Posting:
                     notes[:] = [f"the term of {ANCHOR_NAME}, which pays for the log of small objects, was extended"]
                 elif stored.payment is not None:
                     payment = replace_fields(stored.payment, until_ms=terms.until_ms)
-                    notes[:] = [f"the cost is that of {ANCHOR_NAME}, which lets further small puts go without a transaction"]
+                    notes[:] = [f"this paid once for {ANCHOR_NAME}, the append log that makes your further small puts faster"]
         raise NotFoundError(f"{ANCHOR_NAME} is not paid for the term of this put")
 
 
