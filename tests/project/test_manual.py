@@ -114,6 +114,6 @@ def test_every_command_in_the_documentation_exists_with_its_options() -> None:
     assert not [each for each in errors if each[2]]
 
 
-@pytest.mark.parametrize("line", ["dds node quit", "dds put x --colour", "dds get", "dds key backup one two"])
+@pytest.mark.parametrize("line", ["dds node quit", "dds put x --colour", "dds ls", "dds key backup one two"])
 def test_a_wrong_command_in_the_documentation_is_found(line: str) -> None:
     assert usage_error(line, is_complete=True)

@@ -31,7 +31,7 @@ def test_the_programs_help_leads_to_a_network_and_to_its_status(capsys: pytest.C
     assert run(["--help"]) == 0
     shown = capsys.readouterr().out
     assert "dds network join INVITATION" in shown and "dds network create NAME" in shown
-    assert all(re.search(rf"(?m)^  {name}  +\w", shown) for name in WAYS_BACK)
+    assert all(re.search(rf"(?m)^  {name}  +\w", shown) for name in ("status", *WAYS_BACK))
 
 
 @pytest.mark.parametrize("name", ["restore", "repair", "recover"])
