@@ -73,7 +73,7 @@ def move(
 ) -> None:
     """Move an object to another class.
 
-    The new copy is verified before the old one is released. The ContentID does not change. A name stands for all its
+    The new copy is verified before the old one is removed. The ContentID does not change. A name stands for all its
     versions; data that they share moves once.
     """
     roots, path = contents_and_path(session, content)
