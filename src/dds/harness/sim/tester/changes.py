@@ -82,7 +82,7 @@ class Changes:
             self._faults.later(lambda: finish(host))
 
     async def prices(self) -> None:
-        self._faults.has_changed = True
+        self._faults.unsettle_market()
         self.has_new_prices = True
         price = int(Params().price_start * self._random.choice(PRICE_FACTORS))
         for number in range(min(self._world.founding_nodes, JOINING_MAX)):

@@ -15,7 +15,7 @@ from math import inf
 from typing import Final
 
 from dds.harness.sim.tester.buckets import Buckets
-from dds.harness.sim.tester.users import KEY_NAME, Users
+from dds.harness.sim.tester.users import KEY_NAME, User, Users
 from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, REGIONS, Host
 from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
@@ -28,6 +28,7 @@ CLOCK_ERRORS_S: Final = (20.0, 600.0, 2 * HOUR_S, 3 * DAY_S)
 FULL_ROOM_BYTES: Final = MIB
 ROLLBACK_NOTICED_S: Final = 600.0
 ROLLBACK_REPORTED_S: Final = 5.0
+MARKET_S: Final = 4 * DAY_S  # in which the price ceiling, at 2 % an epoch, reaches asks that have risen sixteenfold
 SETTLING_S: Final = 60.0  # after a fault, in which clients may still avoid a node
 Undo = Callable[[], Awaitable[object] | object]
 
@@ -39,6 +40,7 @@ class Faults:
         self._pending: list[tuple[int, Undo]] = []  # by the step at which each is due
         self._step, self._settled_s = 0, 0.0
         self.has_changed = False  # a node is exiting, or prices have moved
+        self._market_settled_s = 0.0
         self.out: set[Host] = set()  # temporarily down
         self.damaged: set[Host] = set()  # permanently damaged
         self.ever_struck: dict[Host, float] = {}  # since when
@@ -94,6 +96,16 @@ class Faults:
         await self._world.all_started()
         for listener in self.on_end:
             await listener()
+
+    def unsettle_market(self) -> None:
+        self.has_changed = True
+        self._market_settled_s = self._world.scheduler.now_s + MARKET_S
+
+    async def wait_for_market(self) -> None:
+        """Nothing can be stored while the asks are above the ledger's price ceiling, which follows them slowly."""
+        if (left_s := self._market_settled_s - self._world.scheduler.now_s) > 0:
+            self._note("the price follows the asks")
+            await self._world.leap(left_s)
 
     def strike(self, hosts: list[Host], undo: Callable[[Host], object]) -> None:
         async def back() -> None:
@@ -347,7 +359,9 @@ class Faults:
         self.later(self._restoring(home, then=self._world.start))
 
     async def home_lost(self) -> None:
-        user, home = self._users.pick()
+        await self.lose_home(*self._users.pick())
+
+    async def lose_home(self, user: User, home: Host) -> None:
         self._note(f"{home.name} is lost with its disk")
         user.lose_records()
         self._world.power_off(home)

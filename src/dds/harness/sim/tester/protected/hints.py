@@ -12,6 +12,7 @@ from dds.harness.sim.tester.history import Violation
 from dds.harness.sim.tester.objects import Objects
 from dds.harness.sim.tester.users import KEY_NAME, LARGE_BYTES, User, Users
 from dds.harness.sim.tester.world import Answer, Host
+from dds.placement.sizing import NODES_MIN
 
 GIVE_UP: Final = "--give-up-unreachable"
 GIVING_UP: Final = ("key protect", "key revoke", "publish", "s3 repair", "gateway repair")  # the commands that take it
@@ -93,15 +94,28 @@ class Hints(Objects):
             if "run" in self._world.words.get(process, ()):
                 process.end()
 
+    async def lacks_nodes(self) -> bool:
+        """Whether too few are left, or the ledger has suspended them."""
+        world = self._world
+        if sum(each.is_up or each in self._faults.out for each in world.nodes) < NODES_MIN:
+            return True
+        if not self._faults.ever_struck or not world.skipped_epochs:
+            return False
+        answer = await world.dds(world.founder, "put", self._users.write({"": bytes(LARGE_BYTES[0])}, "probe"), "--yes")
+        return all(each in str(answer) for each in ("nodes are needed", "suspended for downtime"))
+
     async def update_homes(self) -> None:
         """Try a put in each home that has a former key. Call it when all faults are over."""
         user = self._user
         for pause_s in (0, SETTLING_S):
             if pause_s and user.outdated_homes():
                 await self._world.leap(pause_s)
+                await self._faults.wait_for_market()
             for home in user.outdated_homes():
                 async with self._locks[home]:  # an overlapping step may be following a hint
                     pass
                 await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[0])}, "--private")
         for home in user.outdated_homes():
-            raise Violation(f"{home.name} still has a former key, although its user has followed every hint")
+            if not await self.lacks_nodes():
+                raise Violation(f"{home.name} still has a former key, although its user has followed every hint")
+            await self._faults.lose_home(user, home)  # `key protect` stores a catalog, so the user takes a new machine

@@ -14,8 +14,7 @@ from dds.harness.sim.tester.protected.hints import Hints
 from dds.harness.sim.tester.protected.images import Images
 from dds.harness.sim.tester.protected.successions import Successions
 from dds.harness.sim.tester.repertoire import Step
-from dds.harness.sim.tester.users import LARGE_BYTES, Users
-from dds.placement.sizing import NODES_MIN
+from dds.harness.sim.tester.users import Users
 
 AT_ONCE_CHANCE: Final = 0.5  # that the owner protects before storing anything
 LATE_STEPS_MAX: Final = 3  # otherwise before one of the first so many steps
@@ -32,9 +31,9 @@ class Protection:
         self._users = users
         self._faults = faults
         self._user = users.all[0]
-        hints = Hints(users, faults, self._user)
-        self._images = Images(users, hints, self._user)
-        self._successions = Successions(users, faults, buckets, hints)
+        self._hints = Hints(users, faults, self._user)
+        self._images = Images(users, self._hints, self._user)
+        self._successions = Successions(users, faults, buckets, self._hints)
         self._due: list[tuple[int, Callable[[], Awaitable[None]]]] = []  # each with the step before which it happens
         self._step = 0
         self._events: list[Step] = []
@@ -77,19 +76,9 @@ class Protection:
         if self._user.root_options:
             await self._succeed(self._successions.revoke)
 
-    async def _lacks_nodes(self) -> bool:
-        """Whether too few are left, or the ledger has suspended them."""
-        world = self._world
-        if sum(each.is_up or each in self._faults.out for each in world.nodes) < NODES_MIN:
-            return True
-        if not self._faults.ever_struck or not world.skipped_epochs:
-            return False
-        answer = await world.dds(world.founder, "put", self._users.write({"": bytes(LARGE_BYTES[0])}, "probe"), "--yes")
-        return all(each in str(answer) for each in ("nodes are needed", "suspended for downtime"))
-
     async def _succeed(self, succession: Callable[[], Awaitable[None]]) -> None:
         """A new key needs new heads and logs, which a network that has lost nodes for good may be unable to store."""
-        if await self._lacks_nodes():
+        if await self._hints.lacks_nodes():
             self._world.history.counts["changes of keys left out on too few nodes"] += 1
             return
         if self._random.random() < IMAGE_CHANCE:

@@ -80,6 +80,7 @@ class Successions:
         home = await self._current_home()
         if since and self._random.random() < REPEAT_CHANCE:
             await self._repeat(home, revocation)
+            home = await self._current_home()
         if since:
             if revocation.with_erased is not False:
                 user.promises.allow_erased_since(parse_moment(since, self._world.now_ms()))
@@ -142,7 +143,8 @@ class Successions:
         if self._user.account != account and not (self._faults.rollbacks or is_second_loss):
             raise Violation("repeating a finished revocation has replaced the new key")
         if before is not None:
-            self._compare("repeating key revoke", before, await self._listing(home), "")
+            listed_in = home if self._user.account == account else await self._current_home()
+            self._compare("repeating key revoke", before, await self._listing(listed_in), "")
 
     async def _complete(self, command: str, attempt: Attempt) -> None:
         user = self._user
@@ -168,6 +170,7 @@ class Successions:
         if not answer.ok and not is_quiet:
             self._user.lose_records()
             await self._end_faults()
+            await self._faults.wait_for_market()
             self._hints.has_waited = True
             answer = await run()
             self._hints.has_waited = False
