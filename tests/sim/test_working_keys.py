@@ -3,6 +3,7 @@
 import asyncio
 import shutil
 from collections import Counter
+from random import Random
 from unittest.mock import patch
 
 import pytest
@@ -388,3 +389,23 @@ async def nodes_are_deleting_an_expired_object(world):
 
 def test_an_expired_object_blocks_no_succession(tmp_path):
     play(nodes_are_deleting_an_expired_object, tmp_path)
+
+
+async def a_thiefs_segment_lists_an_object_for_ten_years(world):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    photo = await me.put("photo", data(1), "--term", "1y")
+    await it.dds(it.home, "catalog sync")
+    await wait_days(world, 2)
+    moment = await now(world)
+    attack = with_client(it.home, lambda client: manifests.attack(client, [parse_cid(photo["content"])], Random(1)))
+    await world.embed(it.home, "thief").call(attack)
+    it.home = me.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key revoke laptop --since", moment, *backup, "--yes")
+    checked = await it.dds(it.home, "catalog check --repair --only-home --yes")
+    assert (checked["released"], checked["cost"]) == (1, 0)
+    assert 360 < await days(it, photo) < 370
+
+
+def test_a_thiefs_segment_makes_the_check_extend_nothing(tmp_path):
+    play(a_thiefs_segment_lists_an_object_for_ten_years, tmp_path)

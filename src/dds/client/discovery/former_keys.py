@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.ledger.records import PREDECESSORS
+from dds.ledger.records import PREDECESSORS, WORKING_KEYS
 from dds.storage.client_state.catalog import Catalog
 
 _PREFIX: Final = b"former/"
@@ -21,6 +21,13 @@ async def former_keys(network: Network) -> tuple[bytes, ...]:
     ledger = network.configured_ledger()
     found = None if ledger is None else await ledger.find(PREDECESSORS, network.key.public)
     return found.accounts if found else ()
+
+
+async def thefts(network: Network) -> list[range]:
+    """The epochs in which a thief may have had one of the former keys. Raises as `former_keys`."""
+    ledger = network.configured_ledger()
+    keys = [await ledger.find(WORKING_KEYS, each) for each in await former_keys(network)] if ledger else []
+    return [range(each.stolen_epoch, each.revoked_epoch + 1) for each in keys if each and each.stolen_epoch >= 0]
 
 
 def note_former(catalog: Catalog, keys: Iterable[bytes], root: bytes) -> None:

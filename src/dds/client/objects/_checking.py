@@ -14,6 +14,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dds.client.discovery.former_keys import thefts
 from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
@@ -218,11 +219,15 @@ class Check:
 
     async def _former_copies(self, books: LedgerSnapshot, spare: Collection[SegmentID], found: HomeTerms) -> dict[CID, int]:
         """Find the listed objects whose root is in one of these segments, each with that segment's end. An older release
-        left the longer paid copy behind when the same content was put again.
+        left the longer paid copy behind when the same content was put again. A segment from the time of a theft gives no
+        date: it may be tiny and list blocks that it lacks, and its end would spend the heir's money.
         """
         ends, queued = dict[CID, int](), await asyncio.to_thread(self.catalog.keeping.queued)  # known to be unused
+        stolen = await thefts(self.network) if spare else []
         async for at, _, blocks in self._blocks_in(books, sorted(set(spare) - queued.keys())):
             until_ms = paid_until_ms(books.params, max(each.end_epoch for each in running(books, at)))
+            if (entry := books.segments[at]) and any(entry.registered_epoch in each for each in stolen):
+                until_ms = 0
             ends |= {cid: max(until_ms, ends.get(cid, 0)) for cid in blocks if cid in found.terms}
         self._copies = set(ends)
         return ends
