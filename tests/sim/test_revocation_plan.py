@@ -12,7 +12,7 @@ from dds.client.stores.catalog.sync import CatalogSync
 from dds.harness.sim.tester._leaps import delete_expired_in_leaps
 from dds.primitives.errors import InputError, NotEnoughNodes, UnavailableError
 from dds.storage.client_state.catalog import Catalog
-from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_carrying_over import begin, copies, say
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_inherited_manifests import put_folder
 from tests.sim.test_own_terms import days
@@ -264,3 +264,34 @@ async def an_old_copy_of_the_home_follows(world, words):
 @pytest.mark.parametrize("words", ["key protect", "key revoke laptop --unused", "key revoke laptop --since yesterday"])
 def test_a_home_from_an_old_disk_image_undoes_no_erasure(tmp_path, words):
     play(an_old_copy_of_the_home_follows, tmp_path, words)
+
+
+async def an_object_has_the_block_of_a_removed_one(world):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    since = await now(world)
+    await me.rm((await put_folder(it, {"a": data(1), "b": data(2)}, "first"))["content"])
+    second = await put_folder(it, {"a": data(1), "c": data(3)}, "second")
+    await it.dds(it.home, "renew", second["content"], "--term", "9y", "--yes")
+    before = await days(it, second)
+    await revoke(it, me, since, backup)
+    assert await days(it, second) >= before - 1
+    await wait_days(world, 20)
+    await it.dds(it.home, "catalog check")
+
+
+async def an_object_is_paid_under_a_further_contract(world):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    await me.put("photo", data(1), "--term", "10d")
+    since = await now(world)
+    await world.leap(2 * 3600)
+    photo = await me.put("photo", data(1), "--term", "5y", *copies(3))
+    assert photo["sent_bytes"] == 0
+    await revoke(it, me, since, backup)
+    assert await days(it, photo) > 1800
+
+
+@pytest.mark.parametrize("story", [an_object_has_the_block_of_a_removed_one, an_object_is_paid_under_a_further_contract])
+def test_a_date_from_after_the_chosen_time_is_kept(story, tmp_path):
+    play(story, tmp_path)

@@ -76,6 +76,20 @@ def running(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
     ]
 
 
+def outlasting(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
+    """The publisher's released sponsorships that keep some stripe for longer than any other of its sponsorships does."""
+    kept = running(books, segment_id)
+    found = list[SponsorEntry]()
+    for entry in sorted(own_sponsors(books, segment_id), key=lambda each: -each.end_epoch):
+        uncovered = entry.stripes
+        for other in (*kept, *found):
+            if other.end_epoch >= entry.end_epoch:
+                uncovered &= ~other.stripes
+        if uncovered and entry.course == Course.LEAVING:
+            found.append(entry)
+    return found if kept else []
+
+
 def is_leaving(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> bool:
     """Whether the publisher has released one of these segments under all its contracts."""
     return any({each.course for each in own_sponsors(books, at)} == {Course.LEAVING} for at in segments)

@@ -1,7 +1,7 @@
-"""Keeps the date of an object that was repacked or moved after the chosen time.
+"""Keeps the date of an object that was repacked, moved, stored again or paid under another contract after the chosen time.
 
 The heir takes the earlier copy, since a thief's index may list blocks that it lacks. So that copy is extended to the later
-one's end, and the later one is released. Source: docs/spec/keys.md, "What is kept".
+one's end, and what it does not need of the later one is released. Source: docs/spec/keys.md, "What is kept".
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from typing import Final
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
 from dds.client.objects._settling import keep_promises
+from dds.client.payment._executor import Executor
+from dds.client.payment.books import read_books
 from dds.ledger.params import Params
 from dds.ledger.records import PARAMS
 from dds.ledger.rent import sponsored_bytes, stripe_count
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.ids import SegmentID
-from dds.protocol._keeping import SLACK_EPOCHS
+from dds.primitives.ids import SegmentID, short_id
+from dds.protocol._keeping import SLACK_EPOCHS, outlasting
 from dds.protocol._replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
@@ -41,7 +43,7 @@ class LaterCopies:
         succession = self.succession
         estate = succession.estate
         said = {cid: unpack_needs(succession.later.entries[cid].needs or b"") for cid in kept.keys() & succession.later.entries}
-        said = {cid: each for cid, each in said.items() if each.keys() - unpack_needs(kept[cid].needs or b"").keys()}
+        said = {cid: each for cid, each in said.items() if each and each.keys() != unpack_needs(kept[cid].needs or b"").keys()}
         await estate.read_history()
         await estate.look_up(at for each in said.values() for at in each)
         (params,) = await succession.new.ledger().find_many([(PARAMS, b"")])
@@ -62,7 +64,7 @@ class LaterCopies:
             self._leave(kept)
             wanted.clear()
         for content, end_ms in self._ends_ms.items():
-            text = f"was repacked or moved; its earlier copy, with all in the same segments, is extended to {date_text(end_ms)}"
+            text = f"is kept in an earlier copy; that, with all in the same segments, is extended to {date_text(end_ms)}"
             succession.plan.differ(Aspect.DATE, kept[content].name, text, cid_text(content))
         needed = {at for each in kept.values() for at in unpack_needs(each.needs or b"")}
         repacked = needed & set[SegmentID]().union(*succession.left_erased.values(), *succession.deleted_uploads.values())
@@ -91,11 +93,27 @@ class LaterCopies:
         stripes = self.succession.estate.entries[at].stripes
         return sponsored_bytes(stripes, (1 << stripe_count(stripes)) - 1)
 
+    async def _keep_longest(self) -> None:
+        """The ledger lets a further sponsorship from the time of a theft run out, even if it is the one that ends last."""
+        succession = self.succession
+        new = succession.new
+        several = [at for at, each in succession.estate.entries.items() if len(each.sponsors) > 1]
+        if succession.since_ms is None or not several:
+            return
+        needed = await asyncio.to_thread(new.catalog.terms.needed, several)
+        books = await read_books(new.ledger(), new.network.key.public, sorted(needed), new.network.now_ms)
+        longest = [(at, each) for at in sorted(needed) for each in outlasting(books, at)]
+        executor = Executor(new.ledger(), new.network.key)
+        await executor.take_back(books, longest)
+        for at, refusal in executor.problems.items():
+            succession.problems.append(f"segment {short_id(at)} does not have its date back: {refusal.message}")
+
     async def run(self) -> None:
         """Call it once all is listed. The next synchronization releases the later copies of the objects that are extended."""
         succession = self.succession
         keeping = succession.new.catalog.keeping
         await succession.move({at for each in self._segments.values() for at in each}, take_back=False)
+        await self._keep_longest()
 
         def record() -> None:
             for content, segments in self._segments.items():
