@@ -7,12 +7,12 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dds.ledger.records import CONTRACTS, NOBODY, NODES, SEGMENTS, STANDINGS, number_key
+from dds.ledger.records import CONTRACTS, NODES, SEGMENTS, STANDINGS, number_key
 from dds.ledger_client.watch import LedgerPort
 from dds.node.reads.repairs import LEDGER_TIMEOUT_S, RANGES_MAX
 from dds.primitives.errors import CorruptError, DDSError, FormatError
 from dds.primitives.ids import FragmentRoot, SegmentID
-from dds.protocol.neighbours import row_of
+from dds.protocol.neighbours import NOBODY, row_of
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.transport.routes import Request, Route
@@ -100,7 +100,7 @@ async def _look_up(ledger: LedgerPort, segment: SegmentID) -> Registered:
     found = await ledger.find_many([(table, key) for key in keys for table in (NODES, STANDINGS)])
     left = sum(standing is None or not standing.missed_in_row for standing in found[1::2])
     return Registered(
-        {node.node_id for node in found[::2]},
+        {node.node_id for node in found[::2] if node is not None},
         urgency(row.k, len(row.holders) - row.k, left) >= Urgency.URGENT,
     )
 
