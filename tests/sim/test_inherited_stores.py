@@ -1,6 +1,7 @@
 """Buckets and uploads pass from key to key, also after a theft: on the real programs in virtual time."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
@@ -11,7 +12,7 @@ from dds.harness.sim.tester.theft import stores as thief
 from dds.harness.sim.tester.uploads import KEYS
 from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.runtime.dates import iso_text
 from dds.s3.keys import Keys
@@ -165,3 +166,23 @@ def test_objects_history_and_uploads_outlast_two_keys(tmp_path):
 
 def test_the_last_restore_point_comes_back_after_a_theft(tmp_path):
     play(stores_come_back_after_a_theft, tmp_path)
+
+
+async def a_revocation_is_interrupted_before_it_lists_a_wide_store(world):
+    it, _ = await begin(world, 5)
+    backup = await protect(it)
+    it.users.any_class = lambda: ("--class", "custom", "-k", 1, "-m", 4)
+    store, call = await start(it)
+    await call(store.create_bucket("media"))
+    await call(write(store, PACKED))
+    await call(store.maintain())
+    await it.buckets.stop()
+    words = "key revoke laptop --unused --yes", *backup
+    with patch.object(stores._Store, "_list", side_effect=InputError("it ends here")):
+        assert not (await world.dds(it.home, *words)).ok
+    done = await it.dds(it.home, *words)
+    assert done["quote"] / 2 < done["cost"] <= done["quote"]
+
+
+def test_a_repeated_revocation_quotes_the_log_in_its_own_class(tmp_path):
+    play(a_revocation_is_interrupted_before_it_lists_a_wide_store, tmp_path)

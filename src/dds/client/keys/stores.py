@@ -30,7 +30,7 @@ from dds.client.results import PutOptions
 from dds.client.stores.packs import anchor_ends_ms
 from dds.client.uploads import store as uploads
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES, anchor_bytes
-from dds.erasure.geometry import class_geometry
+from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger.records import SEGMENTS, Course
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import (
@@ -171,7 +171,9 @@ class _Store:
             if not self._is_copied and await succession.old.logs.exists(self._old):
                 raise UnavailableError("the new key already has its own")
             if self._is_copied:  # `_list` pays a term for a log that the killed run has not listed
-                await succession.plan.add_cost(succession.new, anchor_bytes(self._old.room_bytes) + SLACK_BYTES, 0)
+                anchor = await succession.new.ledger().find(SEGMENTS, self._new.anchor.segment)
+                like = [Geometry(each.k, each.m) for each in (anchor.stripes if anchor else ())]
+                await succession.plan.add_cost(succession.new, anchor_bytes(self._old.room_bytes) + SLACK_BYTES, 0, like)
             return self._is_copied
         if await self._is_absent():
             return False
