@@ -174,6 +174,15 @@ async def a_new_key_outlasts_the_version_that_chose_it(world):
     assert key(await night(it, folder, "three", "--private")) != key(first)
 
 
+async def a_revoked_key_is_not_replaced_by_an_older_one(world):
+    it, me = await begin(world)
+    folder = photos(world.root / "photos")
+    first = await night(it, folder, "one", "--private")
+    second = await night(it, folder, "two", "--private")
+    await me.rm((await night(it, folder, "three", "--key-of", second["content"]))["content"], "--erase")
+    assert key(await night(it, folder, "four", "--keep-key")) not in (key(first), key(second))
+
+
 async def an_older_releases_versions_are_adopted_by_their_files(world):
     it, me = await begin(world)
     await it.dds(it.home, "catalog off")
@@ -271,6 +280,7 @@ async def a_moved_folder_resumes_its_job(world):
         keeping_a_key_skips_an_erased_version,
         only_a_change_adds_a_version_and_a_restore_brings_it_back,
         a_new_key_outlasts_the_version_that_chose_it,
+        a_revoked_key_is_not_replaced_by_an_older_one,
         an_older_releases_versions_are_adopted_by_their_files,
         notes_outlast_an_older_release_in_the_same_home_and_in_another,
         a_history_outlasts_a_revocation,

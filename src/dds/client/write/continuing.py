@@ -272,7 +272,9 @@ def kept_key(catalog: Catalog, found: Continuing) -> tuple[bytes, bool]:
     if found.history is not None and found.history.newest.note.kept_salt:
         return found.history.newest.note.kept_salt, True
     for content in _earlier(found):
-        if (private := catalog.private_of(content)) is not None and not catalog.jobs.is_revoked(private.salt):
+        # A stored version whose key was revoked ends the search, or the link of a still older one would open the next.
+        is_erased = content not in found.listed and any(each.is_erased for each in catalog.deleted.of(content))
+        if not is_erased and (private := catalog.private_of(content)) is not None:
             return private.salt, False
     return b"", False
 
