@@ -124,6 +124,7 @@ COMMANDS: Final = {  # each payment changes the forecast of every post, which th
     "rm POST-1 --yes": ONE_RATIO_MAX,
     "endow POST-2 0.01 --yes": ONE_RATIO_MAX,
     "doctor": ALL_RATIO_MAX,
+    "status": ALL_RATIO_MAX,
     "list --no-health |": ALL_RATIO_MAX,
 }
 

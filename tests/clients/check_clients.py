@@ -251,7 +251,7 @@ async def test_my_node_shows_what_the_commands_do(developer: typist.Machine, bro
         server = stack.enter_context(own.start("node", "page", "--port", 0))
         stack.callback(server.kill)
         phone = await visitor(browser, url := server.stdout.readline().decode().strip())
-        await expect(phone.get_by_label("Verdict")).to_contain_text("not running")
+        await expect(phone.get_by_label("Health")).to_contain_text("not running")
         await expect(phone.locator("main")).to_contain_text(short_tokens(own.json("node", "earnings")["total"]["earned"]))
         assert (await phone.request.get(f"{url}page/home/node", headers={"Host": "example.org"})).status == 403
 
@@ -268,7 +268,7 @@ async def test_my_node_shows_what_the_commands_do(developer: typist.Machine, bro
         own.run("node", "set", "--traffic", "1MB")
         await phone.reload()
         (capped,) = (each for each in own.json("node", "status")["problems"] if each["code"] == "traffic-cap")
-        await expect(phone.get_by_label("Verdict")).to_contain_text(capped["found"])
+        await expect(phone.get_by_label("Health")).to_contain_text(capped["found"])
         await expect(phone.locator("main")).to_contain_text("<b>disk")
         assert await phone.evaluate("document.documentElement.scrollWidth") == PHONE["viewport"]["width"]
         await phone.screenshot(path=TOOLS / "my-node-phone.png", full_page=True)
@@ -279,7 +279,7 @@ async def test_my_node_shows_what_the_commands_do(developer: typist.Machine, bro
             await page.get_by_role("link", name="My node").click()
             await page.get_by_label("Token").fill(own.text("gateway", "token"))
             await page.get_by_role("button", name="Sign in").click()
-            await expect(page.get_by_label("Verdict")).to_contain_text(capped["found"])
+            await expect(page.get_by_label("Health")).to_contain_text(capped["found"])
 
 
 def add_sample_history(files: NodeHome) -> None:

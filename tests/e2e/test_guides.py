@@ -185,7 +185,7 @@ def run_a_node(village: Village, node: Machine, laptop: Machine) -> None:
 
 def troubleshoot(village: Village, node: Machine, laptop: Machine) -> None:
     page = village.pages["troubleshoot"]
-    page.follow(laptop, "Start with `dds doctor`", "A put fails")
+    page.follow(laptop, "Start with `dds status`", "Run `dds doctor`", "A put fails")
     page.follow(node)
 
 

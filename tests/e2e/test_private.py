@@ -18,8 +18,11 @@ from playwright.async_api import async_playwright, expect
 
 from dds import SyncClient
 from dds.apps.cli.common import exits
+from dds.client.alerts.notices import leave_notice
 from dds.primitives.errors import InputError, PrivateError
 from dds.primitives.units import MIB
+from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import Program, running_devnet, same_file, wait_until, write_random
 from tests.support.content.private_format import write_format_1
 from tests.support.patience import HANG_S
@@ -29,7 +32,7 @@ pytestmark = [pytest.mark.e2e]
 WORDS = "we meet at the old lighthouse"
 MARKUP = "<img src=x onerror=alert(1)> 100% ü#.txt"
 OWNER_ROUTES = ("contents", "contents/x/remove", "sites", "sites/blog/renew", "changes", "changes/x/confirm")
-OWNER_ROUTES += ("entries/x", "contents/x/share", "contents/x/erase", "histories/x/1", "histories/x/remove")
+OWNER_ROUTES += ("entries/x", "contents/x/share", "contents/x/erase", "histories/x/1", "histories/x/remove", "status")
 POLICY = '[[rule]]\nclass = "custom"\nk = 4\nm = 2\n'
 
 
@@ -338,6 +341,25 @@ async def renew_and_remove(dds, page, tmp_path):
     await page.get_by_text("Recently removed", exact=True).click()
     await confirm(page, "Restore blog (address)", "comes back", "Restored 3 objects.", tmp_path)
     assert ends().keys() == before.keys()
+
+
+async def test_the_status_page_has_the_findings_of_the_command_as_text(dds, port, page, tmp_path):
+    assert json.load(ask(port, "GET", "/page/network"))["spaces"], "already in the first answer"
+    dds.run("put", "--private", write_random(tmp_path / "letters", MIB, seed=2))
+    leave_notice(Home(dds.home), "large-removal", MARKUP, f"to undo it: dds restore '{MARKUP}'", wall_clock_ms())
+    await page.goto(f"http://localhost:{port}/#/status")
+    await page.get_by_label("Token").fill(dds.text("gateway", "token"))
+    await expect(page.get_by_text("onerror")).to_have_count(0)
+    await page.keyboard.press("Enter")
+    await expect(page.locator("ol code").filter(has_text="restore")).to_have_text(f"dds restore '{MARKUP}'")
+    await expect(page.get_by_label("Your data")).to_contain_text("can be read")
+    for step in dds.json("status")["next"]:
+        if step["name"] in ("safeguard", "alert"):
+            await expect(page.locator("ol")).to_contain_text(step["found"])
+    await page.screenshot(path=tmp_path / "status.png", full_page=True)
+    await page.set_viewport_size({"width": 360, "height": 700})
+    await page.screenshot(path=tmp_path / "status-phone.png", full_page=True)
+    assert await page.evaluate("document.documentElement.scrollWidth") <= 360
 
 
 async def test_a_person_stores_files_on_the_page_and_sees_where_they_lie(dds, port, page, tmp_path):

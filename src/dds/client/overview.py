@@ -143,8 +143,8 @@ class Observer:
             await cancel_all([self._looking])
         await self._stack.aclose()
 
-    async def picture(self, *, whole: bool) -> Picture:
-        """Take a snapshot. `whole` waits for the slow figures, which otherwise appear in a later one.
+    async def picture(self, *, whole: bool, patience_s: float = 0.0) -> Picture:
+        """Take a snapshot. `whole` waits for the slow figures; otherwise those that take over `patience_s` appear later.
 
         Raises:
             UnavailableError: no node answers, and there is no devnet whose processes could be shown.
@@ -155,7 +155,7 @@ class Observer:
             raise problem
         rows, not_asked = await self._rows(members)
         if self._client is not None:
-            await self._look_sometimes([row.id for row in rows], self._client, whole=whole)
+            await self._look_sometimes([row.id for row in rows], self._client, patience_s, whole=whole)
         looked = self._looked
         return Picture(
             network=self._home.client_config().network,
@@ -235,10 +235,12 @@ class Observer:
 
     # -- the ledger and this home's contents --------------------------------------------------------------------------------
 
-    async def _look_sometimes(self, nodes: Sequence[str], client: ClientSession, *, whole: bool) -> None:
+    async def _look_sometimes(self, nodes: Sequence[str], client: ClientSession, patience_s: float, *, whole: bool) -> None:
         now = asyncio.get_running_loop().time()
         if self._looking is None and now - self._looked_s >= LOOK_EVERY_S:
             self._looking = asyncio.create_task(self._look(nodes, client))
+            if patience_s:
+                await asyncio.wait([self._looking], timeout=patience_s)
         if self._looking is not None and (whole or self._looking.done()):
             self._looked, self._looking = await self._looking, None
             self._looked_s = asyncio.get_running_loop().time()

@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING
 from dds.ledger.versions import Rules
 from dds.primitives.amounts import duration_text
 from dds.primitives.ids import short_id
-from dds.primitives.money import MILLION, mul_div_ceil, short_tokens
+from dds.primitives.money import MILLION, short_tokens
 from dds.primitives.text import counted
-from dds.primitives.units import GIB, human_bytes
+from dds.primitives.units import human_bytes
 from dds.protocol._ledger_words import ask_text, node_text, percent_text, period_text, ppm_text
+from dds.protocol._offer import TIB as TIB
+from dds.protocol._offer import bond_needed, is_pool_short, pool_to_add, token_argument
 from dds.protocol._verdict import Check
 from dds.runtime.dates import date_text
 
@@ -23,7 +25,6 @@ if TYPE_CHECKING:
 
 REFUSING_SHOWN_PPM = 10_000  # a lower rate is a fading remnant, and not worth a warning
 CLEARED_EPOCHS_MAX = 3  # until a probe has succeeded and its epoch has closed
-TIB = GIB << 10
 HAND_OVER = "the node hands over its shares while it runs; to start now, run in its home: dds node leave"
 
 
@@ -223,14 +224,14 @@ def _bond(operator: Operator | None, offered_bytes: int, params: Params, epoch: 
             f"after a penalty, the operator is jailed: its nodes get no new data for another {left}",
             "wait; to see why, run: dds explain ACCOUNT",
         )
-    need = max(params.bond_min, mul_div_ceil(offered_bytes, params.bond_need_per_tib, TIB))
+    need = bond_needed(params, offered_bytes)
     text = f"{short_tokens(operator.bond)} bonded, {short_tokens(need, up=True)} required for {human_bytes(offered_bytes)}"
     if operator.bond < need:
         return Check(
             "bond",
             "warn",
             f"{text}; the node is selected proportionally less often",
-            "add to the bond with 'dds stake bond AMOUNT', or offer less space",
+            f"offer less space, or add to the bond: dds stake bond {token_argument(need - operator.bond)}",
         )
     return Check("bond", "ok", text)
 
@@ -239,13 +240,15 @@ def _pool(node: Node, params: Params, price: int) -> Check:
     from dds.ledger.rent import collateral
 
     text = f"{short_tokens(node.pool_free)} free, {short_tokens(node.pool_locked)} locked for shares"
+    amount = pool_to_add(params, node, node.capacity_bytes, price)
+    fund = f"dds stake fund {node.number} {token_argument(amount) if amount else 'AMOUNT'}"
     if node.pool_free == 0:
-        return Check("pool", "fail", f"{text}; new shares need free collateral", "dds stake fund NODE AMOUNT")
-    room = max(0, node.capacity_bytes - node.promised_bytes)
-    if node.pool_free < (need := collateral(params, room, price)):
+        return Check("pool", "fail", f"{text}; new shares need free collateral", fund)
+    if is_pool_short(params, node, price):
+        room = node.capacity_bytes - node.promised_bytes
+        need = collateral(params, room, price)
         found = f"{text}; that covers {human_bytes(room * node.pool_free // need)} of the {human_bytes(room)} that is unused"
-        todo = f"add {short_tokens(need - node.pool_free, up=True)} with 'dds stake fund {node.number} AMOUNT', or offer less"
-        return Check("pool", "warn", found, todo)
+        return Check("pool", "warn", found, f"offer less space, or add collateral: {fund}")
     return Check("pool", "ok", text)
 
 

@@ -7,7 +7,8 @@ from typing import Final
 
 from dds.ledger import rent
 from dds.ledger.params import Params
-from dds.primitives.money import TOKEN, mul_div_ceil
+from dds.ledger.records import Node
+from dds.primitives.money import TOKEN, format_tokens, mul_div_ceil
 from dds.primitives.units import GIB
 
 TIB: Final = GIB << 10
@@ -29,6 +30,23 @@ def bond_needed(params: Params, offered: int) -> int:
 def pool_needed(params: Params, capacity_bytes: int, price: int) -> int:
     """Return the collateral for a full node at the highest possible price."""
     return -(-rent.collateral(params, capacity_bytes, price * params.price_ceiling_multiple) // POOL_STEP) * POOL_STEP
+
+
+def is_pool_short(params: Params, node: Node, price: int) -> bool:
+    """Whether the node's collateral runs out before its capacity does, at the market's `price`."""
+    return node.pool_free < rent.collateral(params, max(0, node.capacity_bytes - node.promised_bytes), price)
+
+
+def pool_to_add(params: Params, node: Node, capacity_bytes: int, price: int) -> int:
+    """What every command names: enough for a full node as `pool_needed` counts it, and at the market's `price`."""
+    at_most = pool_needed(params, capacity_bytes, node.ask_price) - node.pool_locked
+    today = rent.collateral(params, max(0, capacity_bytes - node.promised_bytes), price)
+    return max(0, -(-(max(at_most, today) - node.pool_free) // POOL_STEP) * POOL_STEP)
+
+
+def token_argument(amount: int) -> str:
+    """An amount for a command in a hint, such as `1200.5`."""
+    return format_tokens(amount).partition(" ")[0].replace(",", "")
 
 
 def affordable_capacity(

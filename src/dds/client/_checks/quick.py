@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Coroutine
 from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
-from typing import Final
+from typing import Any, Final
 
 from dds.client._checks.contents import OF_HEALTH, Records, check_alerts, content_checks, money_checks, read_records
 from dds.client._checks.hosts import check_hosts
@@ -87,17 +87,27 @@ async def _home(found: Findings, home: Home) -> None:
         return
     found.network = config.network
     found.is_paid = bool(config.ledger)
+    tasks: list[asyncio.Task[Any]] = []
     async with AsyncExitStack() as stack:
-        ledger, network = await asyncio.gather(_ledger(found, stack, home, config), _join(found, stack, home, config, key))
-        identity = await examine_identity(home) if ledger is not None else []
-        found.checks += identity
-        calling = asyncio.create_task(_network(found, config, network, ledger))
-        stack.push_async_callback(cancel_all, [calling])
-        if all(each.grade != "fail" for each in identity):  # otherwise its heir pays, so everything would seem to expire
-            found.checks.extend(await asyncio.to_thread(check_safeguards, home, identity))
-            is_online = network is not None and await _is_online(found, home, network, calling)
-            await _contents(found, home, key, network if is_online else None, ledger)
-        await calling
+        try:
+            joining = asyncio.create_task(_join(stack, home, config, key))
+            tasks.append(joining)
+            identity = []
+            if (ledger := await _ledger(found, stack, home, config)) is not None:
+                tasks += map(asyncio.create_task, _ledger_steps(found, config, ledger))
+                identity = await examine_identity(home)
+            found.checks += identity
+            if (network := await joining) is None:
+                found.checks.append(_no_node(found))
+            else:
+                tasks.append(calling := asyncio.create_task(_nodes(found, config, network)))
+                network = network if await _is_online(found, home, network, calling) else None
+            if all(each.grade != "fail" for each in identity):  # otherwise its heir pays, so everything would seem to expire
+                found.checks.extend(await asyncio.to_thread(check_safeguards, home, identity))
+                await _contents(found, home, key, network, ledger)
+            await asyncio.gather(*tasks)
+        finally:
+            await cancel_all(tasks)  # before the connections close
     found.checks.extend(await asyncio.to_thread(list, check_alerts(home, found.records.now_ms)))
 
 
@@ -138,7 +148,7 @@ async def _ledger(found: Findings, stack: AsyncExitStack, home: Home, config: Cl
     return ledger
 
 
-async def _join(found: Findings, stack: AsyncExitStack, home: Home, config: ClientConfig, key: SigningKey) -> Network | None:
+async def _join(stack: AsyncExitStack, home: Home, config: ClientConfig, key: SigningKey) -> Network | None:
     """None if no node answers."""
     with suppress(DDSError, TimeoutError):
         async with asyncio.timeout(STEP_S):
@@ -146,40 +156,42 @@ async def _join(found: Findings, stack: AsyncExitStack, home: Home, config: Clie
             network = await stack.enter_async_context(open_network(key, config, remembered=known))
         if network.known_nodes():
             return network
-    found.checks.append(_no_node(config))
     return None
 
 
-def _no_node(config: ClientConfig) -> Check:
-    todo = "check that this machine is online; for details, run: dds doctor"
-    return Check("bootstrap", "fail", f"no node of network {config.network} answers", todo)
+def _no_node(found: Findings) -> Check:
+    first = "ask the owners of nodes to start them" if found.has_ledger else "check that this machine is online"
+    return Check("bootstrap", "fail", f"no node of network {found.network} answers", f"{first}; for details, run: dds doctor")
 
 
-async def _network(found: Findings, config: ClientConfig, network: Network | None, ledger: LedgerClient | None) -> None:
-    async def add(name: str, what: str, work: Awaitable[Check | list[Check]]) -> None:
-        try:
-            result = await within(work, STEP_S)
-        except (DDSError, TimeoutError) as error:
-            why = error.message if isinstance(error, DDSError) else f"no answer within {STEP_S:g} s"
-            result = Check(name, "warn", f"{what} could not be checked: {why}", "for details, run: dds doctor")
-        found.checks += [result] if isinstance(result, Check) else result
+async def _step(found: Findings, name: str, what: str, work: Awaitable[Check | list[Check]]) -> None:
+    try:
+        result = await within(work, STEP_S)
+    except (DDSError, TimeoutError) as error:
+        why = error.message if isinstance(error, DDSError) else f"no answer within {STEP_S:g} s"
+        result = Check(name, "warn", f"{what} could not be checked: {why}", "for details, run: dds doctor")
+    found.checks += [result] if isinstance(result, Check) else result
 
-    async def call(network: Network) -> list[Check]:
-        found.roll = await roll_call(network, config, asks_ledger=ledger is not None)
-        if found.roll.asked and len(found.roll.silent) == len(found.roll.asked):  # a ledger host has listed them
-            return [_no_node(config)]
+
+def _ledger_steps(found: Findings, config: ClientConfig, ledger: LedgerClient) -> list[Coroutine[Any, Any, None]]:
+    return [
+        _step(found, "hosts", "the ledger's hosts", check_hosts(ledger, config)),
+        _step(found, "space", "the network's space", check_space(ledger)),
+        _step(found, "upgrade", "the ledger's rules", check_rules(ledger)),
+    ]
+
+
+async def _nodes(found: Findings, config: ClientConfig, network: Network) -> None:
+    async def call() -> list[Check]:
+        found.roll = await roll_call(network, config, asks_ledger=found.has_ledger)
+        if found.roll.asked and len(found.roll.silent) == len(found.roll.asked) and not network.answered:
+            return [_no_node(found)]
         return [*found.roll.checks(), *await check_records(network)]
 
-    steps = []
-    if network is not None:
-        steps.append(add("nodes", "the nodes", call(network)))
-    if ledger is not None:
-        steps.append(add("hosts", "the ledger's hosts", check_hosts(ledger, config)))
-        steps.append(add("space", "the network's space", check_space(ledger)))
-        steps.append(add("upgrade", "the ledger's rules", check_rules(ledger)))
-    if network is not None and ledger is not None:
-        steps.append(add("nodes", "the list of nodes", check_nodes(network, config)))
-        steps.append(add("witnesses", "the witnesses", check_quorum(network, config)))
+    steps = [_step(found, "nodes", "the nodes", call())]
+    if found.has_ledger:
+        steps.append(_step(found, "nodes", "the list of nodes", check_nodes(network, config)))
+        steps.append(_step(found, "witnesses", "the witnesses", check_quorum(network, config)))
     await gather_all(steps)
 
 

@@ -1,7 +1,7 @@
 """Words the answers of `dds status` and the gateway's page, and orders what to do next. It does no I/O.
 
 Data is called safe only if all of it was confirmed just now, and unreadable only if other nodes did answer.
-Source: docs/manual/monitoring.md, "dds status".
+Source: docs/manual/monitoring.md, "`dds status`".
 """
 
 from __future__ import annotations
@@ -123,8 +123,8 @@ def _data(found: Findings) -> Answer:
     risks = _risks(found)
     doubts = _doubts(found, unchecked, objects)
     if unreadable:
-        text = f"Not readable now: {unreadable:,} of {whole}. They return if the nodes that hold them do."
-        return Answer("unreadable", text if unreadable > 1 else text.replace("They return", "It returns"), facts)
+        text = f"Not readable now: {unreadable:,} of {whole}. Nothing is lost if enough of the holders come back."
+        return Answer("unreadable", text, facts)
     if risks:
         confirmed = _sentence(doubts) if doubts else f"{whole} can be read now." * (not records.count("ended"))
         return Answer("at-risk", f"At risk: {'; '.join(risks)}. {confirmed if objects else ''}".strip(), facts)
@@ -158,10 +158,10 @@ def _doubts(found: Findings, unchecked: int, objects: int) -> list[str]:
     if found.records.is_partial:
         doubts.append("your list of objects is not restored yet")
     if unchecked:
-        doubts.append(f"{unchecked:,} of {counted(objects, 'object')} could not be checked")
+        doubts.append(f"{f'{unchecked:,} of ' * (unchecked < objects)}{counted(objects, 'object')} could not be checked")
     if objects and found.is_paid and not found.has_terms:
-        readable = "" if unchecked else "your objects can be read, but "
-        doubts.append(f"{readable}the ledger has not confirmed that they are paid for")
+        readable = "" if unchecked else "your data can be read, but "
+        doubts.append(f"{readable}the ledger has not confirmed the payment")
     if any(each.name == "safeguard" and each.fact("code") is None for each in found.checks):
         doubts.append("the key backup could not be checked")
     return doubts
@@ -201,20 +201,23 @@ def _room(found: Findings) -> Answer:
     if found.has_ledger and not checks:
         return Answer("none", f"None yet: storing needs at least {NODES_MIN} storage nodes.", facts)
     if not checks or checks[0].detail is None:
-        return Answer("unknown", "Unknown: the ledger does not answer.", facts)
+        return Answer("unknown", "Unknown: it could not be read from the ledger.", facts)
     facts = {name: checks[0].fact(name) for name in facts}
     if checks[0].grade == "ok":
-        return Answer("ok", _sentence([checks[0].found]), facts)
+        return Answer("ok", f"In the network, {checks[0].found}.", facts)
     return Answer("low", f"Nearly full: {checks[0].found}.", facts)
 
 
 def _nodes(found: Findings) -> Answer:
     roll = found.roll
-    if roll is None or len(roll.silent) == len(roll.asked):
+    if roll is None or not roll.asked or found.named("bootstrap"):
         facts: dict[str, object] = {"asked": None, "down": None} if roll is None else roll.to_dict()
         if roll is not None and not roll.asked:
             return Answer("none", "The network has no storage node yet.", facts)
-        return Answer("unknown", "None answers. This machine may be offline.", facts)
+        if not found.named("bootstrap"):
+            return Answer("unknown", "Unknown: they could not be asked in time.", facts)
+        why = "The ledger does, so this machine is online." if found.has_ledger else "This machine may be offline."
+        return Answer("unknown", f"None answers. {why}", facts)
     text = f"{len(roll.asked) - len(roll.silent)} of {len(roll.asked)} answer{'s' * (len(roll.asked) == 1)}"
     if roll.silent:
         return Answer("down", f"{text}. Down: {roll.silent_text()}.", roll.to_dict())

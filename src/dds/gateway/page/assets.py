@@ -16,7 +16,20 @@ from aiohttp import web
 from dds.gateway.style import STYLE
 
 _SCRIPTS: Final = {
-    "home": ("common", "storing", "changes", "shares", "histories", "sites", "removed", "moderation", "node", "space", "home"),
+    "home": (
+        "common",
+        "storing",
+        "changes",
+        "shares",
+        "histories",
+        "sites",
+        "removed",
+        "moderation",
+        "node",
+        "space",
+        "status",
+        "home",
+    ),
     "reader": ("common", "content", "reader"),
 }
 _ALLOWED: Final = {

@@ -33,6 +33,7 @@ from dds.protocol._space_report import Space
 from dds.storage.homes.home import Home
 
 FRESH_S: Final = 4.0  # minimum time between polls of the nodes, however many viewers there are
+LEDGER_PATIENCE_S: Final = 3.0  # so that a visitor's first answer has the space and the earnings
 SEGMENTS_SHOWN_MAX: Final = 50  # the least healthy ones
 EVENTS_READ_MAX: Final = 50_000
 EVENTS_SHOWN_MAX: Final = 30
@@ -53,7 +54,7 @@ class Figures:
         loop = asyncio.get_running_loop()
         async with self._asking:
             if loop.time() >= self._fresh_until_s:
-                found = await self._observer.picture(whole=False)
+                found = await self._observer.picture(whole=False, patience_s=LEDGER_PATIENCE_S)
                 unit_of = largest(row.pay.month for row in found.nodes if row.pay)
                 nodes = [_node(row, unit_of) for row in found.nodes]
                 notes = [_ADDRESS.sub("its address", note) for note in found.notes]

@@ -3,7 +3,7 @@
     /open/CID/path                        the reader; /open/stream.js lets it play what it decrypts
     /page/blocks/CONTENT/CID              one block of an object; for pages of any origin, and for a saved reader
     /page/network  nodes/ID  contents/CID public information; /page/about too
-    /page/home/...                        with the token only: the home's list, links, sites and node; storing and changing
+    /page/home/...                        with the token only: the home's status, content, sites and node; storing and changing
 
 The home's list needs the token, because a ContentID is enough to read the content.
 """
@@ -18,6 +18,7 @@ from typing import Final
 
 from aiohttp import web
 
+from dds.client._checks.quick import read_status
 from dds.client.overview import Observer
 from dds.client.read.paths import check_kept
 from dds.client.results import PutOptions
@@ -130,6 +131,8 @@ class _PageRoutes:
 
     async def _for_owner(self, request: web.BaseRequest, names: Sequence[str]) -> Json:
         match request.method, names:
+            case "GET", ["status"]:
+                return (await read_status(self._home)).to_dict()
             case "GET", ["contents"]:
                 return await self._figures.home()
             case "GET", ["node"] if self._home.node.config_file.exists():

@@ -255,7 +255,7 @@ def check_outside(patient: ExaminedNode, least: Requirements, health: dict[str, 
         yield Check(SERVES, "fail", f"the node's self-test failed: {error.message}", error.hint or "see node.log")
         return
     yield Check(SERVES, "ok", f"at {state.address}, knows {reply.peers} nodes")
-    rows = observed_rows(reply, patient.names)
+    rows = observed_rows(reply, _observer_names(patient, reply) | patient.names)
     if is_loopback(patient.config.host) and set(patient.config.roles) == {"origin"} and all(r.grade != "ok" for r in rows):
         todo = "no action needed, unless others should read `--ack local` content from it: then set `host` in node.toml"
         yield Check(OUTSIDE, "warn", "this home's daemon listens on this machine only", todo)
@@ -264,6 +264,19 @@ def check_outside(patient: ExaminedNode, least: Requirements, health: dict[str, 
         yield from _outside_verdict(reply, rows)
     yield from check_clock_skew([each.clock_skew_ms for each in reply.observations if each.reply is not None])
     yield from check_speed(reply, least, (health or {}).get("measured_upload_bytes_per_s", 0))
+
+
+def _observer_names(patient: ExaminedNode, reply: SelfTestReply) -> dict[str, str]:
+    from dds.ledger_client.client import open_ledger
+    from dds.ledger_client.names import read_names
+    from dds.primitives.node_names import node_label
+
+    async def read() -> dict[bytes, str]:
+        async with open_ledger(patient.config.ledger_access, network=patient.config.network) as ledger:
+            return await read_names(ledger, [each.node_id for each in reply.observations])
+
+    names = run_async(read()) if patient.config.ledger else {}
+    return {id_text(node): node_label(node, name) for node, name in names.items()}
 
 
 async def _self_test(patient: ExaminedNode, address: str) -> SelfTestReply:

@@ -211,7 +211,7 @@ about.then(({ uploads: limits, has_node, only_node }) => {
   for (const link of document.querySelectorAll("header a")) link.hidden = !(offered[link.hash] ?? !only_node);
 });
 
-const VIEWS = new Map(Object.entries({ mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads), history: signedIn("Versions", drawHistory),
+const VIEWS = new Map(Object.entries({ status: signedIn("Status", drawStatus), mine: signedIn("My content", drawMine), uploads: signedIn("Uploads", drawUploads), history: signedIn("Versions", drawHistory),
   "my-node": signedIn("My node", drawMyNode), network: drawNetwork, content: drawContent, node: drawNode }));
 
 showByAddress(async (place) => {

@@ -1,4 +1,4 @@
-// "My node": its verdict, space, earnings, traffic and audits (_my_node.py).
+// "My node": its health, space, earnings, traffic and audits (_my_node.py).
 
 const MY_NODE_MS = 60_000;
 const MONTHS_PLOTTED = 12;
@@ -36,7 +36,7 @@ const plots = (what, { days, months }, ...how) =>
 function verdictCard({ verdict, aspects, problems, warnings, has_alerts, is_paid }) {
   const [kind, , words] = VERDICTS[verdict], shownAspects = Object.entries(aspects).slice(0, is_paid ? undefined : 2);
   const finding = (each) => el("p", null, el("b", { class: each.is_problem ? "bad" : "warn" }, sentence(each.found)), el("br"), shown(each.todo));
-  return el("section", { class: "card", "aria-label": "Verdict", "data-verdict": verdict }, el("strong", { class: kind }, words),
+  return el("section", { class: "card", "aria-label": "Health", "data-verdict": verdict }, el("strong", { class: kind }, words),
     el("div", { class: "facts" }, shownAspects.map(([name, state]) => marked(VERDICTS[state][0], `${VERDICTS[state][1]} ${ASPECTS[name]}`))),
     [...problems, ...warnings].map(finding),
     !has_alerts && quiet("To be told when this changes: ", el("code", null, "dds node alerts --url URL")));
