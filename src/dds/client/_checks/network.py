@@ -96,7 +96,7 @@ async def check_nodes(network: Network, config: ClientConfig) -> Check:
         )
     if len(registered) < NODES_MIN:
         todo = f"a put needs {NODES_MIN} nodes; invite more: dds network invite --gift 200"
-        return Check("nodes", "warn", found, todo)
+        return Check("nodes", "warn", f"the network has only {counted(len(registered), 'node')} online", todo)
     return Check("nodes", "ok", found)
 
 

@@ -20,13 +20,14 @@ from dds.client._checks.machine import check_clock, check_disk, check_keys
 from dds.client._checks.network import check_nodes, check_quorum, check_records, check_space, roll_call
 from dds.client._checks.own_node import finding_check, health_check
 from dds.client._checks.safeguards import check_safeguards, has_objects
-from dds.client._checks.summary import Findings, Status, summarize
+from dds.client._checks.summary import LEDGER_STOPPED, Findings, Status, summarize
 from dds.client._checks.upgrade import check_contracts, check_rules
 from dds.client._own_node import fresh_health, verdict_of
 from dds.client.discovery.network import Network, open_network
 from dds.client.objects.health import look
 from dds.client.objects.home_terms import HomeTerms, noted_terms, terms_of
 from dds.client.objects.listing import scope
+from dds.client.write.local_puts import held_here
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, parse_id
@@ -38,6 +39,7 @@ from dds.runtime.tasks import cancel_all, gather_all, within
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import ClientConfig, Home, NodeHome, load_node_config
 from dds.storage.homes.keyfile import load_key
 from dds.storage.homes.known_nodes import load_known_nodes
@@ -138,14 +140,19 @@ async def _ledger(found: Findings, stack: AsyncExitStack, home: Home, config: Cl
         await within(ledger.head(), ANSWER_S)
     except (DDSError, TimeoutError) as error:
         why = error.message if isinstance(error, DDSError) else f"no answer within {ANSWER_S:g} s"
-        todo = "if you are online, ask its operator to run: dds status"
-        if (service := ledger_service(home)).exists:
-            is_stopped = service.process() is None
-            todo = f"start it: {service_command('start', service)}" if is_stopped else f"see {service.root / 'ledger.log'}"
-        found.checks.append(Check("hosts", "fail", f"the ledger cannot be read: {why}", todo))
+        found.checks.append(_no_ledger(home, why))
         return None
     found.has_ledger = True
     return ledger
+
+
+def _no_ledger(home: Home, why: str) -> Check:
+    service = ledger_service(home)
+    if service.exists and service.process() is None:
+        todo = f"start it: {service_command('start', service)}"
+        return Check("hosts", "fail", "the ledger's host on this machine is not running", todo, {"code": LEDGER_STOPPED})
+    todo = f"see {service.root / 'ledger.log'}" if service.exists else "if you are online, ask its operator to run: dds status"
+    return Check("hosts", "fail", why if "the ledger" in why else f"the ledger cannot be read: {why}", todo)
 
 
 async def _join(stack: AsyncExitStack, home: Home, config: ClientConfig, key: SigningKey) -> Network | None:
@@ -197,10 +204,10 @@ async def _nodes(found: Findings, config: ClientConfig, network: Network) -> Non
 
 async def _contents(found: Findings, home: Home, key: SigningKey, network: Network | None, ledger: LedgerClient | None) -> None:
     now_ms = found.records.now_ms
-    if not home.catalog_file.exists():
-        found.is_listed = True
-        return
     try:
+        if not (home.catalog_file.exists() or catalog_mode(home).is_on or held_here(home)):
+            found.is_listed = True
+            return
         with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
             try:
                 own = await within(_refresh(home, catalog, key, network, ledger, now_ms), CONTENTS_S)

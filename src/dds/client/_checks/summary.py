@@ -20,12 +20,13 @@ from dds.primitives.units import human_bytes
 from dds.protocol._verdict import ASPECTS, OUTSIDE, PEERS, SERVES, VERDICT, Check, Verdict
 
 LABELS: Final = {"data": "Data", "until": "Until", "room": "Space", "nodes": "Nodes", "ledger": "Ledger", "node": "My node"}
+LEDGER_STOPPED: Final = "ledger-stopped"
 ENDING: Final = ("ends", "grace", "not-renewed")
 # By code, or else by name. Failures come before all warnings. A cause comes before its effects, and a loss before a risk.
 ORDER: Final = (
-    *("home", "config", "key", "identity", "bootstrap", "hosts", "contents", "urgent-money", NO_KEY_BACKUP, "uploads"),
-    *("alert", "catalog", "money", "renewal", OLD_KEY_BACKUP, SERVES, "node", PEERS, OUTSIDE, *ASPECTS, "witnesses"),
-    *("nodes", "space", "archive", NOT_AT_BOOT, NO_ALERTS),
+    *("home", "config", "key", "identity", LEDGER_STOPPED, "bootstrap", "hosts", "contents", "urgent-money", SERVES),
+    *(NO_KEY_BACKUP, "uploads", "alert", "catalog", "money", "renewal", OLD_KEY_BACKUP, "node", PEERS, OUTSIDE, *ASPECTS),
+    *("witnesses", "nodes", "space", "archive", NOT_AT_BOOT, NO_ALERTS),
 )
 FOR_READERS: Final = ("disk", "rules-scheduled", "catalog", "alert")  # the warnings that concern a home that only reads
 
@@ -86,7 +87,7 @@ def summarize(found: Findings) -> Status:
 
 
 def _urgency(check: Check) -> tuple[int, int, str]:
-    keys = ("urgent-money" if check.fact("is_urgent") else "", check.name, check.fact("code"))
+    keys = ("urgent-money" if check.fact("is_urgent") else "", check.fact("code"), check.name)
     place = next((ORDER.index(each) for each in keys if each in ORDER), len(ORDER))
     return ("fail", "warn", "ok").index(check.grade), place, check.name
 
