@@ -45,7 +45,7 @@ LEFT_OUT = {
     },
     "it concerns sockets, HTTP or a replicated ledger, which the tester replaces": {
         "gateway run": "--host --port --domain --dns --trusted-proxy --denylist --only-own --visitor-rate --workers"
-        " --publisher",
+        " --publisher --certificate-limit --wildcard",
         "ledger appoint": "--host",
         "ledger prepare": "--host --port --engine",
         "ledger propose": "--engine",

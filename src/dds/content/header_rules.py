@@ -18,8 +18,7 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import unquote
 
-from dds.content.redirect_rules import RULES_BYTES_MAX
-from dds.primitives.edited import decode_lenient
+from dds.content.redirect_rules import rule_lines
 from dds.primitives.errors import InputError
 
 HEADERS_NAME: Final = b"_headers"
@@ -84,11 +83,9 @@ class HeaderRules:
 
 
 def parse_headers(data: bytes) -> HeaderRules:
-    if len(data) > RULES_BYTES_MAX:
-        return HeaderRules(problems=(f"it has more than {RULES_BYTES_MAX} bytes; no line applies",))
+    lines, problems = rule_lines(data)
     parser = _Parser()
-    problems = []
-    for number, line in enumerate(map(str.strip, decode_lenient(data).split("\n")), 1):
+    for number, line in enumerate((each.replace("\t", " ").strip() for each in lines), 1):
         try:
             if line.startswith(("/", "*", "http://", "https://")):
                 parser.begin(line)

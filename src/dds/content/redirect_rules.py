@@ -2,14 +2,15 @@
 
     /old/:year/:name   /new/:name?year=:year   301
     /blog*             /news/:splat                  # a comment
-    /*                 /index.html             200
+    /app/*             app/index.html          200!  # relative to the root; ! applies it even where a file exists
 
 Files written for other hosts often have lines that cannot work here. Those are reported and skipped; the rest still apply.
-Source: the IPFS specification of the web redirects file.
+Source: the IPFS specification of the web redirects file; Netlify's documentation of redirects and rewrites.
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
@@ -23,6 +24,8 @@ REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 REWRITES: Final = frozenset({200, 404, 410, 451})  # the target is served under the requested URL
 _STATUSES: Final = {str(status): status for status in sorted(REDIRECTS | REWRITES)}
 _URLS: Final = ("https://", "http://")
+_CONDITION: Final = re.compile(r"[^/?]*=")
+_NO_PATH: Final = re.compile(r"[A-Za-z][\w+.-]*:(?!splat)|www\.|[0-9]+!?$")  # another scheme, a host without one, or a status
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +34,10 @@ class Rule:
     to: str
     status: int = 301
     is_forced: bool = False
+
+    @property
+    def is_pattern(self) -> bool:
+        return any(part.startswith(":") or part.endswith("*") for part in self.parts)
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,10 +50,9 @@ class Rules:
 
 
 def parse_rules(data: bytes) -> Rules:
-    if len(data) > RULES_BYTES_MAX:
-        return Rules(problems=(f"redirects file size cannot exceed {RULES_BYTES_MAX} bytes; no rule applies",))
-    rules, problems, forced = [], [], 0
-    for number, line in enumerate(decode_lenient(data).split("\n"), 1):
+    lines, problems = rule_lines(data)
+    rules = []
+    for number, line in enumerate(lines, 1):
         words = list(takewhile(lambda word: not word.startswith("#"), line.split()))
         if not words:
             continue
@@ -54,18 +60,22 @@ def parse_rules(data: bytes) -> Rules:
             rules.append(_rule(words))
         except InputError as error:
             problems.append(f"line {number} is skipped: {error.message}")
-            continue
-        if rules[-1].is_forced:
-            forced += 1
-            problems.append(f"line {number}: the ! in {words[2]} has no effect; rules apply only where no file exists")
-    return Rules(tuple(rules), tuple(problems), len(rules) - forced)
+    return Rules(tuple(rules), tuple(problems), len(rules))
+
+
+def rule_lines(data: bytes) -> tuple[list[str], list[str]]:
+    """The whole lines within RULES_BYTES_MAX, and the problem if there are more."""
+    lines = decode_lenient(data[:RULES_BYTES_MAX]).split("\n")
+    if len(data) <= RULES_BYTES_MAX:
+        return lines, []
+    return lines[:-1], [f"line {len(lines)} and all after it are skipped: the file cannot exceed {RULES_BYTES_MAX} bytes"]
 
 
 def _rule(words: list[str]) -> Rule:
     """Parse one line; raises InputError with the reason if it cannot be used."""
     if any("\udc80" <= char <= "\udcff" for word in words if not word.isascii() for char in word):
         raise InputError("it is not UTF-8")
-    if any("=" in word and not word.startswith(("/", *_URLS)) for word in words[1:]):
+    if any(map(_CONDITION.match, words[1:])):
         raise InputError("conditions and query matching are not supported")
     if len(words) not in (2, 3):
         raise InputError("expected FROM TO [STATUS]")
@@ -73,10 +83,14 @@ def _rule(words: list[str]) -> Rule:
     status = _STATUSES.get(words[2].removesuffix("!")) if len(words) == 3 else 301
     if status is None:
         raise InputError(f"status {words[2][:20]!r} is not one of {', '.join(_STATUSES)}")
-    if not source.startswith("/") or "?" in source:
+    if not source.startswith(("/", "*")) or "?" in source:
         raise InputError("FROM must be a path that starts with /, without a host or query")
     if not target.startswith(("/", *_URLS)):
-        raise InputError("TO must start with /, http:// or https://")
+        if _NO_PATH.match(target):
+            raise InputError("TO must be a path, or start with http:// or https://")
+        target = "/" + target.removeprefix("./")
+    if status in REWRITES and {".", ".."} & set(target.partition("?")[0].split("/")):
+        raise InputError(f"status {status} needs a path from the site's root, without . or ..")
     if status in REWRITES and target.startswith(("//", *_URLS)):
         raise InputError(f"status {status} needs a path within the site; the gateway does not proxy")
     parts = tuple(part for part in source.split("/") if part)

@@ -109,7 +109,9 @@ class Front:
             if request.method == "GET" and not any(map(known.__contains__, SPECIAL)):
                 host = known.get("Host", "") + (f" {self._proxies.origin(request).host}" if "X-Forwarded-Host" in known else "")
                 gzip = takes_gzip(header_of(request, "Accept-Encoding"))
-                key = Request(request.raw_path, host, header_of(request, "Accept"), self._revision(), gzip)
+                key = Request(
+                    request.raw_path, host, header_of(request, "Accept"), self._revision(), gzip, self._audience(request)
+                )
                 if (hit := self._cached(key)) is not None:
                     return await self._send(request, *hit), True
             found = await self.gate.answer(request, lambda: self.respond(request, key))
@@ -120,6 +122,10 @@ class Front:
             return error_response(request, Refusal(503, error.message, error.hint or "")), False
         finally:
             self._under_way -= 1
+
+    def _audience(self, request: web.BaseRequest) -> str:
+        """A relayed response is cached with the headers that it was sent with."""
+        return headers.audience(request.headers)
 
     def _cached(self, key: Request) -> tuple[Answer, Terms] | None:
         if (entry := self._kept.find(key)) is None:

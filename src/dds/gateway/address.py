@@ -3,6 +3,7 @@
     http://127.0.0.1:8080/ipfs/CID/path          all objects share one origin
     http://CID.ipfs.localhost:8080/path          each object has its own origin
     http://localhost:8080/ipfs/CID/path          redirects there
+    https://example.net/ipfs/CID/path            only a page does, since each origin needs a certificate (sites.py)
     /ipns/NAME/path, NAME.ipns.localhost         the same by name (names.py)
 
 Decides what a request means and where it is redirected. It reads nothing; server.py responds.
@@ -44,6 +45,7 @@ class Place:
     name: str = ""  # the /ipns/ name in the request
     base: tuple[bytes, ...] = ()  # the path that the name points to; `names` are relative to it
     ttl_s: int = 0  # how long the name's value may be cached
+    stands_in: bool = False  # for the object's own origin, so a site's rules apply although it has a prefix
 
     @property
     def is_isolated(self) -> bool:
@@ -104,6 +106,12 @@ def _subdomain(name: str, domains: Collection[str]) -> tuple[str, str, str] | No
                 if name.endswith(tail := f".{kind}.{domain}"):
                     return name.removesuffix(tail), kind, domain
     return None
+
+
+def own_host(place: Place, domain: str) -> str:
+    """The name of an object's own origin; empty if it does not fit into a DNS label."""
+    label, kind = (label_of(place.name), "ipns") if place.name else (cid_text(place.root), "ipfs")
+    return f"{label}.{kind}.{domain}" if len(label) <= LABEL_CHARS_MAX else ""
 
 
 def at_own_origin(name: str, target: str, parent: str) -> Named:

@@ -39,6 +39,8 @@ async def answer(asked: GatewayRequest, contents: Contents, refused: Refused, st
     if isinstance(found, Redirect):  # browsers keep a 301 forever, but a name can change
         return replace(found, cache_control=headers.for_seconds(place.ttl_s)) if place.name else found
     found.content = held.root.cid
+    if not place.is_isolated:
+        found.headers = headers.ON_SHARED_ORIGIN | found.headers
     if place.name and not found.has_own_caching:
         found.headers["Cache-Control"] = headers.for_seconds(place.ttl_s)
     return found

@@ -45,6 +45,7 @@ def settings_of(config: GatewayConfig, home: Home) -> Settings:
         request_log=home.root / os.path.expanduser(config.request_log) if config.request_log else None,
         workers=min(config.workers or os.cpu_count() or 1, WORKERS_MAX),
         reads_on_demand=True,
+        certificate_limit=0 if config.wildcard else config.certificate_limit,
     )
 
 

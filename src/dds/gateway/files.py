@@ -17,7 +17,7 @@ from dds.gateway.formats import TYPES, Form
 from dds.gateway.listing import PAGES_MAX, read_page
 from dds.gateway.pages import VERSION, listing_page
 from dds.gateway.reply import Answer, GatewayRequest, about, not_in, part_of
-from dds.gateway.types import CHARSET_BYTES_MAX, SNIFFED_BYTES, can_act, is_json, type_by_name, type_by_start, with_charset
+from dds.gateway.types import CHARSET_BYTES_MAX, GZIP, SNIFFED_BYTES, SVG, is_json, type_by_name, type_by_start, with_charset
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.errors import NoEntryError
 from dds.primitives.units import MIB
@@ -57,6 +57,7 @@ async def find_index(reading: Reading, directory: Found, name: bytes) -> tuple[F
 def _identity(asked: GatewayRequest, found: Found) -> dict[str, str]:
     made = about(asked, found, f'"{found.end.text}"')
     made.pop("Content-Location", None)  # a file has one format
+    made["Vary"] = headers.vary_of_file(is_isolated=asked.place.is_isolated)
     return made
 
 
@@ -73,17 +74,21 @@ async def file_headers(asked: GatewayRequest, opened: OpenedContent, found: Foun
     made = _identity(asked, found)
     called, wanted = asked.filename or name.decode("utf-8", "replace"), asked.wanted
     type_ = await media_type(opened, called)
-    if wanted.form is Form.JSON and type_.endswith("json"):
+    if wanted.form is Form.JSON and wanted.is_named and type_.endswith("json"):
         type_ = TYPES[Form.JSON]
     elif wanted.is_named and wanted.form is not Form.PLAIN:  # Accept alone is disregarded, as other web servers do
         raise not_in(wanted.form)
     made["Content-Type"] = type_
-    if not asked.place.is_isolated and can_act(type_):
-        made["Content-Security-Policy"] = headers.SANDBOX
+    if type_ == SVG and not asked.is_saved and await _is_svgz(opened, called):
+        made["Content-Encoding"] = "gzip"
     if asked.filename or asked.is_saved:
         kind = "attachment" if asked.is_saved else "inline"
         made["Content-Disposition"] = headers.disposition(kind, called or found.end.text)
     return made
+
+
+async def _is_svgz(opened: OpenedContent, name: str) -> bool:
+    return name.lower().endswith(".svgz") and type_by_start(await _start_of(opened)) == GZIP
 
 
 def send_file(asked: GatewayRequest, opened: OpenedContent, made: dict[str, str]) -> Answer:

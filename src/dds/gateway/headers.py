@@ -17,6 +17,7 @@ from dds.protocol.shared_caches import lease_headers
 
 IMMUTABLE: Final = "public, max-age=29030400, immutable"
 FOR_A_WEEK: Final = "public, max-age=604800, stale-while-revalidate=2678400"
+REVALIDATE: Final = "public, max-age=0, must-revalidate"
 SANDBOX: Final = (
     "sandbox allow-downloads allow-forms allow-modals allow-pointer-lock allow-popups allow-popups-to-escape-sandbox "
     "allow-scripts allow-top-navigation-by-user-activation"
@@ -40,8 +41,12 @@ WRITING_CORS: Final = CORS | {
     "Access-Control-Allow-Headers": "Authorization, *",
     "Access-Control-Max-Age": "86400",
 }
+BROWSERS_HEADER: Final = "Sec-Fetch-Mode"  # browsers send it wherever offline apps work, and no service worker sees it
 # Every request header that selects a response. Host is listed because nginx's default cache key leaves it out.
-COMMON: Final = {**CORS, "Vary": "Accept, Host, Service-Worker, X-Forwarded-Host, X-Forwarded-Proto"}
+VARY_BY_HOST: Final = "Host, Service-Worker, X-Forwarded-Host, X-Forwarded-Proto"
+COMMON: Final = {**CORS, "Vary": f"Accept, {VARY_BY_HOST}"}
+# Whatever a browser takes such a response for, it gets no access to the gateway's own page and token.
+ON_SHARED_ORIGIN: Final = {"Content-Security-Policy": SANDBOX, "X-Content-Type-Options": "nosniff"}
 
 _OF_PROXIES: Final = ("X-Forwarded-For", "Via", "Forwarded", "CDN-Loop")
 _TAG: Final = re.compile(r'(?:W/)?"[^"]*"')
@@ -52,7 +57,29 @@ def completed(asked: Mapping[str, str], made: Mapping[str, str]) -> dict[str, st
     routes, so there it changes only for a request that has passed a proxy.
     """
     may_rewrite = "X-Ipfs-Roots" not in made or any(map(asked.__contains__, _OF_PROXIES))
-    return {**COMMON, **made, **lease_headers(made.get("Cache-Control", ""), may_rewrite=may_rewrite)}
+    vary = _vary_for(asked, made.get("Vary", COMMON["Vary"]))
+    return {**COMMON, **made, "Vary": vary, **lease_headers(made.get("Cache-Control", ""), may_rewrite=may_rewrite)}
+
+
+def audience(asked: Mapping[str, str]) -> str:
+    """Who asks: "browser", "proxy" for another program behind one, or else empty."""
+    if BROWSERS_HEADER in asked:
+        return "browser"
+    return "proxy" if any(map(asked.__contains__, _OF_PROXIES)) else ""
+
+
+def vary_of_file(*, is_isolated: bool) -> str:
+    """For a program that asks directly; `completed` adapts it to the others."""
+    return f"{'' if is_isolated else 'Accept, '}{BROWSERS_HEADER}, {VARY_BY_HOST}"
+
+
+def _vary_for(asked: Mapping[str, str], vary: str) -> str:
+    """Accept can select a block or a CAR in place of a file. But an offline app saves its files with one Accept and opens them
+    with another, so browsers must not be told. BROWSERS_HEADER keeps their copies apart in shared caches.
+    """
+    if BROWSERS_HEADER not in vary or not (who := audience(asked)):
+        return vary
+    return ("Accept, " if who == "proxy" else "") + vary.removeprefix("Accept, ")
 
 
 def for_seconds(seconds: int) -> str:

@@ -28,7 +28,7 @@ from dds.gateway._workers import Orders, working
 from dds.gateway.blobs import Blobs
 from dds.gateway.blossom import Blossom, no_media, read_only
 from dds.gateway.bodies import Writes
-from dds.gateway.certificates import certificate_route
+from dds.gateway.certificates import COUNT_FILE, Certificates, certificate_route
 from dds.gateway.feeds import Feeds
 from dds.gateway.interfaces import RouteHandler, refused_by
 from dds.gateway.kubo_rpc import KuboRpc
@@ -56,6 +56,7 @@ from dds.runtime.tasks import cancel_all, within
 from dds.runtime.workers import Wait, Worker, start_workers
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
+from dds.storage.homes.server_config import CERTIFICATES_A_WEEK
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.home_cache import EXPIRE_EVERY_S
 from dds.transport.open_files import CLIENT_OPEN_FILES_WANTED, need_open_files
@@ -87,6 +88,7 @@ class Settings:
     reads_on_demand: bool = False  # the owners of uploads; lookups through `Hosted.keeper` then need `with_rows`
     publishers: Sequence[str] = ()  # accounts and sites' addresses that are served in spite of `only_own`
     predecessor: Predecessor | None = None  # the running gateway that this one replaces
+    certificate_limit: int = CERTIFICATES_A_WEEK  # 0: any number
 
 
 @dataclass(frozen=True, slots=True)
@@ -303,14 +305,17 @@ async def _assembled(
     names = Names(home.names_dir, _dns(settings.dns), heads=publishers.record, denied=is_denied_name)
     blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
     reading = RecentWork(partial(probe_reads, client))
+    public = domains[: len(settings.domains)]
+    peer = _peer(client.network.key)
+    certificates = Certificates(home.root / COUNT_FILE, settings.certificate_limit, public)
     routes: dict[str, RouteHandler] = {
-        "routing": Routing(served, refused, names, _peer(client.network.key), feeds),
+        "routing": Routing(served, refused, names, peer, feeds),
         "api": KuboRpc(client, home),
         "upload": read_only if blossom is None else blossom.upload,
         "list": read_only if blossom is None else blossom.listing,
         "mirror": read_only if blossom is None else blossom.mirror,
         "media": no_media,
-        "tls-check": certificate_route(domains[: len(settings.domains)], names, served, refused, _peer(client.network.key)),
+        "tls-check": certificate_route(public, names, served, refused, peer, certificates, lambda: client.network.now_ms()),
         **status_routes(client, keeper, board, reading),
     }
     moderation = None if keeper is None else Moderation(home, keeper, refused)
@@ -337,6 +342,7 @@ async def _assembled(
             board=board,
             visitors=Visitors(settings.visitor_rate),
             path_of=(lambda block: "") if disk is None else disk.files.path_of,
+            certificates=certificates,
         )
         gateway.on_failure = reading.doubt
         gateway.now_ms = lambda: client.network.now_ms()

@@ -31,11 +31,22 @@ def find_redirect(
     rules: Sequence[Rule], names: Sequence[bytes], query: str, *, has_slash: bool = False
 ) -> RedirectTarget | None:
     """The target of the first rule that matches."""
+    found = find_rule(rules, names, query, has_slash=has_slash)
+    return None if found is None else RedirectTarget(found[1], found[0].status)
+
+
+def find_rule(rules: Sequence[Rule], names: Sequence[bytes], query: str, *, has_slash: bool) -> tuple[Rule, str] | None:
+    """The first rule that matches, and its target."""
     for rule in rules:
         values = _match(rule.parts, names, has_slash=has_slash)
         if values is not None:
-            return RedirectTarget(_filled(rule.to, values, query), rule.status)
+            return rule, _filled(rule.to, values, query)
     return None
+
+
+def is_fallback(rule: Rule) -> bool:
+    """Whether it leads any number of paths to one target."""
+    return rule.is_pattern and not _PLACEHOLDER.search(rule.to)
 
 
 def _match(parts: Sequence[str], names: Sequence[bytes], *, has_slash: bool) -> dict[str, bytes] | None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Final
 from urllib.parse import unquote
@@ -35,7 +35,11 @@ class Answer:
     span: Span | None = None
     content: CID | None = None  # the object that it is from
     file: CID | None = None  # whose bytes it is
-    has_own_caching: bool = False  # its Cache-Control is from the site's `_headers`
+    has_own_caching: bool = False  # its Cache-Control stands, whatever the TTL of the name
+
+
+async def _no_upload(content: CID, file: CID) -> bool:
+    return False
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,6 +52,9 @@ class GatewayRequest:
     is_head: bool = False
     is_in_crowd: bool = False  # many other requests are in progress
     compressor: Compressor | None = None
+    now_ms: int = 0
+    own_origin: Callable[[], str] = lambda: ""  # the URL of a page's own origin; empty if that can have no certificate
+    is_upload: Callable[[CID, CID], Awaitable[bool]] = _no_upload  # of an object and a file in it; an upload runs no scripts
     fields: Mapping[str, str] = field(init=False)  # of the query
     wanted: Wanted = field(init=False)
 

@@ -31,6 +31,7 @@ class Request(NamedTuple):
     accept: str
     revision: int  # of the denylist
     takes_gzip: bool = False
+    audience: str = ""  # see headers.py
 
 
 class Terms(NamedTuple):

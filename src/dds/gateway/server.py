@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable, Collection, Mapping
 from contextvars import ContextVar
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Final
 
 import msgspec
@@ -39,12 +39,14 @@ from dds.gateway.address import (
     at_own_origin,
     fields_of,
     is_of_content,
+    own_host,
     read_address,
     split_host,
 )
 from dds.gateway.answers import answer
 from dds.gateway.blobs import BLOB_PATH, INERT, Blobs
 from dds.gateway.blossom import Blossom
+from dds.gateway.certificates import Certificates, can_have_certificate
 from dds.gateway.compression import Compressor
 from dds.gateway.deny_rules import DenyRules
 from dds.gateway.errors import Refusal, refusal_of
@@ -78,7 +80,7 @@ class Gateway(Front):
     """`domains`: names under which each object has its own origin. `doors`: other routes, by the first component of the path;
     they are never served in an object's origin. `names`: resolves /ipns/. `revision`: changes whenever the answers of `refused`
     do. `blobs` and `blossom` read and delete at /SHA256. `rules`: returns the shared denylists, for their paths. `path_of`: a
-    block's file in the disk cache.
+    block's file in the disk cache. `certificates`: which origins can have one.
     """
 
     def __init__(
@@ -100,7 +102,9 @@ class Gateway(Front):
         board: Board | None = None,
         visitors: Visitors | None = None,
         path_of: Callable[[CID], str] = lambda block: "",
+        certificates: Certificates | None = None,
     ) -> None:
+        self._certificates = certificates or Certificates()
         self._blobs, self._blossom, self._rules = blobs, blossom, rules
         super().__init__(revision, proxies or Proxies(), board or Board(), times or Times(), requests_max, streams_max)
         self._contents, self._refused, self._path_of = contents, refused, path_of
@@ -141,6 +145,9 @@ class Gateway(Front):
             self.on_failure()
             return error_response(request, Refusal(504, "timed out while fetching this content", "try again"))
 
+    def _audience(self, request: web.BaseRequest) -> str:
+        return ""  # here the headers are completed for each request
+
     async def _route(self, request: web.BaseRequest) -> web.StreamResponse | Answer:
         origin = await self._origin(request)
         site = await self._site(origin.host)
@@ -176,6 +183,7 @@ class Gateway(Front):
             found = await self._blobs.answer(named["digest"].lower(), named["ending"] or "", wanted, is_head=is_head)
             if not is_head:
                 await self._begin(found)
+        found.headers["Vary"] = headers.VARY_BY_HOST  # a blob has one format
         return found
 
     async def _origin(self, request: web.BaseRequest) -> Origin:
@@ -199,7 +207,19 @@ class Gateway(Front):
         if site:
             return at_own_origin(site, target, (self._domains or DOMAINS)[0] + port)
         stays = form in CHECKED and name in self._domains  # these need no origin, and not all clients follow a redirect
-        return read_address(target, origin.host, () if stays else self._domains, origin.scheme)
+        return read_address(target, origin.host, () if stays or self._stands_in(origin) else self._domains, origin.scheme)
+
+    def _stands_in(self, origin: Origin) -> bool:
+        """Whether a redirect to an object's own origin would cost a certificate."""
+        return origin.scheme == "https" and split_host(origin.host)[0] in self._domains
+
+    def _own_origin(self, place: Place, origin: Origin) -> str:
+        domain, port = split_host(origin.host)
+        host = own_host(place, domain)
+        is_certain = (
+            host and can_have_certificate(place) and self._certificates.promise(host, self.now_ms(), is_site=bool(place.name))
+        )
+        return f"https://{host}{port}" if is_certain else ""
 
     async def _find(self, request: web.BaseRequest, origin: Origin, site: str) -> Answer | Redirect:
         """The response with its first bytes already fetched, so that early failures get a proper status."""
@@ -223,12 +243,15 @@ class Gateway(Front):
             raise Refusal(400, "service workers are not allowed on the shared origin", "open the site at its subdomain")
         wanted = {name.lower(): header_of(request, name) for name in known}
         asked = GatewayRequest(
-            place,
+            replace(place, stands_in=True) if self._stands_in(origin) else place,
             query,
             wanted,
             is_head=request.method == "HEAD",
             is_in_crowd=self._under_way > CROWD,
             compressor=self._compressor,
+            now_ms=self.now_ms(),
+            own_origin=partial(self._own_origin, place, origin),
+            is_upload=self._is_upload,
         )
         async with contextlib.AsyncExitStack() as stack:
             found = await answer(asked, self._contents, self._refused, stack)
@@ -238,12 +261,17 @@ class Gateway(Front):
             await self._make_upload_inert(found)
         return found
 
+    async def _is_upload(self, content: CID, file: CID) -> bool:
+        if self._admission is None:
+            return False
+        for each in {content, file}:
+            await self._admission.load_blob(each)
+        return self._admission.is_upload(content)
+
     async def _make_upload_inert(self, found: Answer) -> None:
         if not found.content or not found.file or self._admission is None:
             return
-        for each in {found.content, found.file}:
-            await self._admission.load_blob(each)
-        if self._admission.is_upload(found.content):
+        if await self._is_upload(found.content, found.file):
             found.headers |= {"Content-Security-Policy": INERT, "X-Content-Type-Options": "nosniff"}
             if (blob := self._admission.blob(found.file)) is not None and blob.type != UNKNOWN:
                 found.headers["Content-Type"] = blob.type

@@ -1,6 +1,6 @@
 """Finds what a path stands for where content has its own origin, as hosts of static sites do.
 
-Source: docs/manual/gateway.md, "Websites"; the IPFS specification of the web redirects file.
+Source: docs/manual/gateway.md, "Websites"; the IPFS specification of the web redirects file; Netlify's documentation.
 """
 
 from __future__ import annotations
@@ -12,10 +12,10 @@ from typing import Final, NamedTuple
 
 from dds.client.read.opened import OpenedContent
 from dds.content.redirect_rules import REDIRECTS, RULES_BYTES_MAX, RULES_NAME, Rule, parse_rules
+from dds.gateway import headers
 from dds.gateway.address import Redirect, names_of, path_text
-from dds.gateway.errors import Refusal
 from dds.gateway.files import INDEX, find_index
-from dds.gateway.redirects import find_redirect
+from dds.gateway.redirects import find_rule, is_fallback
 from dds.gateway.reply import GatewayRequest
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.errors import NoEntryError
@@ -36,6 +36,7 @@ class Target(NamedTuple):
     file: OpenedContent | None = None
     is_directory: bool = False
     status: int = 200
+    is_fallback: bool = False  # it is shown in place of whatever is missing
 
     @property
     def is_listing(self) -> bool:
@@ -43,7 +44,8 @@ class Target(NamedTuple):
 
 
 async def find_target(asked: GatewayRequest, reading: Reading) -> Target | Redirect:
-    """
+    """Applies the rules of `_redirects` where no file exists; `forced_target` comes first.
+
     Raises:
         NoEntryError: nothing applies. Refusal, DDSError
     """
@@ -57,8 +59,17 @@ async def find_target(asked: GatewayRequest, reading: Reading) -> Target | Redir
     if there.is_listing and (instead := await _fallback(asked, reading, is_missing=False)) is not None:
         return instead
     if there.is_directory and not asked.place.has_slash:
-        return await _html_file(reading, names) or _other_spelling(asked)
+        return await _html_file(reading, names) or other_spelling(asked)
     return there
+
+
+async def forced_target(asked: GatewayRequest, reading: Reading) -> Target | Redirect | None:
+    """What the first rule for the path leads to, if that rule is forced. Raises as `find_target`."""
+    rules = _parsed(await read_rules(reading, RULES_NAME)).rules
+    if not any(rule.is_forced for rule in rules):
+        return None
+    found = find_rule(rules, asked.place.names, asked.query, has_slash=asked.place.has_slash)
+    return await _applied(asked, reading, *found, may_exist=True) if found and found[0].is_forced else None
 
 
 async def read_rules(reading: Reading, name: bytes) -> bytes:
@@ -68,48 +79,52 @@ async def read_rules(reading: Reading, name: bytes) -> bytes:
 
 
 async def _fallback(asked: GatewayRequest, reading: Reading, *, is_missing: bool) -> Target | Redirect | None:
-    """For a path that is missing, or a directory without an index.
-
-    Raises:
-        Refusal: nothing applies, and no line of `_redirects` is valid. The specification requires 500 then.
-    """
+    """For a path that is missing, or a directory without an index."""
     place = asked.place
     page = await _html_file(reading, place.names)
     rules = _parsed(await read_rules(reading, RULES_NAME))
     usable = rules.rules if page is None else [rule for rule in rules.rules if _hides_page(rule)]
-    turn = find_redirect(usable, place.names, asked.query, has_slash=place.has_slash)
-    if turn is not None and turn.status in REDIRECTS:
-        is_loop = _path_of(turn.to).rstrip("/") == path_text(place.names) and (page is not None or not is_missing)
-        if not is_loop:  # as a rule that only adds or removes a slash would be
-            return Redirect(turn.to, turn.status)
-    elif turn is not None and (there := await _rewritten(reading, names_of(_path_of(turn.to)))) is not None:
-        return there._replace(status=turn.status)
+    found = find_rule(usable, place.names, asked.query, has_slash=place.has_slash)
+    if found and (ruled := await _applied(asked, reading, *found, may_exist=page is not None or not is_missing)):
+        return ruled
     if page is not None:
-        return _other_spelling(asked) if place.has_slash else page
+        return other_spelling(asked) if place.has_slash else page
     for depth in range(min(len(place.names) - (not place.has_slash), NOT_FOUND_DEPTH_MAX), -1, -1):
         if (there := await _existing(reading, [*place.names[:depth], NOT_FOUND_PAGE])) is not None:
             # A shared directory, which has no front page, keeps its listings whatever its files are called.
             return there._replace(status=404) if is_missing or not (await _target(reading, ())).is_listing else None
-    if is_missing and rules.problems and not rules.valid_lines:
-        raise Refusal(500, f"could not parse _redirects: {rules.problems[0]}", "the site's publisher must fix that file")
     return None
+
+
+async def _applied(
+    asked: GatewayRequest, reading: Reading, rule: Rule, to: str, *, may_exist: bool
+) -> Target | Redirect | None:
+    """None if the rule leads to nothing or in a circle, as one does that only changes the slash of an existing path."""
+    place = asked.place
+    if rule.status not in REDIRECTS:
+        there = await _rewritten(reading, names_of(_path_of(to)))
+        return there and there._replace(status=rule.status, is_fallback=is_fallback(rule))
+    is_within = to.startswith("/") and not to.startswith("//")
+    if is_within and _path_of(to).rstrip("/") == path_text(place.names):
+        has_same_slash = _path_of(to).endswith("/") == place.has_slash
+        if may_exist or has_same_slash:
+            return None
+    return Redirect(place.prefix + to if is_within else to, rule.status, headers.REVALIDATE)
 
 
 def _hides_page(rule: Rule) -> bool:
     """Whether it wins over PATH.html: only a redirect that is forced, or names exactly that path."""
-    is_pattern = any(part.startswith(":") or part.endswith("*") for part in rule.parts)
-    return rule.status in REDIRECTS and (rule.is_forced or not is_pattern)
+    return rule.status in REDIRECTS and (rule.is_forced or not rule.is_pattern)
 
 
 def _path_of(address: str) -> str:
     return address.partition("#")[0].partition("?")[0]
 
 
-def _other_spelling(asked: GatewayRequest) -> Redirect:
+def other_spelling(asked: GatewayRequest) -> Redirect:
     """Add or remove the trailing slash, on which a page's relative links depend."""
-    return Redirect(
-        path_text(asked.place.names, has_slash=not asked.place.has_slash) + (f"?{asked.query}" if asked.query else "")
-    )
+    place = asked.place
+    return Redirect(place.address(place.names, has_slash=not place.has_slash) + (f"?{asked.query}" if asked.query else ""))
 
 
 async def _rewritten(reading: Reading, names: Sequence[bytes]) -> Target | None:

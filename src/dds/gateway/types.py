@@ -18,6 +18,8 @@ SNIFFED_BYTES: Final = 1024  # as far as browsers look for a charset declaration
 CHARSET_BYTES_MAX: Final = 128 * 1024  # checked for being valid UTF-8
 UNKNOWN: Final = "application/octet-stream"
 TEXT: Final = "text/plain"
+SVG: Final = "image/svg+xml"
+GZIP: Final = "application/gzip"
 _UTF8: Final = "; charset=utf-8"
 
 _MORE: Final = {
@@ -38,6 +40,7 @@ _MORE: Final = {
     ".caf": "audio/x-caf",
     ".car": "application/vnd.ipld.car",
     ".cjs": "text/javascript",
+    ".cur": "image/vnd.microsoft.icon",
     ".dng": "image/x-adobe-dng",
     ".docx": "application/vnd.openxmlformats-officedocument.wordprocessingml.document",
     ".eot": "application/vnd.ms-fontobject",
@@ -54,6 +57,7 @@ _MORE: Final = {
     ".ics": "text/calendar",
     ".ipynb": "application/x-ipynb+json",
     ".jar": "application/java-archive",
+    ".jfif": "image/jpeg",
     ".jp2": "image/jp2",
     ".js": "text/javascript",
     ".jsonl": "application/x-ndjson",
@@ -89,11 +93,14 @@ _MORE: Final = {
     ".pptx": "application/vnd.openxmlformats-officedocument.presentationml.presentation",
     ".rar": "application/vnd.rar",
     ".rss": "application/rss+xml",
+    ".shtml": "text/html",
+    ".svgz": SVG,
     ".tgz": "application/gzip",
     ".toml": "application/toml",
     ".torrent": "application/x-bittorrent",
     ".ttc": "font/collection",
     ".ttf": "font/ttf",
+    ".usdz": "model/vnd.usdz+zip",
     ".vtt": "text/vtt",
     ".wasm": "application/wasm",
     ".wav": "audio/wav",
@@ -284,6 +291,11 @@ def can_act(type_: str) -> bool:
     """Whether a browser runs scripts in it."""
     bare = type_.partition(";")[0]
     return bare in ACTIVE or bare.endswith("+xml")
+
+
+def is_page(type_: str) -> bool:
+    """Whether it needs its own origin. A picture works in a sandbox, even one with scripts."""
+    return can_act(type_) and type_ != SVG
 
 
 def is_json(data: bytes) -> bool:

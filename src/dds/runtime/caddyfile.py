@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from pathlib import PurePath
 from typing import Final
 
 from dds.storage.homes.server_config import HTTPS_PORT, GatewayConfig, S3Config, ServerConfig
 
 RETRY_S: Final = 15  # a request waits this long for a server that is starting
+WILDCARD_FILES: Final = ("fullchain.pem", "privkey.pem")  # as Certbot names them
 
 
 def caddyfile(gateway: GatewayConfig | None, s3: S3Config | None) -> str:
@@ -18,15 +21,27 @@ def caddyfile(gateway: GatewayConfig | None, s3: S3Config | None) -> str:
         # Without `ask`, any visitor could make Caddy request a certificate for any name.
         options += _block("on_demand_tls", [f"ask http://{gateway.local_address}/tls-check"])
         sites += _site(gateway, list(gateway.domain))
+        sites += _wildcards(gateway)
         sites += ["", *_block("https://", [*_block("tls", ["on_demand"]), *_proxy(gateway)])]
     if s3 is not None:
         sites += _site(s3, [*s3.domain, *(f"{bucket}.{domain}" for domain in s3.domain for bucket in s3.bucket)])
     return "\n".join(["# Written by 'dds gateway setup' and 'dds s3 setup'.", *_block("", options), *sites, ""])
 
 
-def _site(server: ServerConfig, names: list[str]) -> list[str]:
+def wildcard_names(domains: Sequence[str]) -> list[str]:
+    return [f"*.{kind}.{domain}" for domain in domains for kind in ("ipfs", "ipns")]
+
+
+def _wildcards(gateway: GatewayConfig) -> list[str]:
+    if not gateway.wildcard:
+        return []
+    files = " ".join(f"`{PurePath(gateway.wildcard, name)}`" for name in WILDCARD_FILES)
+    return _site(gateway, wildcard_names(gateway.domain), f"tls {files}")
+
+
+def _site(server: ServerConfig, names: list[str], *directives: str) -> list[str]:
     addresses = ", ".join(f"https://{name}:{server.https_port}" for name in names)
-    return ["", *_block(addresses, _proxy(server))] if names else []
+    return ["", *_block(addresses, [*directives, *_proxy(server)])] if names else []
 
 
 def _proxy(server: ServerConfig) -> list[str]:

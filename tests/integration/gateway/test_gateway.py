@@ -5,9 +5,13 @@ from __future__ import annotations
 import asyncio
 import io
 import random
+import shutil
+import subprocess
 import tarfile
+import time
 from collections.abc import Sequence
 from contextlib import suppress
+from decimal import Decimal
 from pathlib import Path
 
 import aiohttp
@@ -15,10 +19,11 @@ import pytest
 
 from dds.client.read.memory_cache import MemoryCache
 from dds.content.block import Ref
+from dds.content.builder import DirectoryBuilder, FileBuilder, build_symlink
 from dds.content.car import CarReader
 from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.content.reader import read_tree, run
-from dds.content.unixfs import DataType, UnixFSData, encode_unixfs
+from dds.content.unixfs import DataType, Metadata, UnixFSData, encode_unixfs
 from dds.gateway import _front, listing
 from dds.gateway.interfaces import refused_by
 from dds.gateway.server import Times
@@ -164,7 +169,7 @@ async def test_a_site_turns_visitors_as_its_rules_say() -> None:
         assert (page.status, page.body) == (200, PAGE)
         assert (await get("/app/page", If_None_Match=page.headers["ETag"])).status == 304
         assert (await get("/there")).body == b"!"
-        assert (await get("/x", other.cid)).status == 500
+        assert (await get("/x", other.cid)).status == 404
         assert (await browser.get(f"/ipfs/{cid_text(root.cid)}/gone")).status == 404, "only where it has its own origin"
 
 
@@ -228,6 +233,36 @@ async def test_a_tar_has_the_tree(site: tuple[Store, Ref]) -> None:
         whole = await browser.get(f"/ipfs/{cid_text(root.cid)}?format=tar")
         with tarfile.open(fileobj=io.BytesIO(whole.body)) as archive:
             assert archive.getmember(f"{cid_text(root.cid)}/link").linkname == "film"
+
+
+@pytest.mark.parametrize("mtime_ns", [0, 1_600_000_000_123_456_789, -1, -86_400_500_000_000, -(10**18), 10**19])
+async def test_a_tar_has_the_stored_dates_and_the_harmless_bits_of_the_modes(tmp_path: Path, mtime_ns: int) -> None:
+    store = Store()
+    modes = {b"secret": 0o600, b"program": 0o6755, b"open": 0o666}
+    directory = DirectoryBuilder(store.out, [*modes, b"link", b"plain"], sharded=False, metadata=Metadata(0o2750, mtime_ns))
+    for name in directory.order:
+        if name == b"link":
+            directory.add(name, build_symlink(store.out, b"secret", Metadata(None, mtime_ns)))
+            continue
+        file = FileBuilder(store.out, Metadata(modes[name], mtime_ns) if name in modes else None)
+        for byte in name:
+            file.add(bytes([byte]))
+        directory.add(name, file.finish())
+    cid = cid_text(directory.finish().cid)
+    began_s = int(time.time())
+    async with browsing(ContentsHere(store.blocks)) as browser:
+        whole, one = [(await browser.get(f"/ipfs/{cid}{path}?format=tar")).body for path in ("", "/secret")]
+    with tarfile.open(fileobj=io.BytesIO(whole)) as archive:
+        found = {member.name.removeprefix(cid): member for member in archive}
+    with tarfile.open(fileobj=io.BytesIO(one)) as archive:
+        found["alone"] = archive.getmember("secret")
+    expected = {"": 0o750, "/secret": 0o600, "/program": 0o755, "/open": 0o664, "/link": 0o777, "/plain": 0o644, "alone": 0o600}
+    assert {name: member.mode for name, member in found.items()} == expected
+    assert began_s <= found.pop("/plain").mtime <= time.time()
+    assert {Decimal(member.pax_headers.get("mtime", member.mtime)) * 10**9 for member in found.values()} == {mtime_ns}
+    if shutil.which("tar") and 0 <= mtime_ns < 2**31 * 10**9:  # every file system has these dates
+        await asyncio.to_thread(subprocess.run, ["tar", "-xp", "-C", tmp_path], input=whole, check=True)
+        assert {(tmp_path / cid / name).lstat().st_mtime_ns for name in ("", "secret", "link")} == {mtime_ns}
 
 
 async def test_what_is_not_served_says_so(site: tuple[Store, Ref]) -> None:

@@ -95,6 +95,10 @@ async def test_the_manuals_nginx_configuration_caches_the_right_things(tmp_path:
         assert first.headers["X-Cache"] == second.headers["X-Cache"] == "HIT"
         assert (await get(HOST_A, If_None_Match=first.headers["ETag"])).status == 304
         assert (await get(HOST_A, Accept="application/vnd.ipld.raw")).body == STORE_A.blocks[ROOT_A.cid]
+        block = {"Accept": "application/vnd.ipld.raw"}
+        for path, askers in ("/?browser-first", ({"Sec_Fetch_Mode": "cors"}, block)), ("/?tool-first", (block, {})):
+            for asker in askers * 2:
+                assert ((await get(HOST_A, path, **asker)).body == b"site A") == (asker is not block)
 
         assert (await get(HOST_A, "/film.mp4", "HEAD")).headers["Content-Length"] == str(len(FILM))
         assert (await get(HOST_A, "/film.mp4", Range="bytes=-5")).body == FILM[-5:]

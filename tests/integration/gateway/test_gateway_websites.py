@@ -3,12 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import product
 from pathlib import Path
 from random import Random
 from urllib.parse import quote
+
+import pytest
 
 from dds.client.read.opened import OpenedContent, open_content
 from dds.content.header_rules import parse_headers
@@ -51,8 +55,75 @@ async def test_rules_written_for_another_host_apply_as_far_as_they_can() -> None
         assert (await get("/old", Accept="application/vnd.ipld.raw")).status == 404
     async with site({b"_redirects": b"/old /new 301!"}) as (get, _):
         assert await shown(get, "/old") == (301, "/new")
-        status, text = await shown(get, "/missing")  # a case of the conformance suite
-        assert status == 500 and text.startswith("could not parse _redirects: line 1")
+        assert (await get("/missing")).status == 404
+
+
+@pytest.mark.parametrize("line", ["/* index.html 200", "*\t./index.html\t200 # app", "/* index.html?a=b 200", "/*  /  200"])
+async def test_a_fallback_applies_however_it_is_spelled(line: str) -> None:
+    rules = f"/broken\r\n/a /b 999\r\n/old new/page\r\n{line}\r\n".encode("utf-8-sig")
+    async with site({b"_redirects": rules, b"index.html": b"app", b"a.js": b"js"}) as (get, _):
+        expected = {"/deep/route": (200, "app"), "/a": (200, "app"), "/a.js": (200, "js"), "/old": (301, "/new/page")}
+        assert {path: await shown(get, path) for path in expected} == expected
+
+
+async def test_a_forced_rule_hides_a_file_unless_an_earlier_rule_matches() -> None:
+    rules = b"/old.html /new 301!\n/s/* /s/:splat 200\n/hidden/* /404.html 404!\n"
+    rules += b"/d /d/ 301!\n/none.txt /x 200!\n/*.x /y\n/app/* /index.html 200!"
+    tree: Tree = {b"_redirects": rules, b"index.html": b"home", b"404.html": b"lost", b"old.html": b"old", b"none.txt": b"text"}
+    tree |= {b"s": {b"a.js": b"js"}, b"hidden": {b"a": b"a"}, b"d": {b"index.html": b"d"}, b"app": {b"a.js": b"js"}}
+    async with site(tree) as (get, by_path):
+        expected = {"/old.html": (301, "/new"), "/s/a.js": (200, "js"), "/hidden/a": (404, "lost"), "/app/a.js": (200, "home")}
+        expected |= {"/d": (301, "/d/"), "/d/": (200, "d"), "/none.txt": (200, "text")}
+        assert {path: await shown(get, path) for path in expected} == expected
+        assert await shown(by_path, "/hidden/a") == (200, "a")
+
+
+async def test_what_replaces_a_missing_file_is_not_kept_in_its_place(tmp_path: Path) -> None:
+    rules = b"/moved /\n/img/* /none.png 200\n/v1/* /assets/:splat 200\n/gone/* /index.html 404\n/* /index.html 200"
+    own = (
+        b"/*\n\tCache-Control:\tmax-age=600,\timmutable\n/*.js\n Content-Type: text/javascript\n/me/*\n Cache-Control: no-store"
+    )
+    store, root = stored(
+        {b"_redirects": rules, b"_headers": own, b"index.html": b"app", b"none.png": b"", b"assets": {b"a.js": b"js"}}
+    )
+    (tmp_path / "site.test").write_text(cid := cid_text(root.cid))
+    async with browsing(ContentsHere(store.blocks), names=Names(tmp_path)) as browser:
+        for get in (partial(browser.get, host=host) for host in ("site.test", f"{cid}.ipfs.localhost")):
+            for path in ("/assets/a.js", "/v1/a.js"):
+                assert (await get(path)).headers["Cache-Control"] == "max-age=600, immutable"
+            script = await get("/assets/b.js")
+            again = await get("/assets/b.js", If_None_Match=script.headers["ETag"])
+            assert (script.text, script.headers["Content-Type"], again.status) == ("app", "text/html; charset=utf-8", 304)
+            for got in (script, again, await get("/img/a.png"), await get("/gone/a.js")):
+                assert got.headers["Cache-Control"] == "public, max-age=0, must-revalidate"
+            assert (await get("/me/page")).headers["Cache-Control"] == "no-store"
+        assert "max-age=0" in (await get("/moved")).headers["Cache-Control"]
+
+
+async def test_web_files_have_the_types_that_browsers_require() -> None:
+    types = {"a.mjs": "text/javascript", "a.wasm": "application/wasm", "a.webmanifest": "application/manifest+json"}
+    types |= {"a.avif": "image/avif", "a.woff2": "font/woff2", "a.js.map": "application/json", "A.CSS": "text/css"}
+    types |= {"A.JPG": "image/jpeg", "a.jfif": "image/jpeg", "plain.svgz": "image/svg+xml", "A.SVGZ": "image/svg+xml"}
+    picture = b"<svg/>" + Random(0).randbytes(2000).hex().encode()
+    async with site({name.encode(): picture for name in types} | {b"A.SVGZ": gzip.compress(picture)}) as ways:
+        for get, accept in product(ways, ("*/*", AXIOS)):
+            answers = {name: await get(f"/{name}", Accept=accept) for name in types}
+            assert {name: got.headers["Content-Type"].partition(";")[0] for name, got in answers.items()} == types
+            assert {got.body for got in answers.values()} == {picture}
+            assert gzip.decompress((await get("/A.SVGZ?download=true")).body) == picture
+
+
+async def test_a_file_varies_by_accept_only_for_programs_that_share_a_cache() -> None:
+    async def varies(get: Get, **headers: str) -> set[str]:
+        return {"Accept", "Sec-Fetch-Mode"} & set((await get("/", **headers)).headers["Vary"].split(", "))
+
+    async with site({b"index.html": SCRIPT}) as (get, by_path):
+        for _ in range(2):  # the second time from the response cache
+            assert await varies(get, Via="cache") == await varies(by_path) == {"Accept", "Sec-Fetch-Mode"}
+            assert await varies(get) == {"Sec-Fetch-Mode"}
+            for each in (get, by_path):
+                assert await varies(each, Via="cache", Sec_Fetch_Mode="cors") == {"Sec-Fetch-Mode"}
+                assert "Accept" in await varies(each, Sec_Fetch_Mode="cors", Accept="application/vnd.ipld.raw")
 
 
 async def test_a_missing_path_gets_its_html_file_or_the_nearest_404_page() -> None:

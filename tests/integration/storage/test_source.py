@@ -324,7 +324,7 @@ def test_a_put_warns_about_what_will_not_work_in_a_website(tmp_path: Path) -> No
     for name in (".well-known/security.txt", ".env", "blog/.secret", "blog/a.html", "blog/_redirects", "_headers"):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text("x")
-    (tmp_path / "_redirects").write_text("/a /b\n/c https://example.org 200\n/d /e 301!")
+    (tmp_path / "_redirects").write_text("/a /b\n/c https://example.org 200\n/d e 301!\n/f")
     (tmp_path / "blog" / ".ddsignore").write_text("*.tmp\n[draft\nbuild\\out\n./notes\n", "utf-16")
     for name, target in {"ok": "../blog/./a.html", "out": "../..", "abs": tmp_path, "none": "x", "env": "../.env"}.items():
         (tmp_path / "blog" / name).symlink_to(target)
@@ -335,7 +335,7 @@ def test_a_put_warns_about_what_will_not_work_in_a_website(tmp_path: Path) -> No
         "4 symbolic links point to something that is not stored (blog/abs, blog/env, blog/out, ...)",
         "_headers: line 1 is skipped",
         "_redirects: line 2 is skipped",
-        "_redirects: line 3: the ! in 301!",
+        "_redirects: line 4 is skipped",
         "blog/.ddsignore: the pattern '[draft' is invalid",
         "blog/.ddsignore: in 'build\\out' the backslash",
         "blog/.ddsignore: './notes' is matched literally",

@@ -202,6 +202,7 @@ def test_the_first_rule_of_a_site_that_fits_holds(path: str, query: str, turn: R
     [
         *(b"/a /b 999", b"/a /b 3010", b"/a", b"/:x/:x /b", b"/*/a /b", b"a /b", b"/caf\xe9 /b", b"/a?x /b"),
         *(b"/a javascript:alert(1)", b"/a https://b.c 200", b"/a /b 302 Country=us", b"/a id=:id /b", b"https://a.b/* /c"),
+        *(b"/a 302", b"/* 200!", b"/a www.example.org", b"/a ../b 200", b"/a /b/../c 404"),
     ],
 )
 def test_an_unusable_rule_is_reported_and_the_others_apply(line: bytes) -> None:
@@ -211,8 +212,9 @@ def test_an_unusable_rule_is_reported_and_the_others_apply(line: bytes) -> None:
 
 
 def test_an_oversized_rules_file_is_reported() -> None:
-    found = parse_rules(b"/a /b\n" + b"#" * RULES_BYTES_MAX)
-    assert not found.rules and "cannot exceed" in found.problems[0]
+    found = parse_rules(b"/a /b\n" + b" " * (RULES_BYTES_MAX - 12) + b"/c /cut-off\n/d /e")
+    assert found.rules == (Rule(("a",), "/b"),)
+    assert found.problems[0].startswith("line 2 and all after it are skipped") and "cannot exceed" in found.problems[0]
 
 
 @pytest.mark.parametrize("ending", [".", ").", "%E2%80%9D,", "%3E"])

@@ -18,6 +18,7 @@ from dds.storage.homes.home import Home, NodeConfig
 
 HTTPS_PORT: Final = 443
 READ_LIMIT: Final = "2"  # tokens in 30 days: about 1 TiB at the nodes' default price
+CERTIFICATES_A_WEEK: Final = 50  # new ones, which Let's Encrypt gives one registered domain
 LOOPBACK: Final = ("127.0.0.0/8", "::1")
 
 Line = Annotated[str, Meta(pattern=r"^[^\x00-\x1f\x7f]{0,2000}\Z", description="one line of text in quotes")]
@@ -66,6 +67,8 @@ class GatewayConfig(ServerConfig):
     key_rate: Count = 0  # 0: the default
     total_rate: Count = 0
     allow_type: tuple[Line, ...] = ()
+    certificate_limit: Count = CERTIFICATES_A_WEEK  # 0: any number
+    wildcard: Line = ""  # a directory with fullchain.pem and privkey.pem for the subdomains
 
 
 @dataclass(frozen=True, slots=True)

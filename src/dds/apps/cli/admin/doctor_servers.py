@@ -21,6 +21,7 @@ from dds.apps.cli.admin.doctor_sizes import check_sizes
 from dds.apps.cli.common.checks import Check, Grade
 from dds.apps.cli.common.session import printable
 from dds.client.named_links import find_address
+from dds.gateway.certificates import ORIGIN_HEADER
 from dds.gateway.configured import settings_of
 from dds.gateway.dnslink import SYSTEM, DnsLinks
 from dds.gateway.errors import Refusal
@@ -106,10 +107,11 @@ def _running(config: ServerConfig, server: str, path: str) -> Check:
 def _domain(home: Home, config: GatewayConfig, domain: str) -> Iterator[Check]:
     yield from _visit(config, config.dns, domain, f"/tls-check?domain={domain}", "ETag")
     addresses = _addresses(config.dns, domain)
-    link = _ask_proxy(config, addresses[0], domain, f"/ipfs/{EMPTY_CID}").headers.get("Location", "")
-    if link != config.public_url(f"{EMPTY_CID}.ipfs.{domain}") + "/":
+    url = config.public_url(domain)
+    told = _ask_proxy(config, addresses[0], domain, f"/tls-check?domain={domain}").headers
+    if (seen := told.get(ORIGIN_HEADER, url)) != url:  # a gateway of an earlier release does not say
         todo = "the proxy must pass on Host and set X-Forwarded-Proto, and its address must be in trusted_proxy"
-        raise _Broken("https", f"{domain} redirects a link to {link or 'nowhere'}", todo)
+        raise _Broken("https", f"the gateway takes {url} for {seen}, so its links are wrong", todo)
     for kind in "ipfs", "ipns":
         if not set(_addresses(config.dns, f"*.{kind}.{domain}")) & set(addresses):
             yield Check("dns", "warn", f"*.{kind}.{domain} and {domain} have different addresses", "point both to this machine")

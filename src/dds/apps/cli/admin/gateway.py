@@ -123,6 +123,20 @@ def run(
             "--publisher", metavar="WHO", help="Serve only this home and these: an account, a site's address or 'anyone'."
         ),
     ] = None,
+    certificate_limit: Annotated[
+        int | None,
+        typer.Option(
+            metavar="N", min=0, help="New HTTPS certificates that the domain can get in a week; 0: any. [default: 50]"
+        ),
+    ] = None,
+    wildcard: Annotated[
+        Path | None,
+        typer.Option(
+            metavar="DIR",
+            file_okay=False,
+            help="Has fullchain.pem and privkey.pem for *.ipfs.DOMAIN and *.ipns.DOMAIN; lifts that limit.",
+        ),
+    ] = None,
 ) -> None:
     """Serve content over HTTP until interrupted.
 

@@ -81,6 +81,8 @@ def gateway_setup(session: Session, **options: Any) -> None:
     config = _changed(session, before, options)
     kept = () if options["only_own"] else before.publisher
     config = replace(config, publisher=tuple(dict.fromkeys(map(parse_publisher, (*kept, *(options["publisher"] or ()))))))
+    if config.wildcard:
+        _check_wildcard(Path(config.wildcard), config.domain)
     settings = settings_of(config, home)
     service = gateway_service(home) if node is None else node_service(home)
     names = [prefix + name for name in config.domain for prefix in ("", "*.ipfs.", "*.ipns.")]
@@ -95,6 +97,33 @@ def gateway_setup(session: Session, **options: Any) -> None:
         session.say(
             f"note: it serves only this home; add a member with: {command_hint('gateway setup --publisher ACCOUNT', session)}"
         )
+
+
+def _check_wildcard(directory: Path, domains: Sequence[str]) -> None:
+    """With a missing file Caddy would not start, and with a missing name every page would end in a TLS error."""
+    from cryptography import x509
+
+    from dds.runtime.caddyfile import WILDCARD_FILES, wildcard_names
+
+    chain, key = (directory / name for name in WILDCARD_FILES)
+    wanted = wildcard_names(domains)
+    hint = f"--wildcard needs a directory with {chain.name} and {key.name} for {', '.join(wanted)}"
+    if "`" in str(directory):
+        raise InputError(f"a Caddyfile cannot name {directory}", hint="rename it without `")
+    try:
+        certificate = x509.load_pem_x509_certificate(chain.read_bytes())
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value.get_values_for_type(
+            x509.DNSName
+        )
+        key.stat()
+    except PermissionError:
+        return  # only Caddy has to read them
+    except OSError as error:
+        raise InputError(f"cannot read {error.filename}: {error.strerror}", hint=hint) from None
+    except (ValueError, x509.ExtensionNotFound):
+        raise InputError(f"{chain} is not a server's certificate in PEM format", hint=hint) from None
+    if missing := [name for name in wanted if name not in names]:
+        raise InputError(f"{chain} is not valid for {', '.join(missing)}", hint=hint)
 
 
 def s3_setup(check_run_options: Callable[[Sequence[str], dict[str, object]], None]) -> Run:
