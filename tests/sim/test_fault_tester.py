@@ -78,7 +78,7 @@ def test_every_command_is_in_the_tester_or_changes_nothing_or_has_a_reason():
 
 def test_a_seed_keeps_every_promise_and_replays_exactly():
     """`make sim RUNS=10` plays more."""
-    features = [f"--feature={each}" for each in ("objects", "bucket", "posts", "sites")]
+    features = [f"--feature={each}" for each in ("objects", "bucket", "posts", "sites", "backups")]
     done, again = (sim("--seed", "1", "--nodes", "5", "--log", "info", *features, hash_seed=each) for each in "01")
     assert done.returncode == exits.OK and "1 of 1 seeds kept every" in done.stdout, done.stdout + done.stderr
     assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets"))

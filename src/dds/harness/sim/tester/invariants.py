@@ -141,6 +141,7 @@ class Invariants:
     def _located(self, number: int) -> None:
         host, subnet = self.host(number), self._node(number).subnet
         own = {subnet_label(ip_address(ip)) for ip, each in self._world.network.machines.items() if each is host.machine}
+        own.add(subnet_label(ip_address(host.machine.ip)))  # behind NAT, a witness reaches itself at its private address
         if subnet not in {*own, UNOBSERVED}:
             raise Violation(f"{host.name} is located in subnet {subnet}, where it has no address")
 

@@ -20,6 +20,7 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import lru_cache, partial
 from importlib import import_module
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Final, NoReturn, Self, TypeVar
 
@@ -38,8 +39,10 @@ from dds.node.peers import port_keeper
 from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes, signals
 from dds.runtime.tasks import cancel_all
+from dds.storage.client_state._sources import source_of
 from dds.storage.homes import age
 from dds.storage.trees import _file_cache
+from dds.storage.trees.sampling import SampledSource
 from dds.transport import (
     connection_pool,
     connections,
@@ -57,6 +60,7 @@ from dds.transport.dht import DHTNode
 T = TypeVar("T")
 START_S: Final = 1_700_000_000  # long past, so that the real times of files never look old
 PID: Final = 1
+WORKING_DIRECTORY: Final = "/proc/self/cwd"
 LOCK_POLL_S: Final = 0.01
 BLOCKS_CACHED_MAX: Final = 512
 VERDICTS_CACHED_MAX: Final = 4096
@@ -71,6 +75,17 @@ def load_product() -> None:
                 import_module(found.name)
     for name in (*cli.COMMANDS, *cli.GROUPS):
         cli.declared(name)
+
+
+def hide_place(root: Path) -> None:
+    """Keep the name of `root`, and its files' inodes and real times, out of catalogs. Call before `install`.
+
+    They differ in every run, and a catalog's bytes decide which nodes get it.
+    """
+    real = source_of(root)
+    os.chdir(real)
+    _substitute((source_of, lambda path: os.path.realpath(path).replace(real, WORKING_DIRECTORY, 1)))
+    patch(SampledSource, stamps=b"")
 
 
 def install(scheduler: Scheduler, network: Network, seed: int) -> None:
