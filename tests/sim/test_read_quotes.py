@@ -4,15 +4,21 @@ import asyncio
 import json
 import random
 import shutil
+from contextlib import suppress
 from dataclasses import replace
+from hashlib import sha256
 
 import pytest
 
 from dds import Client, InputError, PaymentRequired
+from dds.client.links import parse_link
+from dds.client.session import open_client
+from dds.client.uploads.store import OPTIONS, _Labelled
 from dds.harness.sim.tester import world as worlds
 from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.money import TOKEN
 from dds.storage.homes.home import write_client_config
+from dds.wire.labels import blob_label, labelled_id
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
@@ -135,9 +141,41 @@ async def max_cost_is_a_hard_limit(world):
     assert before - await balance(it) == 3_000_000
 
 
+async def checking_a_sha256_is_part_of_the_read(world):
+    it = await archive(world)
+    digest = sha256(FILM).hexdigest()
+    world.connect(reader := world.new_host("reader"))
+    assert (await world.pay((await it.dds(reader, "wallet show"))["account"])).status == 0
+
+    async def label():
+        async with open_client(it.home.home) as client:
+            value = parse_link(it.film).cid
+            blocks = _Labelled(labelled_id(blob_label(bytes.fromhex(digest)), value), value)
+            await client.storing.put_blocks("label", blocks, len(value), OPTIONS)
+
+    async def read(max_cost):
+        async with Client(reader.home.root) as client:
+            with pytest.raises(PaymentRequired, match="checking this SHA-256"):
+                await client.stat(digest)
+            return await client.read(digest, max_cost=max_cost)
+
+    await world.embed(it.home, "gateway").call(label())
+    program = world.embed(reader, "program")
+    with pytest.raises(PaymentRequired) as refused:
+        await program.call(read(None))
+    once, before = refused.value.fields["cost"], (await it.dds(reader, "wallet show"))["balance"]
+    with suppress(InputError):  # unless the check has left the file in memory
+        assert await program.call(read(once)) == FILM
+    assert COST_MIN <= before - (await it.dds(reader, "wallet show"))["balance"] <= once
+    assert "--yes" in (await refusal(world, reader, "get", digest, "-o", it.out))["hint"]
+    await it.dds(reader, "get", digest, "-o", it.out, "--yes")
+    assert it.out.read_bytes() == FILM
+
+
 @pytest.mark.parametrize(
     "story",
     [
+        checking_a_sha256_is_part_of_the_read,
         the_owner_and_a_restored_home_pay_and_leave_no_deposit,
         other_commands_quote_too,
         free_reads_need_neither_tokens_nor_the_ledger,

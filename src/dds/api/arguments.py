@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from numbers import Integral
 from typing import Any, Final, TypedDict
 
+from dds.api.checking import ArgumentError
 from dds.client.links import parse_path
 from dds.client.named_links import find_address
 from dds.client.results import PutOptions
@@ -52,19 +53,22 @@ def patterns(exclude: str | Iterable[str] | None) -> tuple[str, ...]:
     try:
         return (exclude,) if isinstance(exclude, str) else tuple(map(os.fsdecode, exclude or ()))
     except TypeError:
-        raise InputError(f"exclude must be a list of patterns, not {exclude!r:.40}") from None
+        raise ArgumentError(f"exclude must be a list of patterns, not {exclude!r:.40}") from None
 
 
 def put_options(options: Options) -> PutOptions:
     """Convert the options. Raises InputError if one is unknown or of the wrong type."""
     unknown = sorted(set(options) - set(Options.__annotations__))
     if unknown:
-        raise InputError(f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(Options.__annotations__))
+        raise ArgumentError(
+            f"no such option: {', '.join(unknown)}", hint="valid options: " + ", ".join(Options.__annotations__)
+        )
     for name, value in options.items():
         kind, what = _OPTION_TYPES.get(name, (object, ""))
         if value is not None and not isinstance(value, kind):
-            raise InputError(f"{name} must be {what}, not {value!r:.40}")
-    given: dict[str, Any] = {**options, "exclude": patterns(options.get("exclude"))}
+            raise ArgumentError(f"{name} must be {what}, not {value!r:.40}")
+    given: dict[str, Any] = {name: value for name, value in options.items() if value is not None}
+    given["exclude"] = patterns(options.get("exclude"))
     given["term"] = checked_term(options.get("term", ""))
     if (other := options.get("key_of")) is not None:
         given["key_of"] = content_id(other)
@@ -77,7 +81,7 @@ def checked_term(term: object) -> str:
     if term is None:
         return ""
     if not isinstance(term, str):
-        raise InputError(f"term must be a string, not {term!r:.40}", hint='for example term="30d", "6 months" or "1y"')
+        raise ArgumentError(f"term must be a string, not {term!r:.40}", hint='for example term="30d", "6 months" or "1y"')
     if warning := minutes_warning(term):
         warnings.warn(warning, stacklevel=2)
     return term

@@ -5,8 +5,9 @@
         async with client.open(f"{stored.content}/index.html") as file:
             print(await file.read())
 
-A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site may
-replace the ContentID. So may a name of this home's, whose version `at` selects (names.py).
+A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site, a domain
+or an upload's SHA-256 may replace the ContentID (client/link_lookup.py). So may a name of this home's, whose version `at`
+selects (names.py).
 `Client` builds on connection.py, reading.py and storing.py, and adds what keeps, removes and pays for stored content.
 All four are a thin layer over client/session.py; sync.py wraps them for programs without asyncio.
 """
@@ -19,6 +20,7 @@ from collections.abc import Callable, Sequence
 from dds.api import names, patrons
 from dds.api.arguments import Options as Options
 from dds.api.arguments import checked_term
+from dds.api.checking import checking
 from dds.api.connection import CONNECT_HINT as CONNECT_HINT
 from dds.api.connection import silent
 from dds.api.costs import read_consent
@@ -50,6 +52,7 @@ from dds.runtime.logs import TOLD
 from dds.storage.client_state._selection import Selection
 
 
+@checking
 class Client(Storing):
     """A session with the network: `async with Client() as client`. Its methods may run concurrently."""
 
@@ -284,7 +287,9 @@ class Client(Storing):
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        result = await client.repair(await names.all_contents(client, contents), progress, consent=read_consent(max_cost))
+        result = await client.repair(
+            await names.all_contents(client, self._links, contents), progress, consent=read_consent(max_cost)
+        )
         return [repaired_of(row) for row in result.contents]
 
     async def move(
@@ -307,7 +312,7 @@ class Client(Storing):
         """
         client, _ = self._opened()
         term = checked_term(term)
-        cid, *older = await names.all_contents(client, [content])
+        cid, *older = await names.all_contents(client, self._links, [content])
         if older:
             raise InputError(f"{content} has several versions", hint="move each one's `content` from client.versions(name)")
         reading = client.read_quoter([cid], read_consent(max_cost, is_open_ended=True), all_shares=True)

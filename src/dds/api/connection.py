@@ -8,9 +8,11 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from typing import Final, Self
 
+from dds.api.checking import checked
 from dds.api.costs import accepting
 from dds.api.shutdown import abandon
 from dds.client import session as core
+from dds.client.link_lookup import LinkLookup
 from dds.client.results import Progress
 from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
@@ -27,6 +29,9 @@ def silent(progress: Progress) -> None:
 class Connection:
     """A home and its session with the network."""
 
+    _links: LinkLookup  # of the open session
+
+    @checked
     def __init__(
         self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
     ) -> None:
@@ -60,6 +65,7 @@ class Connection:
             )
         self._home = Home.open(self._root)
         self._core = await self._stack.enter_async_context(core.open_client(self._home, region=self._region, grant=self._grant))
+        self._links = LinkLookup(self._core)
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:
             await self._core.network.connections.open()

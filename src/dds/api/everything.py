@@ -7,17 +7,19 @@ from os import PathLike
 from pathlib import Path
 from unicodedata import normalize
 
+from dds.api.checking import ArgumentError, argument, checked
 from dds.api.costs import read_consent
+from dds.api.incoming import local_path
 from dds.api.sync import LoopThread
 from dds.client.get_all import run
 from dds.client.get_all.run import GetAllResult as GetAllResult
 from dds.client.reader import silent
 from dds.client.results import Progress
-from dds.primitives.errors import InputError
 from dds.storage.homes.home import Home, home_path
 from dds.storage.homes.key_backup import open_backup
 
 
+@checked
 def get_all(
     out: str | PathLike[str],
     *,
@@ -42,10 +44,10 @@ def get_all(
         progress: called from another thread.
 
     Raises:
-        InputError, ConfigError, UnavailableError, StorageError
+        InputError: an argument is wrong. Also ConfigError, UnavailableError and StorageError.
     """
     if isinstance(stores, str | PathLike) or isinstance(keys, str):
-        raise InputError("stores and keys must be lists", hint='for example: stores=["/mnt/a", "/mnt/b"]')
+        raise ArgumentError("stores and keys must be lists", hint='for example: stores=["/mnt/a", "/mnt/b"]')
     root = home_path(None if home is None else Path(home))
     opened = (
         None if backup is None else open_backup(Path(backup), list(dict.fromkeys([normalize("NFC", passphrase), passphrase])))
@@ -54,8 +56,8 @@ def get_all(
         Path(out),
         Home.open(root) if root.exists() else None,
         opened,
-        [*map(Path, stores)],
-        key_names=keys,
+        [local_path(each) for each in stores],
+        key_names=[argument("name", each) for each in keys],
         consent=read_consent(max_cost),
         progress=progress,
     )

@@ -7,6 +7,7 @@ from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import aclosing, nullcontext
 from typing import Final
 
+from dds.api.checking import checking
 from dds.api.results import Entry, entry_of
 from dds.client.payment._read_quoter import ReadQuoter
 from dds.client.read.opened import OpenedContent
@@ -16,6 +17,7 @@ from dds.primitives.errors import InputError
 WHENCE: Final = (io.SEEK_SET, io.SEEK_CUR, io.SEEK_END)
 
 
+@checking
 class File:
     """The file returned by `Client.open`. Calls of `read_range` may run concurrently; `read` and `seek` share one position.
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import os
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Iterable
 from contextlib import aclosing, suppress
 from datetime import UTC, datetime
 from pathlib import Path
@@ -25,13 +25,15 @@ from fsspec.asyn import AsyncFileSystem, get_loop, sync
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.spec import AbstractBufferedFile
 
+from dds.api.checking import argument
 from dds.api.client import Client
 from dds.api.file import File
 from dds.api.names import is_name
 from dds.api.shutdown import at_end
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
-from dds.primitives.errors import NoEntryError
+from dds.client.target_links import to_look_up
+from dds.primitives.errors import InputError, NoEntryError
 from dds.primitives.moments import When
 from dds.primitives.units import CHUNK_BYTES
 
@@ -43,12 +45,16 @@ NEVER: Final = datetime.fromtimestamp(0, UTC)
 TYPES: Final = {"file": "file", "directory": "directory", "symlink": "link"}
 
 
+class ReadOnlyError(InputError, NotImplementedError):
+    """fsspec raises NotImplementedError for what a file system cannot do."""
+
+
 class _Session:
     """One client, connected on first use. Every method runs on `loop`."""
 
     def __init__(self, client: Client, max_cost: str | int | None, at: When | None) -> None:
         self._at = at
-        self._max_cost = max_cost
+        self._max_cost = None if max_cost is None else argument("max_cost", max_cost)
         self.loop: asyncio.AbstractEventLoop = get_loop()
         self._client = client
         self._connected: asyncio.Task[Client] | None = None
@@ -164,6 +170,21 @@ class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no typ
         self._process = os.getpid()
         self._session = _Session(Client(home, region=region, grant=grant, limit_rate=limit_rate), max_cost, at)
 
+    @classmethod
+    def _strip_protocol(cls, path: Any) -> Any:
+        """fsspec passes every path, or list of paths, through this."""
+        return super()._strip_protocol(path if isinstance(path, list) else argument("content", path))
+
+    async def _expand_path(self, path: Any, *args: Any, **options: Any) -> Any:
+        """fsspec takes anything but a string for a list of paths."""
+        is_several = isinstance(path, Iterable) and not isinstance(path, str | bytes)
+        return await super()._expand_path(path if is_several else argument("content", path), *args, **options)
+
+    async def _refuse_writing(self, *_: Any, **__: Any) -> None:
+        raise ReadOnlyError("this file system is read-only", hint="store and remove content with SyncClient or Client")
+
+    _pipe_file = _put_file = _cp_file = _rm_file = _refuse_writing
+
     async def _run(self, work: Coroutine[Any, Any, T]) -> T:
         """Await `work` on the session's loop, from any loop."""
         if os.getpid() != self._process:
@@ -191,7 +212,7 @@ class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no typ
 
     def modified(self, path: str) -> datetime:
         """duckdb uses it to validate its cache: constant for content, which never changes, and now for a name, which may."""
-        return datetime.now(UTC) if _may_change(path) else NEVER
+        return datetime.now(UTC) if _may_change(self._strip_protocol(path)) else NEVER
 
     created = modified
 
@@ -200,10 +221,12 @@ class DDSFileSystem(AsyncFileSystem):  # type: ignore[misc]  # fsspec has no typ
         return rows if detail else [row["name"] for row in rows]
 
     async def _cat_file(self, path: str, start: int | None = None, end: int | None = None, **_: Any) -> bytes:
+        start, end = (None if each is None else argument("offset", each) for each in (start, end))
         return await self._run(self._session.cat(self._strip_protocol(path), start, end))
 
     async def _get_file(self, rpath: str, lpath: str, callback: Any = DEFAULT_CALLBACK, **_: Any) -> None:
-        await self._run(self._session.get(self._strip_protocol(rpath), Path(lpath), callback))
+        path, out = self._strip_protocol(rpath), Path(argument("out", lpath))
+        await self._run(self._session.get(path, out, callback))
 
     def _open(
         self, path: str, mode: str = "rb", block_size: int | None = None, cache_options: Any = None, **options: Any
@@ -244,6 +267,8 @@ class OpenFile(AbstractBufferedFile):  # type: ignore[misc]  # fsspec has no typ
 
 
 def _may_change(path: str) -> bool:
+    if (link := to_look_up(path)) is not None and link.digest:
+        return False
     return find_name(path) is not None or (bool(path) and is_name(path))
 
 

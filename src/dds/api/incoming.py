@@ -1,6 +1,6 @@
-"""Turns the source of a put into a path: bytes and streams are first written to a temporary file in the home.
+"""Turns the source of a put into a path: bytes, streams and dicts of files are first written to the home.
 
-That makes the price known before anything is paid, and keeps memory use constant. The file is deleted after the put
+That makes the price known before anything is paid, and keeps memory use constant. The copy is deleted after the put
 (storage/disk/scratch.py). A stream that was not stored can be given again (_unstored.py).
 """
 
@@ -9,22 +9,31 @@ from __future__ import annotations
 import asyncio
 import errno
 import inspect
+import io
 import os
 import shutil
-from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, BinaryIO, Final, Protocol, cast
 
 from dds.api import _unstored as unstored
+from dds.api.arguments import Options
+from dds.api.checking import PATH, RULES, ArgumentError, argument, wrong_type
 from dds.primitives.errors import DiskFullError, InputError, StorageError
 from dds.primitives.units import MIB
+from dds.runtime.tasks import finished
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 
 NAME: Final = "bytes"
+FILES_NAME: Final = "files"
 NAME_BYTES_MAX: Final = 255
 REOPEN_HINT: Final = 'call seek(0) or open it again; to store an empty file, pass b""'
+
+
+class ClosedStream(InputError, ValueError):
+    """Reading it would raise ValueError, so programs may be catching that."""
 
 
 class AsyncReadable(Protocol):
@@ -33,16 +42,14 @@ class AsyncReadable(Protocol):
     async def read(self, size: int, /) -> bytes: ...
 
 
-Source = (
-    str | os.PathLike[str] | bytes | bytearray | memoryview | BinaryIO | AsyncReadable | AsyncIterable[bytes] | Iterator[bytes]
-)
+Files = Mapping[str, bytes | str]  # by path, with "/" between folders; a string is text, and is stored as UTF-8
+Stream = BinaryIO | AsyncReadable | AsyncIterable[bytes] | Iterator[bytes]
+Source = str | os.PathLike[str] | bytes | bytearray | memoryview | Stream | Files
 
 
 def local_path(given: str | os.PathLike[str]) -> Path:
     """Expand a leading `~`, unless the current directory has an entry of that exact name."""
-    if not isinstance(given, str | os.PathLike):
-        raise InputError(f"expected a path, not {given!r:.40}")
-    path = Path(given)
+    path = Path(argument("the source", given, PATH))
     return path if path.parts and os.path.lexists(path.parts[0]) else Path(os.path.expanduser(path))
 
 
@@ -58,6 +65,16 @@ def file_name(name: str) -> str:
 def history_name(source: Source, name: str) -> str:
     """For a path, `name` is that of a history. Other sources have none."""
     return name if isinstance(source, str | os.PathLike) else ""
+
+
+def options_for(source: Source, options: Options) -> Options:
+    """The options, corrected for a source that is written to the home first."""
+    if isinstance(source, str | os.PathLike):
+        return options
+    corrected: Options = {**options, "preserve_mode": False, "preserve_mtime": False}  # those of a temporary file
+    if isinstance(source, Mapping):
+        corrected.setdefault("hidden", True)  # the caller has named each file
+    return corrected
 
 
 @asynccontextmanager
@@ -79,14 +96,17 @@ async def as_path(source: Source, directory: Path, name: str, *, consume: bool =
                 error.hint = error.hint or "a string is a path; to store text, pass text.encode()"
             raise
         return
-    name, read = file_name(name), _reader_of(source)
+    name = file_name(name or (FILES_NAME if isinstance(source, Mapping) else ""))
     path = await asyncio.to_thread(make_scratch, directory) / name
     try:
-        if isinstance(source, bytes | bytearray | memoryview):
-            await _write(path, read)
+        if isinstance(source, Mapping):
+            await finished(asyncio.to_thread(_write_files, path, dict(source)))
+            yield path
+        elif isinstance(source, bytes | bytearray | memoryview):
+            await _write(path, _reader_of(source))
             yield path
         else:
-            async with _copied(source, read, path, consume=consume):
+            async with _copied(source, _reader_of(source), path, consume=consume):
                 yield path
     finally:
         if (kept := unstored.earlier_read(source)) is None or kept.copy != path:
@@ -140,14 +160,42 @@ def _reader_of(source: object) -> Callable[[], Any]:
     read = getattr(source, "read", None)
     if read is None and isinstance(source, Iterator):
         return lambda: asyncio.to_thread(next, (piece for piece in source if piece != b""), b"")
+    if getattr(source, "closed", False) is True and unstored.earlier_read(source) is None:
+        raise ClosedStream("the file is closed", hint="store it inside its `with` block, or pass its path")
+    if isinstance(source, io.IOBase) and not source.closed and not source.readable():
+        raise ClosedStream("the file is not open for reading", hint='open it with mode "rb"')
     if read is None:
-        raise InputError(
+        raise ArgumentError(
             f"{type(source).__name__} cannot be stored",
-            hint="pass a path, bytes, an open binary file, or an iterator or asynchronous stream of bytes",
+            hint="pass a path, bytes, a dict of files, an open binary file, or an iterator or asynchronous stream of bytes",
         )
     if inspect.iscoroutinefunction(read):
         return lambda: read(MIB)
     return lambda: asyncio.to_thread(read, MIB)
+
+
+def _write_files(root: Path, files: Mapping[str, bytes | str]) -> None:
+    """Raises InputError if a key is no relative path or a value no content, and StorageError."""
+    with disk_errors("writing the files to the home"):
+        root.mkdir()
+        for key, data in files.items():
+            name = argument("each key of the dict", key, RULES["path"])
+            parts = name.split("/")
+            if not all(parts) or any(PurePath(part).drive for part in parts):
+                raise InputError(f"invalid file name: {name[:80]!r}", hint='use relative paths, such as "css/site.css"')
+            if not isinstance(data, bytes | bytearray | memoryview | str):
+                raise wrong_type(
+                    f"the content of {name[:80]!r}", "bytes or text", data, 'for a folder, use keys such as "a/b.txt"'
+                )
+            path = root.joinpath(*map(file_name, parts))
+            try:
+                path.parent.mkdir(parents=True, exist_ok=True)
+                with path.open("xb") as file:
+                    file.write(data.encode() if isinstance(data, str) else data)
+            except (FileExistsError, NotADirectoryError):
+                raise InputError(f"{name[:80]!r} collides with another file or folder of the dict") from None
+            except UnicodeError:
+                raise InputError(f"the name or the text of {name[:80]!r} is not valid Unicode") from None
 
 
 async def _write(path: Path, read: Callable[[], Any]) -> None:

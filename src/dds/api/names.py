@@ -18,12 +18,14 @@ from dds.api.results import moment
 from dds.client.links import Link, parse_path
 from dds.client.named_links import find_name
 from dds.client.read.tree_changes import Change as Change
+from dds.client.target_links import to_look_up
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, PrivateError
 from dds.primitives.moments import Span, When, parse_span
 from dds.runtime.logs import TOLD
 
 if TYPE_CHECKING:
+    from dds.client.link_lookup import LinkLookup
     from dds.client.own_names import Which
     from dds.client.session import ClientSession
     from dds.client.takedowns import Erasable
@@ -82,8 +84,6 @@ async def find(client: ClientSession, text: str, at: When | None = None) -> Foun
     """Resolve NAME/PATH or a site's address. Raises InputError if it is neither, or the time is invalid."""
     from dds.client.own_names import without_versions
 
-    if not isinstance(text, str):
-        raise InputError(f"a name must be a string, not {text!r:.40}")
     if found := await _find(client, text, at):
         return found
     raise without_versions(str(text))
@@ -93,7 +93,7 @@ async def _find(client: ClientSession, text: str, at: When | None) -> Found | No
     from dds.client.versions import find_version
 
     when = span_of(client, at)
-    if is_name(text):
+    if is_name(text) and (at is not None or to_look_up(text) is None):  # not for every photo of a feed
         await client.refresh_catalog(to_list=True)
     return await find_version(client, text, when) if is_name(text) or find_name(text) else None
 
@@ -129,18 +129,21 @@ async def _whole(client: ClientSession, text: str, at: When | None) -> Found | N
     return found
 
 
-async def one_content(client: ClientSession, text: str, at: When | None = None) -> CID:
-    """A ContentID, or a name's newest version or that of a time."""
+async def one_content(client: ClientSession, links: LinkLookup, text: str, at: When | None = None) -> CID:
+    """A link's ContentID, or a name's newest version or that of a time."""
     found = await _whole(client, text, at)
-    return content_id(text) if found is None else found.version.content
+    return content_id(await links.follow(text)) if found is None else found.version.content
 
 
-async def all_contents(client: ClientSession, texts: Sequence[str]) -> list[CID]:
+async def all_contents(client: ClientSession, links: LinkLookup, texts: Sequence[str]) -> list[CID]:
     """ContentIDs, all versions of names, the newest first, and the live versions of sites."""
     contents: list[CID] = []
     for text in texts:
         found = await _whole(client, text, None)
-        contents += [content_id(text)] if found is None else found.named.contents[: 1 if found.named.is_site else None]
+        if found is None:
+            contents.append(content_id(await links.follow(text)))
+        else:
+            contents += found.named.contents[: 1 if found.named.is_site else None]
     return list(dict.fromkeys(contents))
 
 

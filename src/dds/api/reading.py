@@ -9,6 +9,7 @@ from typing import Any
 
 from dds.api import names
 from dds.api.arguments import content_id, patterns
+from dds.api.checking import checking
 from dds.api.connection import Connection, silent
 from dds.api.costs import read_consent
 from dds.api.file import File
@@ -23,6 +24,7 @@ from dds.api.results import (
 )
 from dds.client.links import Link, link_text, parse_path
 from dds.client.named_links import find_name
+from dds.client.payment._read_quoter import ReadConsent
 from dds.client.read.opened import OpenedContent
 from dds.client.read.tree_changes import Change
 from dds.client.results import Progress
@@ -33,10 +35,12 @@ from dds.primitives.moments import When
 from dds.storage.client_state._selection import Selection
 
 
+@checking
 class Reading(Connection):
     async def resolve(self, content: str, *, at: When | None = None) -> str:
         """The present ContentID of a site or a history, or that of the time `at`; CONTENTID/PATH if `content` has a path.
-        Use it to read several files of one version. A ContentID is returned as it is. The reading methods resolve
+        Use it to read several files of one version. It also takes a domain, and an upload's SHA-256 or URL.
+        A ContentID is returned as it is. The reading methods resolve
         addresses by themselves, and cache the result for the site's TTL. Private content needs `at`, and gives a link.
 
         Raises:
@@ -51,9 +55,9 @@ class Reading(Connection):
             content = (await site_address(client, content)).name
         if own := await names.link_of(client, content, at):
             return link_text(own.cid, own.key) + (f"/{own.path}" if own.path else "")
-        text, named = await self._follow(content), find_name(content)
+        text, named = await self._links.follow(content), find_name(content)
         link = parse_path(text)
-        if named is None or not (named.before or named.host):
+        if text == content or (named is not None and not (named.before or named.host)):
             return text
         return link_text(link.cid, link.key) + (f"/{link.path}" if link.path else "")
 
@@ -81,12 +85,6 @@ class Reading(Connection):
         old, new = named.to_compare(names.span_of(client, at), names.span_of(client, since))
         return await changes_between(client, old.content if old else None, new.content, path.strip("/"))
 
-    async def _follow(self, content: str) -> str:
-        """Replace a site's address in the link with its current ContentID."""
-        client, _ = self._opened()
-        named = find_name(content)
-        return content if named is None else await client.heads.names.follow(named)
-
     def open(
         self, content: str, *, at: When | None = None, follow_symlinks: bool = True, max_cost: str | int | None = None
     ) -> Opening:
@@ -110,8 +108,8 @@ class Reading(Connection):
     ) -> bytes:
         """A file's bytes, or the range [start, stop). `start=-500` gives the last 500. Pays and raises as `get`."""
         client, _ = self._opened()
-        link = await self._find(content, at)
-        quoter = client.read_quoter([link.cid], read_consent(max_cost))
+        link, consent = await self._find_paying(content, at, read_consent(max_cost))
+        quoter = client.read_quoter([link.cid], consent)
         async with quoter.paying():
             opened = await client.open(link.cid, link.path, link.key, follow_symlinks=True)
             if opened.kind == "file":
@@ -146,9 +144,9 @@ class Reading(Connection):
             PaymentRequired: it is not free, and `max_cost` is missing or the account cannot pay. Otherwise as `open`.
         """
         client, _ = self._opened()
-        link = await self._find(content, at)
+        link, consent = await self._find_paying(content, at, read_consent(max_cost))
         cid, path, key = link.cid, link.path, link.key
-        quoter = client.read_quoter([cid], read_consent(max_cost))
+        quoter = client.read_quoter([cid], consent)
         async with quoter.paying(settle=False):
             name = link.filename or (await client.name_inside(cid, key) if key and not path else "") or default_name(cid, path)
             if follow_symlinks:
@@ -189,7 +187,7 @@ class Reading(Connection):
         """
         client, _ = self._opened()
         address = named.name if (named := find_name(content)) else ""
-        cid = await self._content(await self._follow(content) if at is None else content, at)
+        cid = await self._content(content, at)
         return stat_of(await client.stat(cid, as_listed=True, address=address, measure=measure))
 
     async def link(self, content: str, *, at: When | None = None) -> str:
@@ -208,7 +206,7 @@ class Reading(Connection):
         return [home_content_of(row) for row in (await client.contents(Selection(name, pattern, limit))).contents]
 
     async def _content(self, text: str, at: When | None = None) -> CID:
-        return await names.one_content(self._opened()[0], text, at)
+        return await names.one_content(self._opened()[0], self._links, text, at)
 
     async def _open(self, content: str, at: When | None, *, follow_symlinks: bool) -> OpenedContent:
         client, _ = self._opened()
@@ -218,9 +216,19 @@ class Reading(Connection):
     async def _find(self, text: str, at: When | None = None) -> Link:
         """Resolve a link or a name to its ContentID, path and key. Only a name gives a file name."""
         client, _ = self._opened()
+        return await names.link_of(client, text, at) or await self._exact(await self._links.follow(text))
+
+    async def _find_paying(self, text: str, at: When | None, consent: ReadConsent) -> tuple[Link, ReadConsent]:
+        """As `_find`, for a read. Checking an upload's SHA-256 may use up a part of `consent`, so the rest is returned."""
+        client, _ = self._opened()
         if own := await names.link_of(client, text, at):
-            return own
-        text = await self._follow(text)
+            return own, consent
+        text, consent = await self._links.follow_paying(text, consent)
+        return await self._exact(text), consent
+
+    async def _exact(self, text: str) -> Link:
+        """Of the readings of a link with a ContentID, the one that exists."""
+        client, _ = self._opened()
         link = parse_path(text)
         if link.key and link != (
             public := parse_path(text, is_public=True)
@@ -251,8 +259,8 @@ class Opening:
 
     async def _open(self) -> File:
         client, _ = self._client._opened()
-        link = await self._client._find(self._content, self._at)
-        quoter = client.read_quoter([link.cid], self._consent)
+        link, consent = await self._client._find_paying(self._content, self._at, self._consent)
+        quoter = client.read_quoter([link.cid], consent)
         async with quoter.paying(settle=False):
             opened = await client.open(link.cid, link.path, link.key, follow_symlinks=self._follow_symlinks)
         await quoter.expect(opened.size)

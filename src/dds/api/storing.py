@@ -12,9 +12,10 @@ from typing import Unpack
 from dds.api import names
 from dds.api.arguments import Options, checked_term, put_options
 from dds.api.backups import BackedUp, BackupOptions, backed_up_of, request_of
+from dds.api.checking import argument, checking
 from dds.api.connection import silent
 from dds.api.costs import read_consent
-from dds.api.incoming import Source, as_path, file_name, history_name, local_path
+from dds.api.incoming import Source, as_path, file_name, history_name, local_path, options_for
 from dds.api.reading import Reading
 from dds.api.results import (
     PartlyStoredError,
@@ -28,6 +29,7 @@ from dds.api.results import (
 from dds.api.shares import Shared, shared_of
 from dds.client import session as core
 from dds.client.results import Progress, UnfinishedPut
+from dds.client.target_links import to_look_up
 from dds.primitives.errors import InputError
 from dds.primitives.moments import When
 from dds.runtime.logs import TOLD
@@ -41,6 +43,7 @@ def _complete(result: core.PutResult) -> Stored:
     return stored_of(result)
 
 
+@checking
 class Storing(Reading):
     async def put(
         self,
@@ -52,7 +55,8 @@ class Storing(Reading):
         allow_empty: bool = False,
         **options: Unpack[Options],
     ) -> Stored:
-        """Store a path, bytes, a binary file, an iterator or an asynchronous stream. Returns once the network has it.
+        """Store a path, bytes, a binary file, an iterator, an asynchronous stream, or a folder given as {"a/b.txt": bytes or
+        text}. Returns once the network has it.
 
         Args:
             name: what `list` calls bytes or a stream; for a path, the history to continue or start.
@@ -68,11 +72,9 @@ class Storing(Reading):
         client, home = self._opened()
         if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
             options.setdefault("ack", home.client_config().ack)
-        else:
-            options["preserve_mode"] = options["preserve_mtime"] = False  # they would be those of a temporary file
-            if not name:  # unnamed data cannot be a new version of private content
-                options.setdefault("private", False)
-        chosen = replace(put_options(options), name=history_name(source, name), allow_empty=allow_empty)
+        elif not name:  # unnamed data cannot be a new version of private content
+            options.setdefault("private", False)
+        chosen = replace(put_options(options_for(source, options)), name=history_name(source, name), allow_empty=allow_empty)
         async with self._paying(max_cost, "storing") as confirm:
             if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
                 return stored_of(posted)
@@ -93,7 +95,7 @@ class Storing(Reading):
         Check the result's `warnings`. `max_cost` includes the extension of earlier versions.
 
         Raises:
-            As `put`. Only with PartlyStoredError has a version been stored.
+            PartlyStoredError: as in `put`. After any other error of `put`, no version has been stored.
         """
         from dds.client.histories.backing_up import back_up
 
@@ -122,7 +124,7 @@ class Storing(Reading):
 
     async def publish(
         self,
-        source: str | PathLike[str],
+        source: Source,
         name: str,
         *,
         keep: int | None = None,
@@ -132,7 +134,7 @@ class Storing(Reading):
         progress: Callable[[Progress], None] = silent,
         **options: Unpack[Options],
     ) -> Published:
-        """Store a directory or file as the newest version of the site `name`, whose address never changes.
+        """Store any source of `put` as the newest version of the site `name`, whose address never changes.
 
         Args:
             keep: how many versions to keep; older ones are removed. Default: as before, or 10.
@@ -144,9 +146,9 @@ class Storing(Reading):
         """
         from dds.client.sites.sites import publish
 
-        client, _ = self._opened()
-        chosen, path = put_options({**options, "segment": True}), local_path(source)
-        async with self._paying(max_cost, "publishing") as confirm:
+        client, home = self._opened()
+        chosen = put_options({**options_for(source, options), "segment": True})
+        async with self._paying(max_cost, "publishing") as confirm, as_path(source, home.spool_dir, "") as path:
             done = await publish(
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
             )
@@ -170,12 +172,13 @@ class Storing(Reading):
             max_cost: as in `put`; it also covers reading beyond the free allowance.
 
         Raises:
-            As `get` and `put`.
+            DDSError: as `get` and `put`.
         """
         from dds.client.sharing import share
 
         (client, _), term = self._opened(), checked_term(term)
-        link = await self._find(content, "now" if at is None and names.is_name(content) else at)
+        is_name = names.is_name(content) and to_look_up(content) is None
+        link = await self._find(content, "now" if at is None and is_name else at)
         async with self._paying(max_cost, "sharing") as confirm:
             consent = read_consent(max_cost)
             made = await share(
@@ -195,7 +198,7 @@ class Storing(Reading):
         """List this identity's shares, newest first: all, or those made from this NAME or NAME/PATH."""
         from dds.client.sharing import list_shares
 
-        found, notes = await list_shares(self._opened()[0], source)
+        found, notes = await list_shares(self._opened()[0], argument("name", source))
         for note in notes:
             logging.getLogger(TOLD).warning("%s", note)
         return [*map(shared_of, found)]
@@ -210,7 +213,9 @@ class Storing(Reading):
         if isinstance(source, str | PathLike):  # as in `put`: the daemon's puts are quoted in full
             options.setdefault("ack", home.client_config().ack)
         async with as_path(source, home.spool_dir, name, consume=False) as path:
-            found = await client.explain(path, replace(put_options(options), name=history_name(source, name)))
+            found = await client.explain(
+                path, replace(put_options(options_for(source, options)), name=history_name(source, name))
+            )
         if found.no_offer:
             error = InputError(found.no_offer)
             await self._opened()[0].explain_empty_account(error)

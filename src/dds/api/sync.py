@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
 from dds import platforms
 from dds.api.backups import BackedUp, BackupOptions
+from dds.api.checking import checked, checking
 from dds.api.client import Client, Options
 from dds.api.names import Version
 from dds.api.results import (
@@ -144,12 +145,14 @@ class LoopThread:
             self._thread.join()
 
 
+@checking
 class SyncClient:
     """Connects when it is created, and disconnects at `close`, at the end of `with`, or at program exit.
 
     A forked child can keep using it: the child opens its own connections at its first call.
     """
 
+    @checked
     def __init__(
         self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
     ) -> None:
@@ -252,7 +255,7 @@ class SyncClient:
 
     def publish(
         self,
-        source: str | os.PathLike[str],
+        source: Source,
         name: str,
         *,
         keep: int | None = None,

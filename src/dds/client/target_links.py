@@ -1,4 +1,6 @@
-"""Parses every form in which DDS prints something that can be erased or refused. takedowns.py looks the result up.
+"""Parses every form in which DDS prints something that can be read, erased or refused.
+
+link_lookup.py and takedowns.py look the result up.
 
 a ContentID, or a site's address, alone or in a link       links.py, named_links.py
 SHA256   https://gateway/SHA256.jpg   blossom:SHA256       an upload
@@ -10,7 +12,7 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.links import PUNCTUATION, parse_link, redirected_to, unwrapped
@@ -23,7 +25,7 @@ from dds.storage.node_state.denylist import parse_item
 
 _STAND_IN: Final = cid_text(cid_of(b""))
 _UPLOAD: Final = re.compile(
-    r"(?:(?:https?://)?[^/]*/|blossom:|upload\.[0-9a-f]{16}\.)?([0-9a-f]{64})(?:\.[\w.+-]*)?(?:[?#].*)?", re.IGNORECASE
+    r"(?:(?:https?://)?[^/]*/|dds://|blossom:|upload\.[0-9a-f]{16}\.)?([0-9a-f]{64})(\.[\w.+-]*)?(?:[?#].*)?", re.IGNORECASE
 )
 _NAMED: Final = [
     re.compile(rf"{start}(?P<rest>[/?#].*)?", re.IGNORECASE)
@@ -33,6 +35,9 @@ _NAMED: Final = [
         r"https?://([\w-]+\.[\w.-]+)(?::[0-9]+)?",
     )
 ]
+_LACKS_CONTENT: Final = re.compile(r"[0-9a-f]{64}|://|ipns", re.IGNORECASE)  # a cheap first test
+_NAMES_CONTENT: Final = re.compile(r"^(?:https?://)?[^/]*(?:/(?:ipfs|open)/|\.ipfs\.)", re.IGNORECASE)
+_FOLDER: Final = re.compile(r"(?!localhost/)[^/.:]+/")
 _MARKS: Final = re.compile(r"/?(?: \((?:private|erased)\))*\Z")  # those of a version would select too much
 
 
@@ -45,6 +50,7 @@ class TargetLink:
     address: str = ""  # an IPNS key or a DNS name
     paths: tuple[str, ...] = ("",)
     is_private: bool = False
+    rest: str = field(default="", compare=False)  # as written: the extension after a SHA-256, or all that follows a DNS name
 
     @property
     def is_whole(self) -> bool:
@@ -63,11 +69,24 @@ def parse_target(text: str) -> TargetLink:
         bare = unwrapped(text)
         for each in filter(None, (bare, redirected_to(bare))):
             if upload := _UPLOAD.fullmatch(each.rstrip(PUNCTUATION)):
-                return TargetLink(digest=upload[1].lower())
+                return TargetLink(digest=upload[1].lower(), rest=upload[2] or "")
         for form in _NAMED:
             if (found := form.fullmatch(redirected_to(bare) or bare)) and (address := read_name(found[1])):
-                return TargetLink(address=address, paths=tuple(parse_link(f"dds://{_STAND_IN}{found['rest'] or ''}").paths))
+                rest = found["rest"] or ""
+                return TargetLink(address=address, paths=tuple(parse_link(f"dds://{_STAND_IN}{rest}").paths), rest=rest)
     return TargetLink()
+
+
+def to_look_up(text: str) -> TargetLink | None:
+    """A SHA-256, a domain, or a key in an unusual spelling. None for any other text, which includes a link whose ContentID is
+    damaged, and FOLDER/SHA256: their own errors say more.
+    """
+    if not _LACKS_CONTENT.search(text) or find_name(text):
+        return None
+    link, bare = parse_target(text), unwrapped(text)
+    if link.digest:
+        return None if _FOLDER.match(bare) else link
+    return link if link.address and not _NAMES_CONTENT.match(bare) else None
 
 
 def exact_item(text: str) -> bytes | None:

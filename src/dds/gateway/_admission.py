@@ -18,6 +18,7 @@ from dds.client.session import ClientSession
 from dds.client.sites.site_parts import site_parts
 from dds.client.uploads.keeper import Keeper, with_rows
 from dds.content.block import Ref
+from dds.gateway.errors import Deleted, NotServed
 from dds.gateway.interfaces import Contents, Refused, nothing_refused
 from dds.gateway.own_erasures import OwnErasures
 from dds.gateway.publishers import Publishers
@@ -157,7 +158,7 @@ class Admission:
             NotFoundError: it is not served here. UnavailableError: nodes that could tell do not answer.
         """
         content = held.root.cid
-        failure: Exception = NotFoundError("this gateway serves only its own content and that of the publishers that it lists")
+        failure: Exception = NotServed("this gateway serves only its own content and that of the publishers that it lists")
         try:
             if self.publishers is not None:
                 async with asyncio.timeout(LOOKUP_S if content in self._leases else None):
@@ -184,7 +185,7 @@ class Admission:
         for segment, _ in catalog.lookup([content]).values() if is_part else ():
             wholes = catalog.terms.users([segment], SHARERS_MAX)[0][segment]
         if self._is_deleted(content) or (0 < len(wholes) < SHARERS_MAX and all(map(self._is_deleted, wholes))):
-            raise NotFoundError("this blob was deleted")
+            raise Deleted("this blob was deleted")
 
     def _is_deleted(self, content: CID) -> bool:
         """Once it is erased the nodes decide, since another publisher may have the same bytes."""

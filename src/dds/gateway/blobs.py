@@ -14,27 +14,26 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.read.by_digest import digest_of
+from dds.client.read.by_digest import digest_of, first_found
 from dds.client.read.labelled import best_value
 from dds.client.read.opened import OpenedContent
 from dds.client.uploads.keeper import Keeper, with_rows
 from dds.gateway import headers
 from dds.gateway.address import Place
-from dds.gateway.errors import Refusal
+from dds.gateway.errors import Deleted, NotServed, Refusal
 from dds.gateway.files import media_type
 from dds.gateway.interfaces import Contents, Refused
 from dds.gateway.reply import Answer, GatewayRequest, part_of
 from dds.gateway.types import TEXT, UNKNOWN, type_by_name
 from dds.gateway.walk import Reading, Step
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, cid_text
-from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError, UnavailableError
+from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError
 from dds.protocol.uploads import Blob
 from dds.runtime.tasks import cancel_all
 from dds.wire.labels import blob_label
 
 BLOB_PATH: Final = re.compile(r"/(?P<digest>[0-9a-fA-F]{64})(?P<ending>\.[\w.+-]{0,20})?", re.ASCII)
 INERT: Final = "sandbox; default-src 'none'; img-src 'self' data:; media-src 'self'; style-src 'unsafe-inline'"
-HEAD_START_S: Final = 0.25  # for the search of a single block; most blobs are one
 VERIFIED_KEPT_MAX: Final = 16_384
 SEARCHES_MAX: Final = 256  # for large blobs, at once
 HASHED_AT_ONCE: Final = 4
@@ -114,32 +113,36 @@ class Blobs:
             async with self._opened(single):
                 return single
 
-        small = asyncio.create_task(find_single())
+        def search() -> asyncio.Task[CID | None]:
+            return self._searches.get((digest, is_head)) or self._search(digest, is_head)
+
         try:
-            await asyncio.wait([small], timeout=self._network.connections.wait_s(HEAD_START_S))
-            if small.done() and small.exception() is None:
-                return single
-            large = self._searches.get((digest, is_head)) or self._search(digest, is_head)
-            await asyncio.wait([small, large], return_when=asyncio.FIRST_COMPLETED)
-            if large.done() and large.exception() is None and (found := large.result()):
-                return found
-            try:
-                return await small
-            except UnavailableError as error:
-                if (found := await asyncio.shield(large)) is not None:
-                    return found
-                if isinstance(error, NotFoundError):
-                    raise Refusal(404, "no node has a blob with this SHA-256") from None
-                raise
-        finally:
-            await cancel_all([small])
+            return await first_found(self._network, find_single(), search)
+        except (NotServed, Deleted):
+            raise
+        except NotFoundError:
+            raise Refusal(404, "no node has a blob with this SHA-256") from None
 
     def _search(self, digest: bytes, is_head: bool) -> asyncio.Task[CID | None]:
         if len(self._searches) >= SEARCHES_MAX:
             raise Refusal(503, "too many blobs are being looked up at once", "try again in a moment")
 
+        withheld: list[NotFoundError] = []
+
+        async def search() -> CID | None:
+            found = await best_value(self._network, blob_label(digest), check)
+            if found is None and withheld:  # `best_value` takes that for a file that no node has
+                raise withheld[0]
+            return found
+
         async def check(_id: CID, value: bytes) -> CID:
-            content = cid_from_bytes(value)
+            try:
+                return await verify(cid_from_bytes(value))
+            except (NotServed, Deleted) as error:
+                withheld.append(error)
+                raise
+
+        async def verify(content: CID) -> CID:
             if is_head and content not in self._digests:
                 async with self._opened(content):
                     return content
@@ -154,7 +157,7 @@ class Blobs:
                 del self._verified[next(iter(self._verified))]
             return content
 
-        task = self._searches[digest, is_head] = asyncio.create_task(best_value(self._network, blob_label(digest), check))
+        task = self._searches[digest, is_head] = asyncio.create_task(search())
         task.add_done_callback(lambda done: (self._searches.pop((digest, is_head)), done.cancelled() or done.exception()))
         return task
 

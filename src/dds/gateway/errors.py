@@ -34,6 +34,14 @@ _BY_KIND: Final = (  # the first match wins
 )
 
 
+class NotServed(NotFoundError):
+    """This gateway will not serve the content, which the network may well have."""
+
+
+class Deleted(NotFoundError):
+    """Its owner deleted it here. Nodes may still have it."""
+
+
 class Refusal(Exception):
     """An error response that ends a request. `wait_s`: when to try again, if that is known."""
 
@@ -55,6 +63,8 @@ def refusal_of(error: DDSError, *, is_operator: bool = False) -> Refusal:
     if not is_operator and (status >= HTTPStatus.INTERNAL_SERVER_ERROR or isinstance(error, PaymentRequired)):
         logging.getLogger(__name__).info("a read failed: %s; %s", error.message, error.hint)
         return Refusal(max(status, HTTPStatus.BAD_GATEWAY), "this gateway cannot fetch this content now", "try again later")
+    if isinstance(error, NotServed):  # its hint may have been replaced with one about the home
+        return Refusal(status, error.message, "another gateway of this network may serve it")
     if not is_operator and isinstance(error, NotFoundError):
         return Refusal(status, error.message, "check the link; its publisher may have removed it")
     hint = "" if isinstance(error, NoEntryError) else error.hint or ""  # that hint is for the command line

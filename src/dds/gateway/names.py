@@ -12,12 +12,13 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final
 
+from dds.client.discovery.domains import Pointer as Pointer
+from dds.client.discovery.domains import filed_link
 from dds.gateway.address import Named, Place, names_of
 from dds.gateway.errors import Refusal
-from dds.primitives.edited import decode_lenient
-from dds.primitives.errors import FormatError, InputError, UnavailableError
+from dds.primitives.errors import FormatError, InputError, StorageError, UnavailableError
 from dds.primitives.foreign_cid import read_spelled_cid
 from dds.primitives.ipns_names import ed25519_public, key_text, peer_text, read_key, read_name
 from dds.storage.disk.clock import wall_clock_ms
@@ -28,13 +29,6 @@ USUAL_TTL_S: Final = 60  # if the source gives no TTL
 TTL_S_MAX: Final = 86_400
 RECORD_ENDING: Final = ".ipns-record"
 _ELSE: Final = "resolve it with 'ipfs name resolve' and open the /ipfs/ path"
-
-
-class Pointer(NamedTuple):
-    """A name's value, and how long it may be cached."""
-
-    path: str
-    ttl_s: int
 
 
 class Names:
@@ -74,9 +68,11 @@ class Names:
 
     async def link(self, name: str) -> Pointer | None:
         """Return the link of a normalized DNS name, or None if it has none. Raises Refusal if the lookup fails."""
-        if (raw := self._read(name)) is not None:
-            path = decode_lenient(raw).strip().removeprefix("dnslink=")
-            return Pointer(path if path.startswith("/") else f"/ipfs/{path}", USUAL_TTL_S)
+        try:
+            if self._directory is not None and (pointer := filed_link(self._directory, name)):
+                return pointer
+        except StorageError as error:
+            raise Refusal(500, error.message) from None
         return None if self._dns is None else await self._dns(name)
 
     async def record(self, key: bytes) -> Record:

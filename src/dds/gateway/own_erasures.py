@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from dds.client.session import ClientSession
+from dds.gateway.errors import Deleted
 from dds.primitives.cid import CID
-from dds.primitives.errors import NotFoundError
 from dds.storage.node_state.denylist import DenylistFile
 
 
@@ -35,4 +35,4 @@ class OwnErasures:
         if content in self._queued:
             self._queued = self._client.catalog.removed.erasures()
             if content in self._queued and self.is_erased(content):
-                raise NotFoundError("this content was erased")
+                raise Deleted("this content was erased")

@@ -27,7 +27,7 @@ from dds.gateway.interfaces import Contents, Refused
 from dds.gateway.names import Names
 from dds.gateway.record_answer import record_answer
 from dds.gateway.walk import Reading, Step
-from dds.primitives.errors import DDSError, FormatError, InputError
+from dds.primitives.errors import ContentRefused, DDSError, FormatError, InputError, NotFoundError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, linked_cid, read_spelled_cid
 from dds.primitives.ipns_names import ed25519_public, key_text, peer_text, read_key
 from dds.runtime.proxies import Origin
@@ -83,8 +83,10 @@ class Routing:
         try:
             async with asyncio.timeout(LOOK_S), self._contents.reading(cid) as (held, ref):
                 await Reading(held, Step(spelled, ref), self._refused, self._contents.saw).block(ref)
-        except (DDSError, TimeoutError):
+        except (NotFoundError, ContentRefused, InputError, FormatError):
             return False
+        except (DDSError, TimeoutError):  # an empty list would be cached as "nobody has it"
+            raise Refusal(503, "this gateway cannot tell now whether the network has this content", "try again later") from None
         return True
 
     def _listed(self, request: web.BaseRequest, origin: Origin, what: str, *, is_found: bool) -> web.Response:

@@ -74,6 +74,11 @@ class ReadQuoter:
         self._is_accepted: bool | None = None
         self._deciding = asyncio.Lock()
 
+    @property
+    def spent(self) -> int:
+        """What the operation has promised or deposited so far, in base units."""
+        return max(self._budget.promised, self._budget.deposited)
+
     @asynccontextmanager
     async def paying(self, *, settle: bool = True) -> AsyncIterator[None]:
         """Apply the budget to the block and to the tasks that it starts.

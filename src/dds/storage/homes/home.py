@@ -133,6 +133,7 @@ class ClientConfig:
     cache_bytes_max: Memory = GIB
     public_gateways: Gateways = ()  # of the network; links for readers name the first
     unattended_limit: BaseUnits = dataclasses.field(default=UNATTENDED_LIMIT, kw_only=True)  # paid unasked in 30 days
+    dns: DnsResolver = dataclasses.field(default="", kw_only=True)  # the resolver for links with a site's own domain
     directory: str = dataclasses.field(default="", compare=False, metadata=NOT_A_KEY)  # of the file
 
     @property

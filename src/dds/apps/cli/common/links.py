@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
@@ -16,6 +16,7 @@ from dds.primitives.text import valid_name
 
 if TYPE_CHECKING:
     from dds.client.own_names import Named, NamedVersion
+    from dds.client.payment._read_quoter import ReadConsent
     from dds.client.session import ClientSession
     from dds.primitives.moments import Span
     from dds.storage.client_state.catalog import Catalog
@@ -23,9 +24,12 @@ if TYPE_CHECKING:
 AT_HELP: Final = "Use a name's version of that time: a date from 'dds versions', 'yesterday 18:00' or '3 days ago'."
 
 
-def find_link(session: Session, text: str, below: str = "", *, at: str | None = None) -> Link:
+def find_link(
+    session: Session, text: str, below: str = "", *, at: str | None = None, consent: Callable[[], ReadConsent] | None = None
+) -> Link:
     """Resolve a link or a name of this home's, or the path `below` it. If the path is ambiguous, the first reading that exists
-    is used, and the user is told if that is not the most literal one. `at`: the time of a name's version.
+    is used, and the user is told if that is not the most literal one. `at`: the time of a name's version. `consent`:
+    to pay for the read that checks an upload's SHA-256; it is called only then, because it loads the payment modules.
 
     Raises:
         InputError: it names no content, or there is nothing at the path.
@@ -33,7 +37,7 @@ def find_link(session: Session, text: str, below: str = "", *, at: str | None = 
     link, when, not_a_link = None, span_of(at), None
     if when is None:
         try:
-            link = parse_link(resolved(session, text))
+            link = parse_link(followed(session, text, consent))
         except InputError as error:
             not_a_link = error
     if link is None:
@@ -196,6 +200,41 @@ def resolved(session: Session, text: str) -> str:
     if named is None:
         return text
     return with_client(replace(session, quiet=True), lambda client: client.heads.names.follow(named))
+
+
+def followed(session: Session, text: str, consent: Callable[[], ReadConsent] | None = None) -> str:
+    """As `resolved`, and also for an upload's SHA-256 and a domain, unless the text begins with a name of this home's.
+    Not for removals: anybody's domain can lead to this home's content.
+    """
+    if is_link(text):
+        return resolved(session, text)
+    from dds.client.target_links import to_look_up
+
+    link = to_look_up(text)
+    if link is None or _begins_with_name(session, text):
+        return resolved(session, text)
+    from dds.client.link_lookup import Domains, LinkLookup
+    from dds.storage.homes.home import Home, home_path
+
+    if link.address:  # a mistyped link gets its error without a network
+        return resolved(session, run_async(Domains(Home(home_path(session.home))).follow(text), verbose=session.verbose))
+
+    async def follow(client: ClientSession) -> str:
+        lookup = LinkLookup(client)
+        return await lookup.follow(text) if consent is None else (await lookup.follow_paying(text, consent()))[0]
+
+    return with_client(replace(session, quiet=True), follow)
+
+
+def _begins_with_name(session: Session, text: str) -> bool:
+    from dds.client.own_names import site_in, split_name
+
+    if not (name := split_name(text)[0]):
+        return False
+    with suppress(DDSError):
+        refresh_catalog(session)
+    with _local_catalog(session) as catalog:
+        return catalog is not None and bool(catalog.called(name) or catalog.histories.named(name) or site_in(catalog, text))
 
 
 async def _first_path(session: Session, link: Link, paths: list[str]) -> str:

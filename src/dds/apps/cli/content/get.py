@@ -6,6 +6,7 @@ import os
 import re
 import sys
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
@@ -165,7 +166,7 @@ def get(
         return
     if backup or passphrase_file or store or key:
         raise InputError("--backup, --passphrase-file, --store and --key need --all", hint="dds get --all DIR")
-    link = find_link(session, content, path, at=at)
+    link = find_link(session, content, path, at=at, consent=partial(read_prompt, session, yes=yes))
     root, inner = link.cid, link.path
     window = parse_range(byte_range) if byte_range is not None else None
     size_max = session.size(max_size) if max_size is not None else None

@@ -16,6 +16,7 @@ from dds.apps.cli.common.links import (
     as_name,
     chosen_version,
     find_link,
+    followed,
     is_link,
     local_named,
     refresh_catalog,
@@ -296,7 +297,7 @@ def any_contents(session: Session, texts: Sequence[str], *, sites: bool = False)
     found: list[CID] = []
     for text in texts:
         try:
-            found.append(whole_content(resolved(session, text)))
+            found.append(whole_content(followed(session, text)))
         except InputError:
             parts = with_sites(session, [text]) if sites else [text]
             found += own_contents(session, parts) if parts == [text] else any_contents(session, parts)
@@ -306,7 +307,7 @@ def any_contents(session: Session, texts: Sequence[str], *, sites: bool = False)
 def contents_and_path(session: Session, text: str) -> tuple[list[CID], str]:
     """Resolve any link, or a name of this home's to all its versions, the newest first. A site gives its live version."""
     try:
-        content, path = split_content(resolved(session, text))
+        content, path = split_content(followed(session, text))
     except InputError:
         if "/" not in (name := as_name(session, text)):
             text = name

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dds.api.client import Client
+from dds.api.incoming import Source
 from dds.api.results import Stored
 from dds.apps.cli.common import exits
 from dds.harness.sim.tester.oracle import OWN_NAMES
@@ -75,8 +76,20 @@ def _parse(words: Sequence[object]) -> tuple[list[object], dict[str, object]] | 
 
 
 async def _publish(client: Client, path: Path, **options: Any) -> object:
-    done = await client.publish(path, max_cost=ANY_COST, **options)
+    done = await client.publish(_in_memory(path), max_cost=ANY_COST, **options)
     return {"address": done.address, "content": done.stored.content, "stored": _stored(done.stored)}
+
+
+def _in_memory(path: Path) -> Source:
+    """The same site as bytes or as a dict of files, if those can express it."""
+    if path.is_file():
+        return path.read_bytes()
+    entries = sorted(path.rglob("*"))
+    if not entries or any(
+        each.is_symlink() or each.name[0] == "." or (each.is_dir() and not any(each.iterdir())) for each in entries
+    ):
+        return path
+    return {each.relative_to(path).as_posix(): each.read_bytes() for each in entries if each.is_file()}
 
 
 async def _renew(client: Client, content: str, term: str) -> object:
