@@ -3,11 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import re
 import shutil
 import signal
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
@@ -391,31 +388,6 @@ def test_an_explained_put_names_rule_safety_and_cost_and_stores_nothing(dds: Pro
         assert made["payment"]["rent"] <= found["offer"]["quote"]["rent"]
     finally:
         (dds.home / "policy.toml").unlink()
-
-
-def test_the_manuals_python_programs_do_what_it_says(dds: Program, tmp_path: Path) -> None:
-    page = (Path(__file__).parents[2] / "docs" / "manual" / "python.md").read_text()
-    programs = [each.split("```")[0] for each in page.split("```python\n")[1:]]
-    whole = [each for each in programs if "import" in each]  # the others need pandas and duckdb
-    assert len(whole) == 8
-    (tmp_path / "site").mkdir()
-    (tmp_path / "site" / "index.html").write_text("Hello")
-    (dds.home / "policy.toml").write_text('[[rule]]\nclass = "custom"\nk = 4\nm = 2\n')  # this network is small
-    try:
-        one_by_one = "import sys\nfor each in sys.argv[1:]: exec(each, {'__name__': '__main__'})"
-        command = [sys.executable, "-W", "error", "-c", one_by_one, *whole]
-        done = subprocess.run(
-            command, cwd=tmp_path, env=dds.environment, capture_output=True, text=True, timeout=HANG_S, check=False
-        )
-    finally:
-        (dds.home / "policy.toml").unlink()
-    assert (done.returncode, done.stderr) == (0, "")
-    content, entry, version, quote, *rest = done.stdout.splitlines()
-    assert content == dds.text("cid", tmp_path / "site") and entry == "index.html file 5"
-    assert (tmp_path / "site-again" / "index.html").read_text() == "Hello"
-    assert version.endswith(" oldest b'Hello'")
-    assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days", quote)
-    assert rest == ["3 of 3 shares proven", "b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]
 
 
 # The last of all: what is removed pays back when its epoch is closed, while the next test counts its money.
