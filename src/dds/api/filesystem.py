@@ -33,6 +33,7 @@ from dds.api.shutdown import at_end
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
 from dds.client.target_links import to_look_up
+from dds.platforms.shielding import shielded
 from dds.primitives.errors import InputError, NoEntryError
 from dds.primitives.moments import When
 from dds.primitives.units import CHUNK_BYTES
@@ -65,7 +66,7 @@ class _Session:
             self._connected = asyncio.create_task(self._client.__aenter__())
             _open.add(self)
         try:
-            return await asyncio.shield(self._connected)
+            return await shielded(self._connected)
         except Exception:
             self._connected = None  # the network may answer next time
             raise

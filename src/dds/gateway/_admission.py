@@ -22,6 +22,7 @@ from dds.gateway.errors import Deleted, NotServed
 from dds.gateway.interfaces import Contents, Refused, nothing_refused
 from dds.gateway.own_erasures import OwnErasures
 from dds.gateway.publishers import Publishers
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import ContentRefused, DDSError, NotFoundError, UnavailableError
 from dds.protocol._erasure import CACHE_LEASE_MS
@@ -69,10 +70,10 @@ class Admission:
             if content != cid and self.refused(content):
                 raise ContentRefused(f"this gateway does not serve {cid_text(cid)}")
             if lease is None or not lease.since_ms <= self._client.network.now_ms() < lease.until_ms:
-                lease = await asyncio.shield(self._renewing.get(content) or self._start(held))
+                lease = await shielded(self._renewing.get(content) or self._start(held))
             while lease.erasures != erasures:  # also of a renewal that was running at the erasure
                 await asyncio.sleep(0)  # so that a finished one leaves `_renewing`
-                lease = await asyncio.shield(self._renewing.get(content) or self._start(held))
+                lease = await shielded(self._renewing.get(content) or self._start(held))
                 erasures = self._erasures.count()
             held.guard = (lambda: None) if lease.is_own else self._check_budget
             yield held, ref

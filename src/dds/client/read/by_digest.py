@@ -14,6 +14,7 @@ from typing import Any, Final
 from dds.client.discovery.network import Network
 from dds.client.read.labelled import best_value
 from dds.client.read.opened import OpenedContent
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, codec_of
 from dds.primitives.errors import FormatError, InputError, UnavailableError
 from dds.protocol._references import Role
@@ -56,7 +57,7 @@ async def first_found(
         try:
             return await small
         except UnavailableError:
-            if (found := await asyncio.shield(large)) is not None:
+            if (found := await shielded(large)) is not None:
                 return found
             raise
     finally:
