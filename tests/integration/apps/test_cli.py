@@ -325,7 +325,7 @@ def test_node_init_connects_a_home_that_knows_no_network_and_no_other(
 
 def test_node_init_refuses_what_a_node_could_not_read(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     argv = ["--home", str(tmp_path / "h"), "node", "init", "--network", "n"]
-    for bad in (["--role", "king"], ["--capacity", "lots"], ["--port", "70000"], ["--bootstrap", "x"], ["--name", "a b"]):
+    for bad in (["--role", "king"], ["--capacity", "lots"], ["--port", "70000"], ["--bootstrap", "x"], ["--name", "a/b"]):
         assert run([*argv, *bad]) == exits.BAD_INPUT
         assert capsys.readouterr().err.startswith("dds: ")
     assert not (tmp_path / "h" / "node" / "node.toml").exists()

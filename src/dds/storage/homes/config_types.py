@@ -92,4 +92,7 @@ MonthlySize = Annotated[int, msgspec.Meta(ge=0, le=1 << 62, description=SIZE_WOR
 Url = Annotated[
     str, msgspec.Meta(pattern=r"^(?i:https?://[!-~]{1,2000})?\Z", description='an http:// or https:// URL ("" stands for none)')
 ]
+PublicName = Annotated[  # load_node_config applies the other rules for names
+    str, msgspec.Meta(pattern=r"^[^\x00-\x1f\x7f]*\Z", description="a name on one line, in quotes")
+]
 CommandLine = Annotated[str, msgspec.Meta(pattern=r"^[^\x00-\x1f\x7f]{0,2000}\Z", description="a command on one line")]
