@@ -82,6 +82,7 @@ from dds.storage.homes.config_types import (
     MonthlySize,
     Peers,
     Port,
+    PublicName,
     Rate,
     Relays,
     Role,
@@ -210,7 +211,7 @@ class NodeConfig:
     heartbeat_url: Url = dataclasses.field(default="", repr=False)
     use_relays: bool = True  # be reached through other members while nobody can dial this node
     offer_relay: bool = True  # carry the connections of members that cannot be dialled
-    public_name: str = ""  # published on the ledger, unlike `name`; empty: the name there stays
+    public_name: PublicName = ""  # published on the ledger, unlike `name`; empty: the name there stays
 
     @property
     def ledger_access(self) -> LedgerAccess:
