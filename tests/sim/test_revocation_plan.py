@@ -10,6 +10,7 @@ from dds.client.keys.estate import Estate
 from dds.client.keys import procedure
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.harness.sim.tester._leaps import delete_expired_in_leaps
+from dds.harness.sim.tester.users import account_of
 from dds.primitives.errors import InputError, NotEnoughNodes, UnavailableError
 from dds.storage.client_state.catalog import Catalog
 from tests.sim.test_carrying_over import begin, copies, say
@@ -295,3 +296,22 @@ async def an_object_is_paid_under_a_further_contract(world):
 @pytest.mark.parametrize("story", [an_object_has_the_block_of_a_removed_one, an_object_is_paid_under_a_further_contract])
 def test_a_date_from_after_the_chosen_time_is_kept(story, tmp_path):
     play(story, tmp_path)
+
+
+async def a_tiny_object_has_a_block_of_a_large_segment(world, is_poor):
+    it, me = await begin(world, 3)
+    backup = await back_up(it)
+    if is_poor:
+        await it.dds(it.home, "wallet send", account_of(world.founder), "199.998", "--yes")
+    await it.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")
+    since = await now(world)
+    await it.dds(it.home, "put", it.users.write({"a": data(1, 900_000), "b": data(2, 300)}, "large"), "--term", "10d", "--yes")
+    folder = it.users.write({"b": data(2, 300), "c": data(3, 300)}, "tiny")
+    tiny = await it.dds(it.home, "put", folder, "--term", "3y", "--dedup", "off", "--yes")
+    done = await revoke(it, me, since, backup)
+    assert ("the kept one is not" in said(done)[folder.name], await days(it, tiny) < 1000) == (is_poor, is_poor)
+
+
+@pytest.mark.parametrize("is_poor", [False, True])
+def test_an_earlier_copy_is_extended_unless_the_heir_would_miss_the_money(tmp_path, is_poor):
+    play(a_tiny_object_has_a_block_of_a_large_segment, tmp_path, is_poor)

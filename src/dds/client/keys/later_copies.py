@@ -13,13 +13,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.keys.plan import Aspect
+from dds.client.keys.ring import balance_of
 from dds.client.keys.succession import Succession
 from dds.client.objects._settling import keep_promises
 from dds.client.payment._executor import Executor
 from dds.client.payment.books import read_books
 from dds.ledger.params import Params
-from dds.ledger.records import PARAMS
-from dds.ledger.rent import sponsored_bytes, stripe_count
+from dds.ledger.records import CHAIN, PARAMS
+from dds.ledger.rent import rent, sponsored_bytes, stripe_count
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID, short_id
 from dds.protocol._keeping import SLACK_EPOCHS, outlasting
@@ -30,6 +31,7 @@ from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import Entry
 
 REFUND_FACTOR: Final = 16  # the extension may cost this many times the later copies' refund: a forged copy can be tiny
+BALANCE_PART: Final = 100  # or 1/N of the heir's money: so can a true one, whose few blocks a large segment has too
 
 
 @dataclass(slots=True)
@@ -60,7 +62,7 @@ class LaterCopies:
         epoch = params.epoch_of(succession.new.network.now_ms())
         cost = sum(self._bytes(at) * (end - max(epoch, self._end(at))) for at, end in wanted.items())
         refund = sum(self._bytes(at) * (self._end(at) - epoch) for at in set[SegmentID]().union(*self._segments.values()))
-        if cost > REFUND_FACTOR * refund:
+        if cost > REFUND_FACTOR * refund and not await self._is_affordable(wanted, cost):
             self._leave(kept)
             wanted.clear()
         for content, end_ms in self._ends_ms.items():
@@ -69,6 +71,12 @@ class LaterCopies:
         needed = {at for each in kept.values() for at in unpack_needs(each.needs or b"")}
         repacked = needed & set[SegmentID]().union(*succession.left_erased.values(), *succession.deleted_uploads.values())
         await self._quote(params, [*wanted.items(), *((at, wanted.get(at) or self._end(at)) for at in repacked)])
+
+    async def _is_affordable(self, segments: Iterable[SegmentID], byte_epochs: int) -> bool:
+        new = self.succession.new
+        (chain,) = await new.ledger().find_many([(CHAIN, b"")])
+        price = max(chain.lane(self.succession.estate.entries[at].role).price for at in segments)
+        return BALANCE_PART * rent(byte_epochs, price, 1) <= await balance_of(new.ledger(), new.network.key.public)
 
     async def _quote(self, params: Params, ends: Iterable[tuple[SegmentID, int]]) -> None:
         succession = self.succession
