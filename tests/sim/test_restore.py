@@ -481,3 +481,18 @@ async def a_post_is_removed_while_nothing_can_be_stored(world):
 
 def test_only_an_erasure_removes_a_post_that_could_not_be_restored(tmp_path):
     play(a_post_is_removed_while_nothing_can_be_stored, tmp_path)
+
+
+async def an_object_is_removed_after_the_catalog_has_expired(world, options):
+    it, me = await begin(world, 4)
+    await me.put("kept", data(1, 900), "--append-log")
+    await me.put("regretted", data(2, 900), "--append-log")
+    await it.dds(it.home, "compact", "--yes")
+    await wait_days(world, 380)
+    await say(it, "rm", "regretted", *options, "--yes", status=4 if options else 0)  # nodes take no withdrawal of ended data
+    assert await me.names() == await me.names(await it.users.restore(it.owner)) == ["kept"]
+
+
+@pytest.mark.parametrize("options", [(), ("--erase",)])
+def test_an_expired_catalog_that_nodes_still_have_undoes_no_removal(tmp_path, options):
+    play(an_object_is_removed_after_the_catalog_has_expired, tmp_path, options)

@@ -177,6 +177,9 @@ class SyncState:
             removals = [raw for key, raw in changes.items() if key.startswith(TOMBSTONE_KEY) and raw != self._synced(key)[0]]
             if not descends(root, self._root()):  # absence then proves nothing, so take the union
                 self._db.execute("DELETE FROM synced")
+                if encode(root) == self._state("vanished"):
+                    self._keep_removals(changes)
+            self._set("vanished", b"")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
             released = {segment for (segment,) in self._db.execute(_RELEASED)}
             pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
@@ -267,6 +270,7 @@ class SyncState:
 
         def write() -> None:
             self._db.execute("DELETE FROM synced")
+            self._set("vanished", self._state("root") or self._state("vanished"))
             self._set("root", b"")
 
         self._db.write("resetting the network's catalog", write)
@@ -293,6 +297,7 @@ class SyncState:
             for key, value in changes.items():
                 self._note(key, value)
             self._set("root", encode(root))
+            self._set("vanished", b"")
             self._set("unconfirmed", b"")
             pending, lost = self._differences()
             set_touched(self._db, [*pending, *lost])
@@ -396,6 +401,12 @@ class SyncState:
         if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
             self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
         return True
+
+    def _keep_removals(self, changes: Changes) -> None:
+        """Nodes still had the expired catalog, just as this home last read it. So every removal here is later than it."""
+        for key, value in changes.items():
+            if value and key.startswith(CONTENT_KEY) and self._entry(cid := CID(key[1:])) is None and self._tombstones.of(cid):
+                self._note(key, value, is_removed=True)
 
     def _drop_if_erased(self, removal: Tombstone) -> None:
         """A disk image may have a put as unsent that was sent and erased later. A new put has a later date."""
