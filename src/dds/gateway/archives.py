@@ -65,7 +65,7 @@ def tar(asked: GatewayRequest, reading: Reading, found: Found) -> Answer:
 
     async def pieces() -> Pieces:
         events = drive(read_tree(found.end.ref, CROWD_WINDOW if asked.is_in_crowd else TAR_WINDOW), reading.fetch)
-        async with contextlib.aclosing(events), contextlib.aclosing(tar_pieces(events, name, asked.now_ms)) as archive:
+        async with contextlib.aclosing(events), contextlib.aclosing(tar_pieces(events, name)) as archive:
             async for piece in archive:
                 yield piece
 

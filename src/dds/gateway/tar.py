@@ -20,25 +20,21 @@ _USUAL_MODES: Final = {tarfile.DIRTYPE: 0o755, tarfile.REGTYPE: 0o644, tarfile.S
 _END: Final = bytes(2 * tarfile.BLOCKSIZE)
 
 
-async def tar_pieces(events: AsyncIterator[Event], name: str, now_ms: int = 0) -> AsyncGenerator[bytes, None]:
-    """Yield the archive. `events`: a whole tree, from `read_tree` in content/reader.py. `name`: its name in the archive.
-    `now_ms`: the date of entries that have none.
-    """
+async def tar_pieces(events: AsyncIterator[Event], name: str) -> AsyncGenerator[bytes, None]:
+    """Yield the archive. `events`: a whole tree, from `read_tree` in content/reader.py. `name`: its name in the archive."""
     above: list[str] = []
     left: int | None = None  # padding bytes due after the current file
     async for event in events:
         match event:
             case OpenDirectory():
                 above.append(_name(event.name, name))
-                yield _head("/".join(above), tarfile.DIRTYPE, event.metadata, now_ms)
+                yield _head("/".join(above), tarfile.DIRTYPE, event.metadata)
             case OpenFile():
-                yield _head(
-                    "/".join([*above, _name(event.name, name)]), tarfile.REGTYPE, event.metadata, now_ms, size=event.size
-                )
+                yield _head("/".join([*above, _name(event.name, name)]), tarfile.REGTYPE, event.metadata, size=event.size)
                 left = -event.size % tarfile.BLOCKSIZE
             case Symlink():
                 target = event.target.decode("utf-8", "surrogateescape")
-                yield _head("/".join([*above, _name(event.name, name)]), tarfile.SYMTYPE, event.metadata, now_ms, target=target)
+                yield _head("/".join([*above, _name(event.name, name)]), tarfile.SYMTYPE, event.metadata, target=target)
             case Data():
                 yield event.data
             case Close() if left is not None:
@@ -55,13 +51,13 @@ def _name(name: bytes, top: str) -> str:
     return name.decode("utf-8", "surrogateescape") if name else top
 
 
-def _head(path: str, kind: bytes, metadata: Metadata, now_ms: int, *, size: int = 0, target: str = "") -> bytes:
+def _head(path: str, kind: bytes, metadata: Metadata, *, size: int = 0, target: str = "") -> bytes:
     info = tarfile.TarInfo(path + ("/" if kind == tarfile.DIRTYPE else ""))
     info.type, info.size, info.linkname = kind, size, target
     info.mode = _USUAL_MODES[kind]
     if metadata.mode is not None and kind != tarfile.SYMTYPE:
         info.mode = metadata.mode & RESTORED_BITS & ~stat.S_IWOTH
-    mtime_ns = now_ms // 1000 * SECOND_NS if metadata.mtime_ns is None else metadata.mtime_ns
+    mtime_ns = metadata.mtime_ns or 0  # not the present time, so that a ContentID always gives the same archive
     info.mtime = mtime_ns // SECOND_NS
     if mtime_ns % SECOND_NS:  # as text, since a float would lose the nanoseconds
         seconds, nanoseconds = divmod(abs(mtime_ns), SECOND_NS)

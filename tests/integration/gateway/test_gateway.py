@@ -8,7 +8,6 @@ import random
 import shutil
 import subprocess
 import tarfile
-import time
 from collections.abc import Sequence
 from contextlib import suppress
 from decimal import Decimal
@@ -249,7 +248,6 @@ async def test_a_tar_has_the_stored_dates_and_the_harmless_bits_of_the_modes(tmp
             file.add(bytes([byte]))
         directory.add(name, file.finish())
     cid = cid_text(directory.finish().cid)
-    began_s = int(time.time())
     async with browsing(ContentsHere(store.blocks)) as browser:
         whole, one = [(await browser.get(f"/ipfs/{cid}{path}?format=tar")).body for path in ("", "/secret")]
     with tarfile.open(fileobj=io.BytesIO(whole)) as archive:
@@ -258,7 +256,7 @@ async def test_a_tar_has_the_stored_dates_and_the_harmless_bits_of_the_modes(tmp
         found["alone"] = archive.getmember("secret")
     expected = {"": 0o750, "/secret": 0o600, "/program": 0o755, "/open": 0o664, "/link": 0o777, "/plain": 0o644, "alone": 0o600}
     assert {name: member.mode for name, member in found.items()} == expected
-    assert began_s <= found.pop("/plain").mtime <= time.time()
+    assert found.pop("/plain").mtime == 0
     assert {Decimal(member.pax_headers.get("mtime", member.mtime)) * 10**9 for member in found.values()} == {mtime_ns}
     if shutil.which("tar") and 0 <= mtime_ns < 2**31 * 10**9:  # every file system has these dates
         await asyncio.to_thread(subprocess.run, ["tar", "-xp", "-C", tmp_path], input=whole, check=True)

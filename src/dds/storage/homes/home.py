@@ -17,6 +17,7 @@
       terms/           the default term of each contract (storage/client_state/standing_terms.py)
       policy.toml      optional rules that choose a put's class (storage/homes/policy_file.py)
       names/           the gateway operator's names under /ipns/ (gateway/names.py)
+      certificates.json  the gateway's count of names with a certificate (gateway/certificates.py)
       repairs          the daemon's repair queue (storage/node_state/repair_state.py); a node has one, too
       node/            one node, if this home runs one: node.toml, node.key, store/, origin/, edge/, node.log, ports.json,
                        state.json
