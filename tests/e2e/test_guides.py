@@ -18,11 +18,13 @@ from dds.storage.homes.home import load_node_config
 from dds.storage.node_state.head_file import HeadFile
 from tests.e2e.devnet_cli import wait_until
 from tests.e2e.test_way_out import written
-from tests.e2e.typist import Machine, Page
+from tests.e2e.typist import ANSWERS, Machine, Page
 from tests.support.pages import GUIDES
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
+KEY_BACKUP = "dds-keys-village.age"
+NO_WORKING_KEY = {rb"Use a working key\?.*\]: ": b"n\n"} | ANSWERS  # its heads would be shares that the fourth node cannot move
 EVERYWHERE = {
     "dds service install": "dds service install --user",  # root's units would go to /etc
     "1TiB": "11GiB",
@@ -92,15 +94,16 @@ def found_a_network(village: Village) -> tuple[Machine, Machine, list[Machine]]:
     page, founder = village.pages["found-a-network"], village.machine("founder")
     founder.words["network create village"] = f"network create village --ledger-port {free_ports(1)[0]}"
     page.follow(founder, "Create the network", "Give readers a link")
-    assert len(list(founder.directory.glob(".config/systemd/user/dds-village-*.service"))) == 2
     gifts = invitations(page.step(founder, "Add nodes"))
     second, third, fourth = (village.machine(f"node-{number}", INVITATION=gift) for number, gift in enumerate(gifts, 2))
+    fourth.answers = NO_WORKING_KEY
     for each in (second, fourth):
         each.type(TOLERANT)
         each.words["dds doctor"] = "tolerant dds doctor"
-    (join,) = (block for block in page.left if block.heading == "Add nodes")
+    join = next(block for block in page.left if block.heading == "Add nodes")
     page.step(second, "Add nodes")
     third.type(join.script)
+    assert "now has working key main" in page.step(founder, "Add nodes")
     assert "Hello, village" in page.follow(second, "Check the network")
     second.dds.json_when(lambda told: [row["state"] for row in told["nodes"]] == ["running"] * 3, "top")
     return founder, fourth, [second, third]
@@ -113,8 +116,8 @@ def publish(village: Village, founder: Machine) -> Machine:
     laptop.words["topup standard"] = "topup small-1-2"  # as the guide says for small networks
     page.follow(laptop, "Connect to a network")
     founder.words["ACCOUNT"] = laptop.dds.json("wallet", "show")["account"]
-    founding.follow(founder, "Invite publishers and readers")
-    assert laptop.dds.json("wallet", "show")["balance"] == 60 * TOKEN
+    founding.follow(founder, "Manage tokens")
+    assert 58.9 * TOKEN < laptop.dds.json("wallet", "show")["balance"] <= 59 * TOKEN  # the root keeps a tenth of the gift
 
     headings = [block.heading for block in page.left]
     shown = page.follow(laptop, *headings[: headings.index("Publish a new version") + 1])
@@ -145,7 +148,7 @@ def back_up_a_folder(village: Village, machine: Machine) -> None:
     assert machine.dds.text("get", link, "-o", "-") == "the city"
     machine.dds.run("backup", photos, "--yes")
     new = village.machine("photo-laptop")
-    hand_over("backup-keys.age", machine, new)
+    hand_over(KEY_BACKUP, machine, new)
     assert "continued the history of photos" in page.follow(new)
     assert written(new.directory / "photos") == good
 
@@ -157,7 +160,7 @@ def store_through_s3(village: Village, machine: Machine) -> None:
     page.left = [block for block in page.left if block is not start and block.heading not in missing]
     inherited = {name: value for name, value in machine.variables.items() if not name.startswith(("AWS_", "RCLONE_"))}
     machine.variables = inherited | {"AWS_EC2_METADATA_DISABLED": "true", "no_proxy": "*"}
-    assert "now has working key server" in page.follow(machine, "Use a working key")
+    assert "now has working key main" in page.follow(machine, "Use a working key")
     with machine.dds.start("s3", "run", "--port", 0) as server:
         try:
             printed = dict(server.stdout.readline().decode().strip().split("=") for _ in range(4))
@@ -176,7 +179,8 @@ def store_through_s3(village: Village, machine: Machine) -> None:
 
 def run_a_node(village: Village, node: Machine, laptop: Machine) -> None:
     page = village.pages["run-a-node"]
-    page.follow(node, "Join", "Back up its keys", "Start it at boot", "Check that it works", "See what it earns")
+    page.follow(node, "Join", "Check that it works", "Start it at boot", "Look closer", "See what it earns")
+    assert len(list(node.directory.glob(".config/systemd/user/dds-village-*.service"))) == 1
     page.follow(node, "Change its settings")
     assert node.dds.json("node", "status")["health"]["free_bytes"] > 10 << 30
     node.words["CONTENTID"] = laptop.variables["ID"]
@@ -197,7 +201,7 @@ def recover_content_and_home(village: Village, laptop: Machine) -> Machine:
     laptop.dds.run("daemon", "stop")
     before = listed(laptop)
     new = village.machine("new-laptop", **laptop.words)
-    hand_over("keys.age", laptop, new)
+    hand_over(KEY_BACKUP, laptop, new)
     assert laptop.variables["LINK"] in page.follow(new, "Your home is lost")
     assert new.dds.json("wallet", "show")["account"] == account
     assert listed(new).keys() == before.keys() and new.words["CONTENTID"] in before
@@ -215,9 +219,8 @@ def get_everything_out(village: Village, laptop: Machine, nodes: list[Machine]) 
 def lose_the_laptop(village: Village, laptop: Machine) -> None:
     page = village.pages["recover"]
     before = {content for content, row in listed(laptop).items() if not row["room"]}
-    page.step(laptop, "My laptop is gone")
     new = village.machine("third-laptop")
-    hand_over("keys.age", laptop, new)
+    hand_over(KEY_BACKUP, laptop, new)
     page.step(new, "My laptop is gone")
     assert listed(new).keys() >= before
     assert laptop.dds.attempt("renew", "--all", "--yes") != 0
@@ -231,7 +234,8 @@ def recover_the_node(village: Village, node: Machine) -> Machine:
     before = node.dds.json("node", "status")
     node.dds.run("service", "stop")
     new = village.machine("new-node", INVITATION=node.words["INVITATION"])
-    hand_over("node-keys.age", node, new)
+    new.answers = node.answers
+    hand_over(KEY_BACKUP, node, new)
     page.follow(new, "A node's machine is lost")
     after = new.dds.json("node", "status")
     assert (after["state"], after["id"], after["paid"]["number"]) == ("running", before["id"], before["paid"]["number"])

@@ -31,9 +31,11 @@ def asked(home, source, answer):
             assert 0 <= shown.rfind(BAR_BEGINS) < shown.rfind(BAR_ENDS)
             wait_until(lambda: psutil.Process(put.pid).status() == psutil.STATUS_SLEEPING)
             os.write(screen, answer) if isinstance(answer, bytes) else put.send_signal(answer)
+            afterwards = b""
             with suppress(OSError):  # its end
-                while os.read(screen, 4096):
-                    pass
+                while more := os.read(screen, 4096):
+                    afterwards += more
+            assert (BAR_BEGINS in afterwards) == (answer == b"y\n"), "the bar returns only if there is progress"
             return put.wait(HANG_S)
         finally:
             os.close(screen)
@@ -42,7 +44,7 @@ def asked(home, source, answer):
 async def test_the_question_of_a_put_is_seen_and_one_signal_ends_it(tmp_path):
     async with paid_network(tmp_path, 3) as paid:
         source = connect(paid, accept_quotes=False)
-        for answer, code in [(signal.SIGINT, 130), (signal.SIGTERM, 143), (b"y\n", 0)]:
+        for answer, code in [(signal.SIGINT, 130), (signal.SIGTERM, 143), (b"n\n", 2), (b"y\n", 0)]:
             assert await asyncio.to_thread(asked, paid.desk.home.root, source, answer) == code
 
 

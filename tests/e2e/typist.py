@@ -18,7 +18,13 @@ from tests.e2e.devnet_cli import Program
 from tests.support.pages import shell_blocks
 from tests.support.patience import HANG_S
 
-ANSWERS = {rb"\[y/N\]:\s*": b"y\n", rb"(?i)(passphrase|confirmation): ": b"correct horse battery\n"}
+ANY_QUESTION = rb"\[[^\]\n]+\]: "  # that shows its default
+ANSWERS = {  # the first that matches counts
+    rb"\[y/N\]:\s*": b"y\n",
+    rb"(?i)(passphrase|confirmation|the same again)( \[[^\]\n]+\])?: ": b"correct horse battery\n",
+    ANY_QUESTION: b"\n",
+}
+NO_SYSTEMD = Path(__file__).with_name("no_systemd")
 
 
 class Machine:
@@ -27,12 +33,13 @@ class Machine:
     def __init__(self, directory: Path, words: Mapping[str, str] | None = None, *, warm: bool = True) -> None:
         directory.mkdir(exist_ok=True)
         self.directory, self.words, self._warm = directory, dict(words or {}), warm
+        self.answers = ANSWERS
         self.dds = Program(directory / ".dds")
-        path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
+        path = f"{NO_SYSTEMD}:{Path(sys.executable).parent}:{os.environ['PATH']}"
         inherited = {name: value for name, value in os.environ.items() if name not in ("DDS_HOME", "XDG_CONFIG_HOME")}
         self.variables = inherited | {"HOME": str(directory), "PATH": path, "TERM": "dumb"}
 
-    def type(self, script: str) -> str:
+    def type(self, script: str, answers: Mapping[bytes, bytes] | None = None) -> str:
         """Run the script, in which every command must succeed. Returns what the terminal showed."""
         for placeholder, word in self.words.items():
             script = re.sub(rf"\b{re.escape(placeholder)}\b", word, script)
@@ -52,7 +59,7 @@ class Machine:
             start_new_session=True,
         ) as shell:
             try:
-                shown = _converse(terminal, shell)
+                shown = _converse(terminal, shell, self.answers if answers is None else answers)
             finally:
                 shell.kill()
                 os.close(terminal)
@@ -63,15 +70,16 @@ class Machine:
         return shown
 
 
-def _converse(terminal: int, shell: subprocess.Popen[bytes]) -> str:
+def _converse(terminal: int, shell: subprocess.Popen[bytes], answers: Mapping[bytes, bytes]) -> str:
     shown, answered, exited = b"", 0, open_pidfd(shell.pid)
     try:
         while terminal in (ready := select.select([terminal, exited], [], [], HANG_S)[0]):
             shown += os.read(terminal, 1 << 16)
-            for question, answer in ANSWERS.items():
+            for question, answer in answers.items():
                 if re.search(question + rb"\Z", shown[answered:]):
                     answered = len(shown)
                     os.write(terminal, answer)
+                    break
     finally:
         os.close(exited)
     if not ready:

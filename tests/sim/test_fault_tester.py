@@ -41,6 +41,7 @@ LEFT_OUT = {
         network create""",
     "it needs a replicated ledger or an archive host, and the tester has one embedded ledger": """
         ledger archive, ledger join, ledger restore""",
+    "at a terminal it runs commands that the tester drives, and elsewhere it changes nothing; test_setup.py runs it": "setup",
     "it gives up a promise on purpose": "catalog off, node refuse",
     "it is one transaction, which the ledger's property tests draw at random": """
         stake retire""",

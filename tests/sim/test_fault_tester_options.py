@@ -49,7 +49,7 @@ LEFT_OUT = {
         "ledger appoint": "--host",
         "ledger prepare": "--host --port --engine",
         "ledger propose": "--engine",
-        "network join": "--node --archive --advertise --port --capacity --region --operator",
+        "network join": "--node --archive --advertise --port --capacity --region --operator --node-name",
         "node set": "--advertise",
         "s3 run": "--host --port --domain --trusted-proxy",
     },

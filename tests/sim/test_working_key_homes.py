@@ -157,6 +157,8 @@ async def a_new_home_was_used_before_the_revocation(world):
     backup = await protect(it)
     it.home = me.home = world.new_host("new-laptop")
     await say(it, "key revoke labtop --unused", *backup, "--yes", status=3)
+    assert "has no key yet" in await say(it, "list", status=2)
+    await it.dds(it.home, "network join", (await it.dds(world.founder, "network invite"))["invitation"])
     assert await me.names() == []
     unused = it.home.home.identity().seed
     assert (await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes"))["is_installed"]

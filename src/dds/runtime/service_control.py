@@ -49,8 +49,12 @@ def unit_directory(*, is_system: bool) -> Path:
     return Path(os.path.expanduser(os.environ.get("XDG_CONFIG_HOME") or "~/.config")) / "systemd" / "user"
 
 
+def is_root() -> bool:
+    return hasattr(os, "geteuid") and os.geteuid() == 0
+
+
 def as_root(command: str) -> str:
-    return command if hasattr(os, "geteuid") and os.geteuid() == 0 else f"sudo {command}"
+    return command if is_root() else f"sudo {command}"
 
 
 def systemctl(*words: str, is_system: bool) -> str:

@@ -59,13 +59,14 @@ SECTIONS: Final = {  # the headings of `dds --help-all`
     ),
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
-    "Networks": ("network", "node", "service", "stake", "ledger", "fund", "devnet"),
+    "Networks": ("network", "setup", "node", "service", "stake", "ledger", "fund", "devnet"),
     "Diagnostics": ("status", "doctor", "top", "version"),
 }
 
 # The module of each command, and of each group of commands.
 COMMANDS: Final = {
     "cid": "content.cid",
+    "setup": "admin.setup",
     "put": "content.put",
     "backup": "content.backup",
     "publish": "content.publish",

@@ -54,6 +54,10 @@ class Pings:
         await _answers(pings, least)
         return min(await _answers(pings, enough, network.connections.wait_s(STRAGGLERS_S)), enough)
 
+    async def count_among(self, network: Network, nodes: Collection[NodeID], enough: int) -> int:
+        """Count those of `nodes` that answer, up to `enough`."""
+        return min(await _answers([self._ping(network, each) for each in nodes], enough), enough)
+
     async def survey(self, network: Network, age_s_max: float = 0.0) -> Survey | None:
         """Find the silent nodes within about a second. Returns None on a large network."""
         if network.is_sampled or len(network.storing_nodes()) > SURVEY_NODES_MAX:

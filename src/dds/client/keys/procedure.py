@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dds.client.discovery._pinging import Pings
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
 from dds.client.keys.dates import shortened
@@ -20,7 +21,7 @@ from dds.client.keys.registration import add as add  # released here, as are the
 from dds.client.keys.registration import fund as fund
 from dds.client.keys.registration import register_again as register_again
 from dds.client.keys.renewal_settings import Settings, changed_settings, keep_renewing
-from dds.client.keys.ring import Ring, as_root, balance_of, key_name, paid_by, secret_of
+from dds.client.keys.ring import Ring, as_root, balance_of, key_name, paid_by, read_ring, secret_of
 from dds.client.keys.steps import Options as Options
 from dds.client.keys.steps import Steps
 from dds.client.keys.succession import SCRATCH, Succession, scratch_client
@@ -29,11 +30,15 @@ from dds.client.objects.home_terms import all_contents
 from dds.client.payment._executor import Executor
 from dds.client.payment._headroom import Purpose, storing_for
 from dds.client.payment._holds import locked
+from dds.client.payment.registry import SAMPLE_NODES
 from dds.client.session import ClientSession, open_client
 from dds.ledger.notice import NOTICE_MS
 from dds.ledger.records import ACCOUNTS, PARAMS, WORKING_KEYS
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import DDSError, InputError, InsufficientBalance
+from dds.ledger_client.disks import read_offered
+from dds.placement.roles import SSN
+from dds.placement.sizing import NODES_MIN
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
@@ -42,7 +47,7 @@ from dds.storage.disk.read_only import has_rows
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import set_aside
-from dds.storage.homes.working_key import KeyInfo, derive_working_key, working_key_of
+from dds.storage.homes.working_key import KeyInfo, derive_working_key
 from dds.wire.codec import decode, encode
 
 HEIR_BALANCE_MIN: Final = TOKEN  # base units; a thief leaves nothing
@@ -73,13 +78,33 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = DE
         ring = await current_ring(home, network, ledger, name)
         if ring.heir:
             name = ring.keys[ring.heir].name
-        elif not await balance_of(ledger, root.public):
-            raise InputError("this account has no tokens, and the move needs a few", hint="see: dds wallet show")
-        elif ring.live(name) is not None and await Journal(network, root.public).balance() is None:
-            raise InputError(f"there is a working key called {name} already", hint="choose another with --name")
+        else:
+            await _require_means(network, ledger)
+            if ring.live(name) is not None and await Journal(network, root.public).balance() is None:
+                raise InputError(f"there is a working key called {name} already", hint="choose another with --name")
         heir = secret_of(root, name, ring.next_salt(name), home.client_config())
         outcome = await _succeed(home, network, ledger, ring, None, heir, None, options)
     return await _install(home, outcome)
+
+
+async def require_protectable(home: Home) -> None:
+    """Raises the DDSError with which `protect` would refuse to begin in this home, which has its root."""
+    async with as_root(home, home.identity()) as (network, ledger):
+        if not (await read_ring(ledger, network.key.public)).heir:
+            await _require_means(network, ledger)
+
+
+async def _require_means(network: Network, ledger: LedgerClient) -> None:
+    """The move stops the root from storing before it stores anything itself, so it must not begin unless it can."""
+    if not await balance_of(ledger, network.key.public):
+        raise InputError("this account has no tokens, and the move needs a few", hint="see: dds wallet show")
+    nodes = (await read_offered(ledger, SSN, enough=SAMPLE_NODES)).ids.values()
+    if (answering := await Pings().count_among(network, nodes, NODES_MIN)) < NODES_MIN:
+        found = f"the network has {len(nodes)}" if len(nodes) < NODES_MIN else f"only {answering} of {len(nodes)} answer"
+        raise UnavailableError(
+            f"a working key needs {NODES_MIN} storage nodes, and {found}",
+            hint="nothing has changed; try again when more nodes are running",
+        )
 
 
 async def revoke(
@@ -147,8 +172,8 @@ def _already_revoked(name: str, ended_ms: int) -> str:
 
 
 async def _has_unused_key(home: Home, ledger: LedgerClient) -> bool:
-    """Even `dds list` gives a new home an identity. It is unused until it has an account, an object or a backup."""
-    if not home.identity_file.exists() or home.is_backed_up() or working_key_of(home) is not None:
+    """Joining gives a new home an identity. It is unused until it has an account, an object or a backup."""
+    if not home.identity_file.exists() or home.is_backed_up():
         return False
     if await ledger.find(ACCOUNTS, home.identity().public) is not None:
         return False

@@ -101,6 +101,8 @@ CONNECT_HINT: Final = (
     "'dds devnet up', or choose another home with --home or DDS_HOME"
 )
 HOME_VARIABLE: Final = "DDS_HOME"
+WORKING_KEY_NAME: Final = "working-key.json"
+EXPECTED_NAME: Final = "key-expected"
 PORTS_NAME: Final = "ports.json"
 PRIVATE_DIRECTORY_MODE: Final = 0o700
 UNATTENDED_LIMIT: Final = 5 * TOKEN  # base units in 30 days: a month's rent for 5 TiB of fragments, at the starting price
@@ -357,7 +359,9 @@ class Home:
             write_atomic(self.root / "backed-up", self.identity().public)
 
     def is_backed_up(self) -> bool:
-        """Whether the present identity was written to a key backup, or came from one."""
+        """Whether the present identity was written to a key backup, came from one, or derives from a root."""
+        if (self.root / WORKING_KEY_NAME).exists():
+            return True
         try:
             return (self.root / "backed-up").read_bytes() == self.identity().public
         except OSError:
@@ -425,11 +429,24 @@ class Home:
         """Return the creator's key, creating it at first use.
 
         Raises:
-            ConfigError: the key is missing but has stored objects, which another key could neither renew nor remove.
+            ConfigError: the key is missing but has stored objects, which another key could neither renew nor remove; or it
+                is to come from a key backup.
         """
         from dds.storage.homes.keyfile import load_or_create_key
 
+        if not self.identity_file.exists() and (self.root / EXPECTED_NAME).exists():
+            raise ConfigError(
+                f"{self.root} was connected from a key backup, but has no key yet",
+                hint="repeat 'dds key restore' or 'dds key revoke'; for a new identity, run: dds network join INVITATION",
+            )
         return load_or_create_key(self.identity_file, self.catalog_file if self._has_put() else None)
+
+    def expect_identity(self, is_expected: bool = True) -> None:
+        """Keep commands from making up an identity while this home waits for one from a key backup. Raises ConfigError."""
+        if not is_expected:
+            (self.root / EXPECTED_NAME).unlink(missing_ok=True)
+        elif not self.identity_file.exists():
+            write_atomic(self.root / EXPECTED_NAME, b"")
 
     def _has_put(self) -> bool:
         """Called only in the rare case that the key is missing."""

@@ -25,6 +25,7 @@ from dds.primitives.errors import ConfigError, DDSError, FormatError, InputError
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors, write_atomic
 from dds.storage.homes.age import FILE_BYTES_MAX, decrypt, encrypt
+from dds.storage.homes.backup_note import read_backup_note
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.homes.home import ClientConfig, Home, private_directory, write_client_config
 from dds.storage.homes.keyfile import create_key, load_key, parse_seed
@@ -83,6 +84,13 @@ def key_files(home: Path) -> list[Path]:
     return [path for pattern in _PATTERNS for path in sorted(home.glob(pattern))]
 
 
+def require_root(home: Home) -> None:
+    """Raises InputError for a working key, whose backup could be mistaken for the root's, and replace that."""
+    if working_key_of(home) is not None:
+        file = "that file" if (note := read_backup_note(home)) is None else note.file
+        raise InputError("this home has a working key, so your root's backup covers it", hint=f"to have another, copy {file}")
+
+
 def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
     """Write every key of `home` to the new file `target`.
 
@@ -91,8 +99,7 @@ def back_up_keys(home: Path, target: Path, passphrase: str) -> list[KeyOf]:
         InputError: `target` exists.
         StorageError, DiskFullError: a disk error.
     """
-    if working_key_of(Home(home)) is not None:  # it could be mistaken for the root's, and replace that
-        raise InputError("this home has a working key, so your root's backup covers it", hint="to have another, copy that file")
+    require_root(Home(home))
     keys = [(str(path.relative_to(home)), load_key(path)) for path in key_files(home)]
     if not keys:
         raise ConfigError(f"there is no key in {home}")

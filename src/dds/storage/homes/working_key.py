@@ -10,9 +10,9 @@ from dds.primitives.errors import ConfigError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.fileops import disk_errors, write_atomic
-from dds.storage.homes.home import Home
+from dds.storage.homes.home import WORKING_KEY_NAME, Home
 
-INFO_FILE: Final = "working-key.json"
+INFO_FILE: Final = WORKING_KEY_NAME
 
 
 class KeyInfo(msgspec.Struct, frozen=True):

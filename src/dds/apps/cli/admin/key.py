@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -20,13 +21,13 @@ from dds.apps.cli.common.root_key import PassphraseOption, read_backup
 from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore, refresh_catalog
 from dds.apps.cli.content.own_contents import newest_private, private_contents, version_at
-from dds.primitives.errors import DDSError, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, UnavailableError
 from dds.primitives.ids import id_text
 
 if TYPE_CHECKING:
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import Home
-    from dds.storage.homes.key_backup import Backup
+    from dds.storage.homes.key_backup import Backup, KeyOf
 
 FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="The backup file.")]
 
@@ -93,16 +94,33 @@ def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOpti
     The backup includes the network's configuration. From now on this home keeps its catalog on the network, so the backup also
     brings back objects that you store later. An existing file is never overwritten.
     """
-    from dds.storage.homes.key_backup import back_up_keys
+    from dds.storage.homes.key_backup import require_root
 
     home = session.open_home()
-    keys = back_up_keys(home.root, file, new_passphrase(session, passphrase_file))
+    require_root(home)  # before the passphrase is asked for
+    keys = write_backup(home, file, new_passphrase(session, passphrase_file))
     rows = [(key.name, id_text(key.public)) for key in keys]
     session.result({"file": str(file), "keys": [fields(key) for key in keys]}, table(("key", "public key"), rows))
     session.say(f"keep {file} on another machine and the passphrase separately; you need both to restore the keys")
     session.say("the identity key in it also decrypts all of this home's private content, including future uploads")
     if any(key.name == home.identity_file.name for key in keys):
         after_backup(session)
+
+
+def write_backup(home: Home, file: Path, passphrase: str, *, is_generated: bool = False) -> list[KeyOf]:
+    """Write the backup, and note where it is. The home keeps a generated passphrase, which nobody else knows yet."""
+    from dds.storage.homes.backup_note import BackupNote, write_backup_note
+    from dds.storage.homes.key_backup import IDENTITY, back_up_keys
+
+    keys = back_up_keys(home.root, file, passphrase)
+    for root in (key.public for key in keys if key.name == IDENTITY):
+        try:
+            write_backup_note(home, BackupNote(root, os.fsencode(file.absolute()), passphrase if is_generated else ""))
+        except ConfigError:  # a home on a full or read-only disk needs its backup most
+            if is_generated:
+                file.unlink()
+                raise
+    return keys
 
 
 def restore(
@@ -122,10 +140,15 @@ def restore(
     Restores nothing if this home already has different keys, unless you pass --replace. Of a protected identity it
     restores a working key; if that may have been copied, use 'dds key revoke' instead. If it cannot tell whether the
     identity is protected, it restores the root only with --root.
+
+    Use this when you have lost your machine. To bring back what you removed, use 'dds restore'. If nodes have failed, use
+    'dds repair'. If the ledger was rolled back or replaced, use 'dds recover'.
     """
+    from dds.client.keys.ring import key_name
     from dds.storage.homes.key_backup import write_keys
     from dds.storage.homes.working_key import working_key_of
 
+    name = name and key_name(name)
     opened = read_backup(session, file, passphrase_file)
     home = session.open_home(create=True)
     identity = opened.identity
@@ -154,6 +177,8 @@ def _with_working_key(session: Session, home: Home, opened: Backup, name: str, r
     from dds.client.keys.switching import with_working_key
     from dds.storage.homes.key_backup import IDENTITY
 
+    if not home.config_file.exists() and all(path == IDENTITY or path.startswith("wallets/") for path in opened.seeds):
+        home.expect_identity()  # not with a node's key: that node must be able to start without the identity
     try:
         return run_async(with_working_key(home, opened, name, replaces=replaces), verbose=session.verbose)
     except UnavailableError as error:

@@ -11,6 +11,7 @@ import typer
 from dds.apps.cli.common.ledger_session import WalletOption, YesOption, with_ledger
 from dds.apps.cli.common.session import Session, command, command_hint, group, run_async
 from dds.apps.cli.money.wallet import positive_tokens
+from dds.apps.cli.nodes.node_name import NodeNameOption
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.money import TOKEN, format_tokens, parse_tokens
@@ -44,6 +45,9 @@ RegionOption = Annotated[str | None, typer.Option(help="Region that this machine
 OperatorOption = Annotated[
     str | None, typer.Option(help="Operator name; use the same one on all your machines. [default: the account]")
 ]
+NoQuestionsOption = Annotated[
+    bool, typer.Option("--yes", "-y", help="Ask nothing: accept a node's stake, and leave the safeguards to 'dds setup'.")
+]
 
 
 def app() -> typer.Typer:
@@ -73,30 +77,36 @@ def create(
             help="The part of the supply that operators spend by a vote. [default: nine tenths, but you keep at least 10000]",
         ),
     ] = None,
+    yes: NoQuestionsOption = False,
+    node_name: NodeNameOption = None,
 ) -> None:
     """Create a network and print an invitation.
 
-    Starts the ledger and the first paid node in the background. Safe to repeat. If this home already hosts a ledger, such as a
-    replicated one, the network uses that ledger.
+    Starts the ledger and the first paid node in the background. At a terminal it then offers the safeguards of 'dds setup'.
+    Safe to repeat. If this home already hosts a ledger, such as a replicated one, the network uses that ledger.
     """
     from dds.apps.cli.admin.network_ledger import run_ledger
     from dds.apps.cli.admin.network_node import NodeOptions, label, plan_node, run_node, takes_proposal
+    from dds.apps.cli.admin.setup import is_at_terminal, offer_safeguards
     from dds.ledger.params import Params
 
     name, units = label("the network's name", name), positive_tokens(supply)
     common = max(0, units - max(units // FOUNDER_PART, FOUNDER_UNITS_MIN)) if fund is None else parse_tokens(fund)
     home = session.open_home(create=True)
-    options = NodeOptions(advertise, port, capacity, region, operator)
+    is_guided = not yes and is_at_terminal(session)
+    options = NodeOptions(advertise, port, capacity, region, operator, name=node_name, is_guided=is_guided)
     planned, is_proposed = plan_node(session, home, name, options), takes_proposal(home, options)
     least = replace(planned, capacity_bytes=Params().capacity_bytes_min)  # joining fits a proposal to the founder's tokens
     run_ledger(session, home, least if is_proposed else planned, ledger_port, units, common)
-    node = run_node(session, home, planned, yes=True, is_proposed=is_proposed)
+    node = run_node(session, home, planned, yes=True, is_proposed=is_proposed, is_guided=is_guided)
     session.say(f"members must reach this machine: open or forward TCP {ledger_port}, and TCP and UDP {node['port']}")
-    session.say(
-        "storing requires at least three nodes; to invite more, run: "
-        f"{command_hint('network invite --gift 200 --count 2', session)}"
-    )
+    inviting = command_hint("network invite --gift 200 --count 2", session)
+    session.say(f"storing requires at least three nodes; to invite more, run: {inviting}")
     _print(session, _invitation(session, home), node=node)
+    if is_guided:
+        offer_safeguards(session)
+        session.say("")
+        session.say(f"next: invite two more nodes, unless you have: {inviting}")
 
 
 def invite(
@@ -147,15 +157,16 @@ def join(
     capacity: CapacityOption = None,
     region: RegionOption = None,
     operator: OperatorOption = None,
-    yes: YesOption = False,
+    yes: NoQuestionsOption = False,
     archive: Annotated[
         bool, typer.Option("--archive", help="The node stores only archived content. It asks less, and serves fewer reads.")
     ] = False,
+    node_name: NodeNameOption = None,
 ) -> None:
     """Join a network with an invitation.
 
-    This connects the home for reading and storing. With --node it also runs a storage node that earns tokens. Join again with a
-    newer invitation to update the home's addresses.
+    This connects the home for reading and storing. With --node it also runs a storage node that earns tokens. At a terminal it
+    then offers the safeguards of 'dds setup'. Join again with a newer invitation to update the home's addresses.
     """
     from dds.apps.cli.admin.network_node import (
         NodeOptions,
@@ -167,18 +178,21 @@ def join(
         takes_proposal,
         update_node,
     )
+    from dds.apps.cli.admin.setup import is_at_terminal, offer_safeguards
     from dds.client.discovery.invitations import merged, remember_hosts, require_same_network, survey
     from dds.storage.homes.home import ClientConfig, write_client_config
 
-    if not node and (stray := session.given & {"advertise", "archive", "port", "capacity", "operator"}):
-        raise InputError(f"--{min(stray)} requires --node", hint="add --node")
+    if not node and (stray := session.given & {"advertise", "archive", "port", "capacity", "operator", "node_name"}):
+        raise InputError(f"--{min(stray).replace('_', '-')} requires --node", hint="add --node")
     invitation, home = _read(words), session.open_home(create=True)
+    home.expect_identity(False)
     known, daemon = home.client_config() if home.config_file.exists() else ClientConfig(invitation.network), existing_node(home)
     run_async(require_same_network(known, invitation))
     if daemon is not None:
         run_async(require_same_network(daemon, invitation))
     known = replace(known, region=label("--region", region or known.region))
-    options = NodeOptions(advertise, port, capacity, region, operator, archive)
+    is_guided = not yes and is_at_terminal(session)
+    options = NodeOptions(advertise, port, capacity, region, operator, archive, node_name, is_guided)
     planned = plan_node(session, home, invitation.network, options) if node else None
     found, own = run_async(survey(invitation), verbose=session.verbose), node_key(home).public if daemon else b""
     write_client_config(home.config_file, merged(known, found, own))
@@ -188,9 +202,11 @@ def join(
         update_node(session, home, merged(daemon, found, own))
     data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
     is_proposed = takes_proposal(home, options)
-    data["node"] = None if planned is None else run_node(session, home, planned, yes=yes, is_proposed=is_proposed)
+    data["node"] = planned and run_node(session, home, planned, yes=yes, is_proposed=is_proposed, is_guided=is_guided)
     kind = "an archive" if archive else "a storage"
     session.result(data, f"joined {invitation.network}" + (f" with {kind} node" if node else ""))
+    if is_guided:
+        offer_safeguards(session)
 
 
 def gateways(
@@ -234,6 +250,7 @@ def _read(words: list[str]) -> Invitation:
 def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> dict[str, object]:
     """Claim the gift and report the balance. A reader needs no ledger."""
     from dds.apps.cli.money.gifts import balance_of, claim_gift
+    from dds.ledger_client.names import remember_names
 
     seed, account = found.invitation.gift, account_text(home.identity().public)
     if not found.ledger_hosts:
@@ -245,6 +262,7 @@ def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> 
         return {"gift": 0, "balance": None}
     gift = with_ledger(session, lambda desk: claim_gift(desk, seed)) if seed else 0
     balance = with_ledger(session, lambda desk: balance_of(desk, desk.key))
+    with_ledger(session, lambda desk: remember_names(desk.client))  # so that a later failure can name the nodes
     if seed:
         session.say(
             f"received a gift of {format_tokens(gift)}"

@@ -13,7 +13,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any, Final
 
+import typer
+
 from dds.apps.cli.admin.doctor_node import check_port
+from dds.apps.cli.common import exits
+from dds.apps.cli.common.asking import ask_text
 from dds.apps.cli.common.ledger_session import with_ledger
 from dds.apps.cli.common.linux_only import require_linux
 from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
@@ -32,6 +36,7 @@ from dds.placement.subnet import subnet_of
 from dds.primitives.errors import ConfigError, DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
+from dds.primitives.node_names import checked_name
 from dds.primitives.units import human_bytes
 from dds.protocol.dialback import NOT_TRIED
 from dds.protocol.reach import RELAY_OFFERED
@@ -40,6 +45,7 @@ from dds.storage.disk.config_file import checked
 from dds.storage.disk.fileops import FileOps
 from dds.storage.homes.addresses import parse_host_port
 from dds.storage.homes.home import (
+    ClientConfig,
     Home,
     Label,
     NodeConfig,
@@ -78,6 +84,8 @@ class NodeOptions:
     region: str | None = None
     operator: str | None = None
     archive: bool = False
+    name: str | None = None
+    is_guided: bool = False  # somebody answers questions
 
 
 @dataclass(frozen=True, slots=True)
@@ -146,7 +154,20 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
         session.say(
             f"warning: the node offers {human_bytes(config.capacity_bytes)}, but its disk has only {human_bytes(free)} free"
         )
+    if options.name is not None:
+        return replace(config, public_name=checked_name(options.name))
+    if options.is_guided and is_new and not config.public_name:
+        return replace(config, public_name=_ask_for_name(session))
     return config
+
+
+def _ask_for_name(session: Session) -> str:
+    """The default is none: the name is public, and a host name or a user name may say more than its owner wants."""
+    while True:
+        try:
+            return checked_name(ask_text("A public name for this node, so that members can tell whose it is", "none"))
+        except InputError as error:
+            session.say("; ".join(filter(None, (error.message, error.hint))))
 
 
 def takes_proposal(home: Home, options: NodeOptions) -> bool:
@@ -200,8 +221,12 @@ def require_free_port(host: str, port: int, option: str, kinds: tuple[str, ...] 
             raise ConfigError(f"cannot listen on {check.found}", hint=f"choose another port with {option}")
 
 
-def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool, is_proposed: bool = False) -> dict[str, object]:
-    """Configure, start and register the node on the network that the home is connected to; returns its JSON description."""
+def run_node(
+    session: Session, home: Home, planned: NodeConfig, *, yes: bool, is_proposed: bool = False, is_guided: bool = False
+) -> dict[str, object]:
+    """Configure, start and register the node on the network that the home is connected to; returns its JSON description.
+    `is_guided`: Enter accepts the stake, and the caller offers what comes next.
+    """
     known, key, before = home.client_config(), node_key(home), existing_node(home)
     others = tuple(each for each in known.bootstrap if not each.startswith(id_text(key.public)))
     config = replace(planned, ledger=known.ledger, ledger_hosts=known.ledger_hosts, ledger_genesis=known.ledger_genesis)
@@ -220,6 +245,7 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool, is
         note_proposal(home.node, config.capacity_bytes)
     elif "capacity" in session.given:
         home.node.proposal_file.unlink(missing_ok=True)
+    was_running = node_service(home).process() is not None
     update_node(session, home, config)
     write_client_config(home.config_file, replace(known, bootstrap=(own, *others)))
     pid = node_service(home).start()
@@ -231,7 +257,11 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool, is
         _require_way_in(session, config, reach)
     data: dict[str, object] = {"id": key.public, "pid": pid, "port": config.port}
     if config.ledger:
-        standing = join_ledger(session, Terms(yes=yes))
+        try:
+            standing = join_ledger(session, Terms(yes=yes, is_expected=is_guided))
+        except (typer.Abort, exits.Interrupted):  # only the question raises these, so nothing has been paid
+            _take_back(session, home, known, before, was_running=was_running)
+            raise
         tell_missing(session, standing)
         data |= standing.to_dict()
         joined = load_node_config(home.node.config_file)  # joining may have lowered a proposed capacity
@@ -242,9 +272,24 @@ def run_node(session: Session, home: Home, planned: NodeConfig, *, yes: bool, is
             reach = run_async(_dial_back(config, key))
         _tell_way_in(session, reach)
         data["reach"] = reach.health
-    session.say(f"next: start it at boot: {command_hint('service install', session)}")
-    session.say(f"next: back up its keys and your tokens: {command_hint('key backup FILE', session)}")
+    if not is_guided:
+        session.say(f"next: start it at boot: {command_hint('service install', session)}")
+        session.say(f"next: back up its keys and your tokens: {command_hint('key backup FILE', session)}")
     return data
+
+
+def _take_back(session: Session, home: Home, known: ClientConfig, before: NodeConfig | None, *, was_running: bool) -> None:
+    """After a declined stake, the home is as it was before the node was set up. The node's key stays, for another try."""
+    if before is None or not was_running:
+        node_service(home).stop()
+    if before is None:
+        home.node.config_file.unlink(missing_ok=True)
+    else:
+        update_node(session, home, before)
+    write_client_config(home.config_file, known)
+    session.say("nothing was staked, and " + ("the node is as it was before" if was_running else "the node has been stopped"))
+    session.say("this home has joined the network; to run a node after all, repeat the command")
+    session.say(f"to back up its keys and keep its content renewed, run: {command_hint('setup', session)}")
 
 
 def update_node(session: Session, home: Home, config: NodeConfig) -> None:

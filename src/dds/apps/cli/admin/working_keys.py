@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
@@ -13,11 +14,11 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.further_keys import sync_further_keys
-from dds.apps.cli.common.ledger_session import YesOption, confirm
+from dds.apps.cli.common.ledger_session import YesOption, confirm, with_ledger
 from dds.apps.cli.common.ledger_text import epoch_date, table
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
 from dds.apps.cli.common.session import Session, command_hint, printable, run_async
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import account_text
 from dds.primitives.money import parse_tokens, short_tokens
 from dds.primitives.text import counted
@@ -26,6 +27,8 @@ from dds.storage.disk.fileops import write_atomic
 if TYPE_CHECKING:
     from dds.client.keys.plan import Plan
     from dds.client.keys.procedure import Options, Outcome
+    from dds.primitives.keys import SigningKey
+    from dds.storage.homes.home import Home
 
 DIFFERENCES_SHOWN_MAX: Final = 50
 DIFFERENCES_FILE: Final = "differences.txt"  # in the home
@@ -51,6 +54,7 @@ def protect(
     content is uploaded again. The account has a new address. Run it in every home that has this identity.
     """
     from dds.client.keys import procedure
+    from dds.client.keys.ring import key_name
     from dds.storage.homes.working_key import working_key_of
 
     home = session.open_home()
@@ -63,13 +67,37 @@ def protect(
         raise InputError(
             "name the backup that will be the root's only copy: --backup FILE", hint="make one: dds key backup FILE"
         )
+    require_outside(home, backup)
+    name = key_name(name)
+    root = root_key(session, backup, passphrase_file)
+    move_to_working_key(session, backup, root, name, budget, gives_up=give_up_unreachable, yes=yes)
+    session.say(f"keep copies of {backup} away from this machine, and delete older copies of {home.identity_file.name}")
+
+
+def require_outside(home: Home, backup: Path) -> None:
     if backup.resolve().is_relative_to(home.root.resolve()):
         raise InputError(f"{backup} is inside the home, and would be lost with it", hint="move it elsewhere")
-    root = root_key(session, backup, passphrase_file)
-    asking = _Asking(session, f"Remove the root key from this home? Only {backup} and its passphrase will bring it back.", yes)
-    _succeed(asking, lambda options: procedure.protect(home, root, name, options), budget, give_up_unreachable)
+
+
+def move_to_working_key(
+    session: Session,
+    backup: Path,
+    root: SigningKey,
+    name: str,
+    budget: str | None = None,
+    *,
+    gives_up: bool = False,
+    yes: bool = False,
+    default: bool = False,
+) -> None:
+    """`root` was read from `backup`. `default`: Enter accepts the quote."""
+    from dds.client.keys import procedure
+
+    home = session.open_home()
+    question = f"Remove the root key from this home? Only {backup} and its passphrase will bring it back."
+    asking = _Asking(session, question, yes, default=default)
+    _succeed(asking, lambda options: procedure.protect(home, root, name, options), budget, gives_up)
     sync_further_keys(session)
-    session.say(f"keep copies of {backup} away from this machine, and delete older copies of {home.identity_file.name}")
 
 
 def revoke(
@@ -113,6 +141,7 @@ def revoke(
         hint = 'pass either --since "3 days ago", or --unused if nobody else has used it'
         raise InputError("say when the key was last safe", hint=hint)
     since_ms = None if since is None else parse_moment(since, wall_clock_ms())
+    _check_name_early(session, name, backup, passphrase_file)
     root = root_key(session, backup, passphrase_file)
     home = session.open_home()
     undoing = "" if since_ms is None else f", and compare all that it has with {date_text(since_ms)}"
@@ -134,6 +163,25 @@ def revoke(
     session.say(f"the old key is revoked; for another machine, this prints the new one: dds key add {name} --backup FILE")
 
 
+def _check_name_early(session: Session, name: str, backup: Path | None, passphrase_file: Path | None) -> None:
+    """Before a passphrase is typed, refuse a malformed name, and point out an unknown one. That is only a warning, because a
+    restored ledger may have forgotten the key, and only the root can find it then.
+    """
+    from dds.client.keys.ring import key_name, read_ring
+    from dds.storage.homes.home import Home, home_path
+    from dds.storage.homes.working_key import working_key_of
+
+    name = key_name(name)
+    is_typed = backup is not None and passphrase_file is None and sys.stdin.isatty()
+    if not is_typed or (info := working_key_of(Home(home_path(session.home)))) is None:
+        return
+    with suppress(DDSError):  # the command itself reports that
+        ring = with_ledger(session, lambda desk: read_ring(desk.client, info.root))
+        names = sorted({info.name, *(each.name for each in (ring.keys | ring.build_keys).values())})
+        if name not in names:
+            session.say(f"warning: the ledger knows no key called {name}, only {', '.join(names)}; Ctrl-C ends the command")
+
+
 @dataclass(slots=True)
 class _Asking:
     session: Session
@@ -142,6 +190,7 @@ class _Asking:
     erased: bool | None = None
     is_frozen: bool = False  # a no then leaves something to do
     shown: int = 0  # differences
+    default: bool = False  # what Enter means
 
     def with_erased(self, names: Sequence[str]) -> bool:
         some = ", ".join(names[:DIFFERENCES_SHOWN_MAX]) + ", ..." * (len(names) > DIFFERENCES_SHOWN_MAX)
@@ -159,7 +208,7 @@ class _Asking:
         self.session.say(f"new heads, logs and indexes cost up to {short_tokens(plan.cost, up=True)}")
         if not self.yes and (self.session.json or not sys.stdin.isatty()):
             raise InputError("this command moves tokens and needs confirmation", hint="pass --yes to confirm")
-        return self.yes or ask_yes(self.question, abort=not self.is_frozen)
+        return self.yes or ask_yes(self.question, abort=not self.is_frozen, default=self.default)
 
     def show(self, plan: Plan) -> None:
         """Print the differences that are new. A long list goes into a file."""
@@ -219,7 +268,9 @@ def add(
     It has its own account, objects, sites and buckets, and cannot touch or read those of your other keys.
     """
     from dds.client.keys import procedure
+    from dds.client.keys.ring import key_name
 
+    name = key_name(name)
     if out is not None and out.exists():
         raise InputError(f"{out} already exists", hint="name a new directory for the home")
     units = parse_tokens(budget)
@@ -263,6 +314,7 @@ def fund(
     from dds.client.keys import procedure
 
     units = parse_tokens(amount)
+    _check_name_early(session, name, backup, passphrase_file)
     root = root_key(session, backup, passphrase_file)
     left = run_async(procedure.fund(session.open_home(), root, name, units), verbose=session.verbose)
     text = f"sent {short_tokens(units)} to {name}; the root keeps {short_tokens(left)}"

@@ -417,8 +417,8 @@ def with_ledger(
     return result
 
 
-def confirm(session: Session, question: str, *, yes: bool) -> None:
-    """Ask before money moves. With --json or without a terminal, --yes is required.
+def confirm(session: Session, question: str, *, yes: bool, default: bool = False) -> None:
+    """Ask before money moves. With --json or without a terminal, --yes is required. `default`: what Enter means.
 
     Raises:
         InputError: there is no terminal to ask.
@@ -430,7 +430,7 @@ def confirm(session: Session, question: str, *, yes: bool) -> None:
         return
     if session.json or not sys.stdin.isatty():
         raise InputError("this command moves tokens and needs confirmation", hint="pass --yes to confirm")
-    ask_yes(question, abort=True)
+    ask_yes(question, abort=True, default=default)
 
 
 def told(session: Session, done: TxDone, text: str, **data: object) -> None:

@@ -6,6 +6,7 @@ releases normalized nothing, and replaced every byte that was not UTF-8 by U+FFF
 
 from __future__ import annotations
 
+import secrets
 import sys
 import unicodedata
 from pathlib import Path
@@ -19,6 +20,9 @@ from dds.primitives.errors import InputError
 
 PASSPHRASE_CHARS_MIN: Final = 10
 PASSPHRASE_BYTES_MAX: Final = 4096
+_LEGIBLE: Final = "abcdefghjkmnpqrstuvwxyz23456789"  # none that handwriting confuses with another: i, l, 1, o, 0
+_GROUP_CHARS: Final = 4
+_GROUPS: Final = 5  # 99 bits in all
 LOST: Final = "\ufffd"
 _CODE_PAGES: Final = ("cp1252", "cp1251", "cp1250", "cp1253", "cp1254", "cp1255", "cp1256", "cp932", "gbk", "cp949", "cp950")
 WEAK: Final = (
@@ -32,7 +36,16 @@ def new_passphrase(session: Session, file: Path | None) -> str:
     Raises:
         InputError: there is no terminal to ask; or the passphrase is not Unicode, too long, or easy to guess.
     """
-    raw = _read(session, file, is_new=True)
+    return checked_passphrase(_read(session, file, is_new=True), file)
+
+
+def generated_passphrase() -> str:
+    groups = ("".join(secrets.choice(_LEGIBLE) for _ in range(_GROUP_CHARS)) for _ in range(_GROUPS))
+    return "-".join(groups)
+
+
+def checked_passphrase(raw: bytes, file: Path | None = None) -> str:
+    """A new passphrase from `file` or the terminal. Raises as `new_passphrase`."""
     text = unicodedata.normalize("NFC", _first_line(unmarked(raw).decode(errors="replace")))
     if LOST in text or "\0" in text:
         if file is None:

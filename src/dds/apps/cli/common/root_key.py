@@ -38,17 +38,22 @@ def read_backup(session: Session, file: Path, passphrase_file: Path | None) -> B
 
 def root_key(session: Session, file: Path | None, passphrase_file: Path | None) -> SigningKey:
     """A home without a network gets the backup's."""
+    from dds.storage.homes.backup_note import read_backup_note
     from dds.storage.homes.working_key import working_key_of
 
     home = session.open_home(create=True)
     info = working_key_of(home)
     if file is None:
         if info is not None or not home.identity_file.exists():
-            raise InputError("this needs the root key, which is not in this home", hint="pass --backup FILE")
+            note = read_backup_note(home)
+            where = "" if note is None else f"; your key backup was written to {note.file}"
+            raise InputError("this needs the root key, which is not in this home", hint=f"pass --backup FILE{where}")
         return home.identity()
     backup = read_backup(session, file, passphrase_file)
     root = backup.identity
     if root is None or (info is not None and info.root != root.public):
         raise InputError(f"{file} does not hold this home's root key", hint="use the backup that 'dds key protect' was given")
+    if not home.config_file.exists():
+        home.expect_identity()
     backup.connect(home)
     return root

@@ -9,22 +9,25 @@ from typing import TYPE_CHECKING, Final
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, with_client
 from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError, UnavailableError
-from dds.primitives.money import TOKEN, format_tokens, parse_tokens, short_tokens
+from dds.primitives.money import AMOUNT_MAX, TOKEN, format_tokens, parse_tokens, short_tokens
 
 if TYPE_CHECKING:
     from dds.client.payment.escrowed.auto_renewal import Funded
     from dds.client.session import ClientSession
 
 OFF: Final = "off"
+ON: Final = "on"  # with no monthly limit
 OFFERED_LIMIT_MIN: Final = TOKEN  # per month: about a TiB of fragments at the starting price
 
 
 def parse_limit(amount: str) -> int:
+    if amount.lower() == ON:
+        return AMOUNT_MAX
     return 0 if amount.lower() == OFF else parse_tokens(amount)
 
 
 def set_auto_renewal(session: Session, amount: str) -> None:
-    """`amount`: tokens per month, or "off"."""
+    """`amount`: tokens per month, "on" or "off"."""
     if not session.open_home().client_config().ledger:
         raise InputError("this network has no ledger: content has no term to renew")
     limit = parse_limit(amount)
@@ -133,11 +136,12 @@ def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
 
 def _write_limit(session: Session, limit: int) -> int:
     """Returns the limit that the home had."""
+    from dds.storage.disk.config_file import UNITS_MAX
     from dds.storage.homes.home import write_client_config
 
     home = session.open_home()
     before = home.client_config()
-    write_client_config(home.config_file, replace(before, renew_limit=limit))
+    write_client_config(home.config_file, replace(before, renew_limit=min(limit, UNITS_MAX)))
     return before.renew_limit
 
 
@@ -145,7 +149,8 @@ def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
     from dds.client.payment.renewal_budget import limit_text
     from dds.primitives.amounts import YEAR_MS, duration_text
 
-    lines = [f"automatic renewal is on, {limit_text(limit)} from your account"]
+    payer = ", paid from your account" if limit == AMOUNT_MAX else " from your account"
+    lines = [f"automatic renewal is on, {limit_text(limit)}{payer}"]
     if funded.deposited:
         lines.append(f"set {short_tokens(funded.deposited)} aside for renewals")
     if funded.covered_ms is not None and (funded.covered_ms or not funded.problem):

@@ -59,9 +59,9 @@ def renew(
     auto: Annotated[
         str | None,
         typer.Option(
-            metavar="AMOUNT|off",
-            help="Keep everything renewed from your account, for at most AMOUNT tokens per month. Renewals continue while "
-            "you are offline.",
+            metavar="AMOUNT|on|off",
+            help="Keep everything renewed from your account, for at most AMOUNT tokens per month, or with 'on' for whatever "
+            "it costs. Renewals continue while you are offline.",
         ),
     ] = None,
 ) -> None:

@@ -186,7 +186,10 @@ def _typed_by(desk: LedgerSession, operator: bytes) -> Callable[[str], str]:
     from dds.apps.cli.common.ledger_session import wallet_file, wallets
     from dds.primitives.errors import DDSError
     from dds.storage.homes.keyfile import load_key
+    from dds.storage.homes.working_key import working_key_of
 
+    if (info := working_key_of(desk.home)) is not None and info.root == operator:  # its heir acts for it
+        return partial(_with_option, desk.session, "")
     keys = {"": desk.home.identity_file} | {f" --wallet {name}": wallet_file(desk.home, name) for name in wallets(desk.home)}
     for option, path in keys.items():
         with suppress(DDSError):

@@ -50,6 +50,7 @@ class Terms:
     payout: str | None = None
     wallet: str | None = None
     yes: bool = False
+    is_expected: bool = False  # Enter accepts the stake
 
 
 def join(
@@ -222,7 +223,7 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
             desk, bond_needed(params, offered) - bonded - bond, pool_needed(params, config.capacity_bytes, price) - pool
         )
     await desk.warn_of_draining(bond + pool)
-    confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0)
+    confirm(desk.session, f"stake {stake}? Both can be slashed", yes=terms.yes or bond + pool == 0, default=terms.is_expected)
     region = await network_spelling(desk.client, config.region)
     regions = sorted({*(operator.regions if operator else ()), region})
     if operator and len(regions) > REGIONS_MAX:

@@ -1,0 +1,49 @@
+"""Where a home's last key backup was written: the file `key-backup.json`. Source: docs/manual/keys.md.
+
+A passphrase that DDS has generated is kept there too, until its owner has typed it back. Forgetting it earlier could lose
+the root for good, and keeping it exposes no more than an unprotected home does.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import Home
+from dds.storage.homes.working_key import working_key_of
+
+NOTE_FILE: Final = "key-backup.json"
+
+
+class BackupNote(msgspec.Struct, frozen=True):
+    root: bytes  # the public key of the identity in it
+    raw_path: bytes  # absolute, as the file system spells it
+    passphrase: str = ""  # while it is set, the backup may exist only on this machine
+
+    @property
+    def file(self) -> Path:
+        return Path(os.fsdecode(self.raw_path))
+
+    def __repr__(self) -> str:
+        return f"BackupNote({self.file})"
+
+
+def read_backup_note(home: Home) -> BackupNote | None:
+    """None also if the note is unreadable, or about an identity that the home no longer has."""
+    try:
+        note = msgspec.json.decode((home.root / NOTE_FILE).read_bytes(), type=BackupNote)
+    except (OSError, msgspec.DecodeError):
+        return None
+    if not home.identity_file.exists():
+        return None
+    info = working_key_of(home)
+    return note if note.root == (home.identity().public if info is None else info.root) else None
+
+
+def write_backup_note(home: Home, note: BackupNote) -> None:
+    """Raises ConfigError."""
+    write_atomic(home.root / NOTE_FILE, msgspec.json.encode(note))
