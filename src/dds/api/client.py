@@ -83,9 +83,10 @@ class Client(Storing):
         at: When | None = None,
         all_versions: bool = False,
     ) -> Erased | None:
-        """Stop paying for content and remove it from this home's list. Local files are not touched. Nodes then delete it,
-        unless it shares a segment with other objects: see `compact`. Content that is also a version of a site or a user's
-        upload stays stored for them, unless `force` is set. What it shared is repacked if that saves more than it costs,
+        """Stop paying for content and remove it from this home's list. Local files are not touched. Anyone who has its link
+        can still read it until nodes delete it: after the notice period, usually two weeks, or later if it shares a segment
+        with other objects (see `compact`). Content that is also a version of a site or a user's upload stays stored for
+        them, unless `force` is set. What it shared is repacked if that saves more than it costs,
         and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
         says by when its bytes leave their disks. Content that was put under several names loses all, or only `name`.
         An erasure also takes names, sites and links, and covers their removed versions. A history's name takes `at` for one

@@ -69,6 +69,12 @@ def test_a_command_in_a_home_without_a_network_leads_to_joining(
     assert "hint: join one with 'dds network join INVITATION'" in capsys.readouterr().err
 
 
+def test_getting_a_name_on_a_new_machine_leads_to_the_key_backup(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["get", "photos", "--home", str(tmp_path / "new")]) == 2
+    told = capsys.readouterr().err
+    assert "dds network join INVITATION" in told and "dds key restore FILE" in told
+
+
 def test_every_help_page_fits_the_terminal_and_cuts_nothing_off(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

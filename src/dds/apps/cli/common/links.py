@@ -84,6 +84,7 @@ def find_named(session: Session, text: str, unknown: InputError | None = None) -
         InputError: it is a ContentID, or the name is ambiguous. If it is unknown, that is `unknown`.
     """
     from dds.client.own_names import look_up_path, site_in, split_name, without_versions
+    from dds.storage.homes.home import Home, home_path
 
     is_site = find_name(text) is not None
     if not (is_site or is_link(text)) and split_name(text)[0]:
@@ -101,7 +102,13 @@ def find_named(session: Session, text: str, unknown: InputError | None = None) -
     _require_not_removed(session, text)
     if (name := as_name(session, text)) != text:
         return find_named(session, name, unknown)
-    raise unknown or without_versions(text)
+    error = unknown or without_versions(text)
+    if not (is_link(text) or Home(home_path(session.home)).config_file.exists()):  # as on a new machine
+        error.hint = (
+            f"{error.hint}. This home has no network yet, and so no names: join one with 'dds network join INVITATION', "
+            "or bring your own home back with 'dds key restore FILE'"
+        )
+    raise error
 
 
 def as_name(session: Session, text: str) -> str:
