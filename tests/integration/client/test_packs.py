@@ -82,7 +82,7 @@ async def test_a_purge_takes_a_removed_post_off_the_nodes_and_keeps_the_rest_of_
         assert await client.compact(purge=True) == Compacted(0, 0, 0, 0, 0, [], [])
         offers = []
         await here.client.renew([removed], "60d", confirm=lambda offer: offers.append(offer) or True)
-        assert "also hold data of 8 other objects" in quote_lines(offers[0])[-1]
+        assert "which belongs to 8 other objects" in quote_lines(offers[0])[-1]
 
         await client.remove(cid_text(removed))
         assert not (await client.compact()).segments

@@ -34,7 +34,7 @@ def test_the_programs_help_leads_to_a_network_and_to_its_status(capsys: pytest.C
     assert all(re.search(rf"(?m)^  {name}  +\w", shown) for name in ("status", *WAYS_BACK))
 
 
-@pytest.mark.parametrize("name", ["restore", "repair", "recover"])
+@pytest.mark.parametrize("name", WAYS_BACK)
 def test_each_way_to_get_data_back_points_to_the_others(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert run([*name.split(), "--help"]) == 0
     shown = " ".join(capsys.readouterr().out.split())

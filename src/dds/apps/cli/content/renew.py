@@ -45,7 +45,7 @@ def renew(
     everything: Annotated[bool, typer.Option("--all", help="Select every object stored from this home.")] = False,
     term: Annotated[
         str,
-        typer.Option(metavar="TERM", help="How much time to add: 30d, 18 months, 5y, or a number of epochs. [default: 30d]"),
+        typer.Option(metavar="TERM", help="How much time to add, such as 30d, 18 months or 5y. [default: 30d]"),
     ] = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
     keep: Annotated[
@@ -190,7 +190,7 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)
     needed = f"{short_tokens(offer.for_dependencies)} of it keeps your catalog, addresses or logs for as long"
-    whole = f"the price is for whole segments, which also hold data of {counted(offer.sharing, 'other object')}"
+    whole = f"this also extends the data that is stored with it, which belongs to {counted(offer.sharing, 'other object')}"
     return [
         f"quote: at most {short_tokens(offer.total, up=True)} to extend {contents_text(count)} by "
         f"{duration_text(offer.term_ms)}",
