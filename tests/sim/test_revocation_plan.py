@@ -284,13 +284,13 @@ async def an_object_has_the_block_of_a_removed_one(world):
 async def an_object_is_paid_under_a_further_contract(world):
     it, me = await begin(world, 3)
     backup = await protect(it)
-    await me.put("photo", data(1), "--term", "10d")
+    await put_folder(it, {"a": data(1)}, "first")
     since = await now(world)
     await world.leap(2 * 3600)
-    photo = await me.put("photo", data(1), "--term", "5y", *copies(3))
-    assert photo["sent_bytes"] == 0
+    second = await put_folder(it, {"a": data(1), "b": data(2)}, "second", "--term", "5y", *copies(3))
+    assert second["reused_bytes"]
     await revoke(it, me, since, backup)
-    assert await days(it, photo) > 1800
+    assert await days(it, second) > 1800
 
 
 @pytest.mark.parametrize("story", [an_object_has_the_block_of_a_removed_one, an_object_is_paid_under_a_further_contract])
