@@ -8,6 +8,7 @@ import pytest
 from dds.client.keys.estate import Estate
 
 from dds.client.keys import procedure
+from dds.client.keys.later_copies import LaterCopies
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.harness.sim.tester._leaps import delete_expired_in_leaps
 from dds.harness.sim.tester.users import account_of
@@ -315,3 +316,24 @@ async def a_tiny_object_has_a_block_of_a_large_segment(world, is_poor):
 @pytest.mark.parametrize("is_poor", [False, True])
 def test_an_earlier_copy_is_extended_unless_the_heir_would_miss_the_money(tmp_path, is_poor):
     play(a_tiny_object_has_a_block_of_a_large_segment, tmp_path, is_poor)
+
+
+async def a_revocation_is_interrupted_after_the_sites(world):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    blog = await publish(it, "old", "--keep", 3)
+    await publish(it, "good", "--keep", 3, name="notes")
+    await publish(it, "bad", name="notes")
+    await it.dds(it.home, "site rollback notes --yes")
+    since = await now(world)
+    await publish(it, "new")
+    with patch.object(LaterCopies, "run", side_effect=InputError("it ends here")):
+        assert not (await world.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")).ok
+    told = said(await revoke(it, me, since, backup))
+    assert await shown(it, blog) == "old" and "the site notes" not in told
+    await it.dds(it.home, *shlex.split(re.search(r"dds (site rollback.*)", told["the site blog"])[1]), "--yes")
+    assert await shown(it, blog) == "new"
+
+
+def test_a_repeated_revocation_says_that_a_site_shows_an_earlier_version(tmp_path):
+    play(a_revocation_is_interrupted_after_the_sites, tmp_path)

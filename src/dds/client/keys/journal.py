@@ -7,22 +7,29 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.keys.ring import Ring
 from dds.client.objects.restore_points import RestorePoints
+from dds.primitives.keys import SigningKey
 
 AMOUNT_BYTES: Final = 8
 
 
 class Journal:
-    """A succession's progress, as restore points of the root: no thief can write them, and every machine reads them."""
+    """A succession's progress, as restore points of the root: no thief can write them, and every machine reads them.
+    `root`: if `network` has another key.
+    """
 
-    def __init__(self, network: Network, account: bytes) -> None:
-        self._begun = RestorePoints(network, f"succession/{account.hex()}/begun")
-        self._finished = RestorePoints(network, f"succession/{account.hex()}/finished")
-        self._settings = RestorePoints(network, f"succession/{account.hex()}/settings")
+    def __init__(self, network: Network, account: bytes, root: SigningKey | None = None) -> None:
+        self._begun = RestorePoints(network, f"succession/{account.hex()}/begun", root)
+        self._finished = RestorePoints(network, f"succession/{account.hex()}/finished", root)
+        self._settings = RestorePoints(network, f"succession/{account.hex()}/settings", root)
 
     async def balance(self) -> int | None:
         """What the old key had when it began."""
         point = await self._begun.newest()
         return None if point is None else int.from_bytes(point.note, "big")
+
+    async def begun_ms(self) -> int | None:
+        point = await self._begun.newest()
+        return None if point is None else point.time_ms
 
     async def begin(self, balance: int) -> None:
         await self._begun.mark(balance.to_bytes(AMOUNT_BYTES, "big"))

@@ -10,6 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.keys.addresses import last_trusted
+from dds.client.keys.journal import Journal
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
 from dds.client.replicated.heads.keys import HeadKey
@@ -74,21 +75,35 @@ def _may_be_version(succession: Succession, version: Version) -> bool:
     )
 
 
+async def name_again(succession: Succession, name: str, kept: History) -> None:
+    """For a site that an interrupted run has passed on. Its owner may never have seen that run's plan."""
+    if not kept.versions or not kept.versions[0].restores:
+        return
+    journal = Journal(succession.new.network, succession.old.network.key.public, succession.root)
+    if kept.versions[0].published_ms >= (await journal.begun_ms() or 0):  # so it is the revocation's rollback
+        _name_shown(succession, name, kept, next(iter(kept.versions[1:]), None))
+
+
+def _name_shown(succession: Succession, name: str, kept: History, last: Version | None, then: History | None = None) -> None:
+    """`last`: the version that was live. `then`: the trusted history, if it is known."""
+    shown = next((each for each in kept.versions if each.number == kept.versions[0].restores), kept.versions[0])
+    times = date_texts(each.published_ms for each in kept.versions)
+    text = f"shows version {shown.number} of {times[shown.published_ms]}"
+    if then is not None and not then.versions:
+        text = f"is new, so check that it is yours; it {text}"
+    elif then is not None and then.versions[0].content != shown.content:
+        text += f", since nodes no longer have version {then.versions[0].number}"
+    if last is not None and last.content != shown.content:
+        text += f". If the version of {times[last.published_ms]} is yours, run: dds site rollback {name} --to {last.number}"
+    succession.plan.differ(Aspect.CONTENT, f"the site {name}", text, cid_text(CID(shown.content)))
+
+
 def _name_differences(succession: Succession, name: str, then: SitePoint, now: SitePoint, kept: History) -> None:
     plan = succession.plan
     title = f"the site {name}"
     if kept.versions:
-        shown = next((each for each in kept.versions if each.number == kept.versions[0].restores), kept.versions[0])
-        times = date_texts(each.published_ms for each in kept.versions)
-        text = f"shows version {shown.number} of {times[shown.published_ms]}"
-        if not then.history.versions:
-            text = f"is new, so check that it is yours; it {text}"
-        elif then.history.versions[0].content != shown.content:
-            text += f", since nodes no longer have version {then.history.versions[0].number}"
         last = next((each for each in kept.versions for live in now.history.versions[:1] if each.content == live.content), None)
-        if last is not None and last.content != shown.content:
-            text += f". If the version of {times[last.published_ms]} is yours, run: dds site rollback {name} --to {last.number}"
-        plan.differ(Aspect.CONTENT, title, text, cid_text(CID(shown.content)))
+        _name_shown(succession, name, kept, last, then.history)
     if then.history.versions and now.history.keep != then.history.keep:
         plan.differ(Aspect.SETTING, title, f"had its number of versions changed to {now.history.keep}; it keeps {kept.keep}")
     if now.ttl_s != then.ttl_s:

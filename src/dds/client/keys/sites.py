@@ -13,7 +13,7 @@ from dds.client.keys.addresses import anchor_options, builder_of, delegate, inhe
 from dds.client.keys.build_keys import freeze, register, retire
 from dds.client.keys.plan import Aspect
 from dds.client.keys.site_labels import inherited_labels, label_register, registered_labels, site_of
-from dds.client.keys.site_versions import history_after_theft
+from dds.client.keys.site_versions import history_after_theft, name_again
 from dds.client.keys.succession import Succession
 from dds.client.payment.books import read_books
 from dds.client.payment.put_terms import TERM
@@ -147,6 +147,8 @@ class Handover:
             found = head.history, head.ttl_s
             if is_listed:
                 await inherit(head.history)
+            if is_listed and succession.since_ms is not None:
+                await name_again(succession, self.name, head.history)
         self._history = structs.replace(found[0], parent=self.address.key.name, build_salt=b"")
         self._ttl_s = found[1]
         if builder is not None:
