@@ -34,6 +34,7 @@ KEY_NAME: Final = "laptop"  # of a protected user's working key
 UNKNOWN_SEGMENTS: Final = "that this home does not know"
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
 UNFINISHED: Final = (UNSYNCHRONIZED, "the catalog may expire", "the ledger may not match")  # each says what to run
+OVER_QUOTE: Final = ('"over-limit"', "costs more than the quote")  # such a put stops halfway, with the status of bad input
 
 
 @dataclass(eq=False)
@@ -179,7 +180,7 @@ class Users:
         if (
             answer.status not in (exits.OK, exits.BAD_INPUT)
             or any(each in answer.stderr + str(answer.results) for each in UNFINISHED)
-            or '"over-limit"' in answer.stderr
+            or any(each in answer.stderr for each in OVER_QUOTE)
         ):
             self.interrupted(home)
         if (
