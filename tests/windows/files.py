@@ -37,6 +37,7 @@ from dds.transport import tls_socket
 REF = Ref(CID(b""))
 HANG_S = 60
 CLIENT_PACKAGES = ("dds.api.", "dds.client.", "dds.gateway.", "dds.ledger_client.", "dds.apps.cli.")
+POSIX_MODULES = ("dds.apps.cli.warm", "dds.client.get_all.offline")  # loaded only on such a system
 
 
 def events(name, tree):
@@ -69,7 +70,7 @@ class Files(unittest.TestCase):
 
     def test_every_module_of_the_client_loads(self):
         for found in pkgutil.walk_packages(dds.__path__, "dds."):
-            if found.name.startswith(CLIENT_PACKAGES) and found.name != "dds.apps.cli.warm":
+            if found.name.startswith(CLIENT_PACKAGES) and found.name not in POSIX_MODULES:
                 import_module(found.name)
 
     def test_a_tree_is_written_on_a_volume_that_refuses_some_forms_of_its_path(self):

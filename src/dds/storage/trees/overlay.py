@@ -349,7 +349,7 @@ class Overlay:
 
 def path_text(where: str, *names: bytes) -> str:
     """An entry's path, for messages."""
-    return os.path.join(where, *map(os.fsdecode, names))
+    return os.path.join(where, *map(platforms.fsdecode, names))
 
 
 def entries_of(directory_fd: int) -> Iterator[tuple[bytes, int]]:
