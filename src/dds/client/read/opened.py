@@ -73,9 +73,16 @@ class OpenedContent:
             NotFoundError, UnavailableError: the next block is unavailable.
         """
         window = self._checked(start, stop)
-        if _is_one_block(self.cid) and self.size <= UNPINNED_BYTES_MAX:
+        if _is_one_block(self.cid):
             if window[0] < window[1]:
-                yield (await self._held.fetch([self.ref]))[0][window[0] : window[1]]
+                (block,) = await self._held.fetch([self.ref])
+                if is_pinned := self.size > UNPINNED_BYTES_MAX:
+                    self._held.shelf.take_in_hand(self.cid, block)
+                try:
+                    yield block[window[0] : window[1]]
+                finally:
+                    if is_pinned:
+                        self._held.shelf.let_go(self.cid)
             return
         if sure is None:
             sure = AHEAD_BYTES_FIRST if stop is None else window[1] - window[0]

@@ -6,13 +6,15 @@ this module remembers the links of the blocks that it served, and the caller nee
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
 from dds.client.read.handles import ContentHandles
+from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
 from dds.content.dagpb import decode_node
+from dds.content.nodes import FileNode, ShardNode
 from dds.primitives.cid import CID, DAG_PB, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import kept_cid
@@ -72,6 +74,12 @@ class SingleBlocks:
 
 def _children(ref: Ref, block: bytes) -> Iterable[Ref]:
     if codec_of(ref.cid) == DAG_PB:
+        with suppress(FormatError):  # not every dag-pb block is UnixFS
+            found = parse_for_lookup(ref, block)  # cached, and a path's lookup needs it next
+            if isinstance(found, Mapping):
+                return found.values()
+            if isinstance(found, FileNode | ShardNode):
+                return child_refs(ref.start, found.links)
         return child_refs(ref.start, decode_node(block).links)
     from dds.content.dag_links import block_links
 
