@@ -27,6 +27,7 @@ from dds import platforms
 FILE: Final = cache_from_source(__file__) + ".generated"  # of commands; a daemon adds its name
 FILE_BYTES_MAX: Final = 8 << 20  # a larger cache is reset; all commands together need under half of this
 CHECKSUM_BYTES: Final = 4
+_COMPILES_ANNOTATIONS: Final = sys.modules[typing.ForwardRef.__module__]  # `typing`, or since Python 3.14 `annotationlib`
 
 
 @contextmanager
@@ -41,7 +42,7 @@ def cached_in(path: str) -> Iterator[None]:
         (vars(dataclasses), "exec", cache.execute),
         (vars(collections), "eval", cache.evaluate),
         (vars(inspect), "eval", cache.evaluate),
-        (vars(typing), "compile", cache.code),
+        (vars(_COMPILES_ANNOTATIONS), "compile", cache.code),
     ]
     for names, name, function in shadows:
         names[name] = function

@@ -8,9 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from dds.apps.cli.admin.doctor_servers import examine_servers
 from dds.gateway._visitors import Visitors
 from dds.gateway.errors import Refusal
 from dds.runtime import service_control
+from dds.runtime.ports import free_ports
 from dds.runtime.services import UNIT_VARIABLE, gateway_service, node_service
 from dds.storage.homes.home import NodeConfig, private_directory, write_node_config
 from tests.e2e.devnet_cli import wait_until
@@ -73,7 +75,11 @@ def test_nothing_in_the_container_names_systemctl(home, tmp_path, monkeypatch):
     node, gateway = with_node(home_of(tmp_path / "node", [])), Inline(home.root)
     assert start_hints(node) == {"docker compose up -d node"}
     assert node.json("service", "install")["next"] == []
-    assert gateway.json("gateway", "setup", "example.test")["next"][:-1] == ["docker compose restart gateway"]
+    setup = gateway.json("gateway", "setup", "example.test", "--port", *free_ports(1))
+    assert setup["next"][:-1] == ["docker compose restart gateway"]
+    assert [each.todo for each in examine_servers(home, ()) if each.grade == "fail"] == [
+        "start it: docker compose up -d gateway"
+    ]
     said = gateway.run("gateway", "setup", "--name", "new").stderr.decode()
     assert "next: docker compose exec gateway sh -c 'kill -HUP 1'" in said and "systemctl" not in said
     assert "docker compose up -d gateway" in gateway.error("service", "start", code=2)["hint"]

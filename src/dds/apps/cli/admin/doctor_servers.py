@@ -28,6 +28,8 @@ from dds.gateway.errors import Refusal
 from dds.gateway.names import RECORD_ENDING, Names
 from dds.primitives.errors import DDSError
 from dds.primitives.ipns_names import is_dns_name
+from dds.runtime.service_control import proxy_log_command, service_command
+from dds.runtime.services import Service, gateway_node, gateway_service, node_service, s3_service
 from dds.storage.homes.home import Home, parse_host_port
 from dds.storage.homes.server_config import GatewayConfig, S3Config, ServerConfig, gateway_config, s3_config
 
@@ -36,7 +38,7 @@ ANSWER_S: Final = 45.0  # the first handshake for a name waits for its certifica
 BODY_BYTES_MAX: Final = 300
 ADDRESSES_MAX: Final = 4  # of one name
 EMPTY_CID: Final = "bafkqaaa"
-PROXY_HINT: Final = "install this home's Caddyfile and reload Caddy; it logs why a certificate is missing: journalctl -u caddy"
+PROXY_HINT: Final = "install this home's Caddyfile and reload Caddy; it logs why a certificate is missing"
 
 
 class _Reply(NamedTuple):
@@ -64,7 +66,7 @@ def examine_servers(home: Home, sites: Sequence[str]) -> Iterator[Check]:
         elif sites:
             yield Check("gateway", "fail", "this home has no gateway.toml", "set it up: dds gateway setup DOMAIN")
         if (s3 := s3_config(home)) is not None:
-            yield from _until_broken(_s3(s3, gateway.dns if gateway else ""))
+            yield from _until_broken(_s3(home, s3, gateway.dns if gateway else ""))
     except DDSError as error:
         yield Check("config", "fail", error.message, error.hint or "")
 
@@ -79,7 +81,7 @@ def _until_broken(checks: Iterator[Check]) -> Iterator[Check]:
 def _gateway(home: Home, config: GatewayConfig, sites: Sequence[str]) -> Iterator[Check]:
     if not config.port:
         return  # it takes another at each start
-    yield _running(config, "gateway", "/healthz")
+    yield _running(config, _gateway_runner(home), "gateway", "/healthz")
     for domain in config.domain:
         yield from _until_broken(_domain(home, config, domain.lower().strip(".")))
     named = [each.name for each in home.names_dir.glob("*") if is_dns_name(each.name) and each.suffix != RECORD_ENDING]
@@ -87,18 +89,26 @@ def _gateway(home: Home, config: GatewayConfig, sites: Sequence[str]) -> Iterato
         yield from _until_broken(_site(home, config, site))
 
 
-def _s3(config: S3Config, resolver: str) -> Iterator[Check]:
+def _s3(home: Home, config: S3Config, resolver: str) -> Iterator[Check]:
     if not config.port:
         return
-    yield _running(config, "s3", "/_health")
+    yield _running(config, s3_service(home, ()), "s3", "/_health")
     for domain in config.domain:
         yield from _until_broken(_visit(config, resolver, domain, "/_health", "Content-Type"))
         for bucket in config.bucket:
             yield from _until_broken(_visit(config, resolver, f"{bucket}.{domain}", "/", "Content-Type"))
 
 
-def _running(config: ServerConfig, server: str, path: str) -> Check:
-    if (reply := _ask_server(config, config.local_address, path)).status != HTTPStatus.OK:
+def _gateway_runner(home: Home) -> Service:
+    return gateway_service(home) if gateway_node(home) is None else node_service(home)
+
+
+def _running(config: ServerConfig, service: Service, server: str, path: str) -> Check:
+    try:
+        reply = _ask_server(config, config.local_address, path)
+    except _Broken as broken:
+        raise _Broken(server, broken.check.found, f"start it: {service_command('start', service)}") from None
+    if reply.status != HTTPStatus.OK:
         todo = "see its log, and check that no other program has the port"
         return Check(server, "fail", f"{config.local_address} answers {path} with status {reply.status}", todo)
     return Check(server, "ok", f"running at {config.local_address}")
@@ -137,9 +147,9 @@ def _site(home: Home, config: GatewayConfig, site: str) -> Iterator[Check]:
         todo = "if another member publishes it, add them, and reload the gateway: dds gateway setup --publisher ACCOUNT"
         raise _Broken("site", f"the gateway answers {host} with status {page.status}: {page.text}", todo)
     if page.status == HTTPStatus.OK and "X-Ipfs-Path" not in page.headers:
-        raise _Broken(
-            "site", f"{host} shows the gateway's own page", "reload the gateway; a site cannot have the gateway's name"
-        )
+        reload = service_command("reload", _gateway_runner(home))
+        todo = f"a site cannot have the gateway's name; if it has another, reload the gateway: {reload}"
+        raise _Broken("site", f"{host} shows the gateway's own page", todo)
     yield from _visit(config, config.dns, host, "/", "X-Ipfs-Roots")
     yield Check("site", "ok", f"{config.public_url(host)}/ shows the site")
 
@@ -184,9 +194,7 @@ def _ask_server(config: ServerConfig, host: str, path: str) -> _Reply:
             return _get(connection, host, path)
     except (OSError, HTTPException) as error:
         server = "s3" if isinstance(config, S3Config) else "gateway"
-        raise _Broken(
-            server, f"no answer at {config.local_address}: {error}", f"start its unit, or run: dds {server} run"
-        ) from None
+        raise _Broken(server, f"no answer at {config.local_address}: {error}", "see its log") from None
 
 
 def _ask_proxy(config: ServerConfig, address: str, host: str, path: str) -> _Reply:
@@ -198,10 +206,10 @@ def _ask_proxy(config: ServerConfig, address: str, host: str, path: str) -> _Rep
                 authority = config.public_url(host).removeprefix("https://")
                 return _get(secured, authority, path, time.strftime("%Y-%m-%d", time.gmtime(end_s)))
     except ssl.SSLCertVerificationError as error:
-        todo = f"{PROXY_HINT}. For a private CA, set SSL_CERT_FILE"
+        todo = f"{PROXY_HINT}: {proxy_log_command()}. For a private CA, set SSL_CERT_FILE"
         raise _Broken("https", f"the certificate of {host} at {address} is invalid: {error.verify_message}", todo) from None
     except ssl.SSLError:
-        raise _Broken("https", f"{address} has no certificate for {host}", PROXY_HINT) from None
+        raise _Broken("https", f"{address} has no certificate for {host}", f"{PROXY_HINT}: {proxy_log_command()}") from None
     except (OSError, HTTPException) as error:
         todo = "start the proxy, open the port, and check the address; some routers forward only connections from outside"
         raise _Broken("https", f"{host} does not answer at {address}, port {config.https_port}: {error}", todo) from None
