@@ -28,7 +28,7 @@ class Board:
         return self._slots[_CLOCK]
 
     def announce(self, content: bytes = b"") -> None:
-        """Invalidate the responses of an object, or all."""
+        """Invalidate the responses of an object or a name, or all."""
         self._slots[_slot(content) if content else _EVERYTHING] = self.now() + 1
         self._slots[_CLOCK] += 1
 

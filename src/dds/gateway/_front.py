@@ -12,7 +12,7 @@ import socket
 import struct
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final, Self
 
 import msgspec
@@ -83,6 +83,7 @@ class Front:
         self.gate = Gate()
         self.gate.drop_cache = board.announce
         self.now_ms: Callable[[], int] = wall_clock_ms
+        self._names_clock_ms: Callable[[], int] = wall_clock_ms  # by which their TTLs run
         self.on_hit: Callable[[CID], None] = lambda block: None  # of a body in the disk cache
 
     async def respond(self, request: web.BaseRequest, key: Request | None) -> web.StreamResponse:
@@ -133,6 +134,12 @@ class Front:
         answer, terms, checksum = entry
         if self.now_ms() >= terms.until_ms or self._board.has_changed(terms.content, terms.since):
             return None
+        if (how := terms.resolution) is not None:
+            now_ms = self._names_clock_ms()
+            if any(self._board.has_changed(name.encode(), terms.since) for name in how.names) or not how.holds(now_ms):
+                return None
+            if terms.counts_down:
+                answer = replace(answer, headers=answer.headers | {"Cache-Control": headers.for_seconds(how.left_s(now_ms))})
         if checksum is None:
             return answer, terms
         if self._whole >= WHOLE_MAX or (body := entry.read()) is None:

@@ -41,6 +41,10 @@ async def answer(asked: GatewayRequest, contents: Contents, refused: Refused, st
     found.content = held.root.cid
     if not place.is_isolated:
         found.headers = headers.ON_SHARED_ORIGIN | found.headers
+    if place.name:
+        caching = found.headers.get("Cache-Control", "")
+        is_sites_choice = found.has_own_caching and caching not in (headers.REVALIDATE, "no-store")
+        found.is_fixed = is_sites_choice or caching.startswith(headers.IMMUTABLE)
     if place.name and not found.has_own_caching:
         found.headers["Cache-Control"] = headers.for_seconds(place.ttl_s)
     return found

@@ -84,6 +84,7 @@ class Feeds:
             await uploads.publish(key, record)
         if is_news:
             self._cache.keep(name, record, self._clock_ms())
+        self._cache.on_change(name)  # also if the nodes could not tell: `record` returns the one that is kept here
         if name in self._watches:
             self._watches[name].wake()
 

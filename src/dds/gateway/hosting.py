@@ -269,6 +269,7 @@ async def _assembled(
         for each in served.forget(content) | anybodys.forget(content):
             board.announce(each)
 
+    client.heads.names.on_change = lambda name: board.announce(name.encode())
     if keeper is not None:
         keeper.on_deletion = forget
 
@@ -302,7 +303,7 @@ async def _assembled(
     mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
     blobs.keeper = keeper
     mirrored.keeper = keeper
-    names = Names(home.names_dir, _dns(settings.dns), heads=publishers.record, denied=is_denied_name)
+    names = Names(home.names_dir, _dns(settings.dns), lambda: client.network.now_ms(), publishers.record, is_denied_name)
     blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
     reading = RecentWork(partial(probe_reads, client))
     public = domains[: len(settings.domains)]

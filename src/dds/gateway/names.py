@@ -10,9 +10,10 @@ names, and how long the result may be cached.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from dds.client.discovery.domains import Pointer as Pointer
 from dds.client.discovery.domains import filed_link
@@ -27,8 +28,29 @@ from dds.wire.ipns import RECORD_BYTES_MAX, Record, open_record
 STEPS_MAX: Final = 8  # names in a chain
 USUAL_TTL_S: Final = 60  # if the source gives no TTL
 TTL_S_MAX: Final = 86_400
+RESOLVE_AGAIN_S: Final = 60  # at the latest, for a response in the cache
 RECORD_ENDING: Final = ".ipns-record"
 _ELSE: Final = "resolve it with 'ipfs name resolve' and open the /ipfs/ path"
+
+
+class Resolution(NamedTuple):
+    """How a name was resolved, so that any process can tell whether a response that it led to still holds."""
+
+    began_ms: int
+    ttl_s: int
+    names: tuple[str, ...]  # the chain
+    files: tuple[tuple[str, bytes | None], ...]  # the operator's files for them, as they were; None: absent
+
+    def left_s(self, now_ms: int) -> int:
+        return self.ttl_s - (now_ms - self.began_ms) // 1000
+
+    def holds(self, now_ms: int) -> bool:
+        """The sources round their TTLs to seconds, so the last one does not count."""
+        if not 0 <= now_ms - self.began_ms < 1000 * (min(self.ttl_s, RESOLVE_AGAIN_S) - 1):
+            return False
+        with suppress(OSError):
+            return all(_read_file(path) == before for path, before in self.files)
+        return False
 
 
 class Names:
@@ -45,12 +67,18 @@ class Names:
         denied: Callable[[str], bool] = lambda name: False,
     ) -> None:
         self._denied = denied
-        self._directory, self._dns, self._clock_ms, self._heads = directory, dns, clock_ms, heads
+        self._directory, self._dns, self.clock_ms, self._heads = directory, dns, clock_ms, heads
 
     async def place(self, named: Named) -> Place:
         """Resolve a name. Raises Refusal if it is unknown or does not lead to content."""
+        return (await self.resolve(named))[0]
+
+    async def resolve(self, named: Named) -> tuple[Place, Resolution]:
+        """As `place`."""
+        how = Resolution(self.clock_ms(), 0, (), ())
         name, base, ttl_s = named.name, tuple[bytes, ...](), TTL_S_MAX
         for _ in range(STEPS_MAX):
+            how = self._noting(how, name)  # first: a file that changes meanwhile must not look unchanged
             pointer = await self._pointer(name)
             kind, _, rest = pointer.path.removeprefix("/").partition("/")
             text, _, below = rest.partition("/")
@@ -60,11 +88,18 @@ class Names:
                     root, spelled = read_spelled_cid(text)
                 except InputError as error:
                     raise Refusal(502, f"{name} does not lead to content: {error.message}") from None
-                return Place(root, spelled, named.names, named.has_slash, named.prefix, named.parent, named.name, base, ttl_s)
+                place = Place(root, spelled, named.names, named.has_slash, named.prefix, named.parent, named.name, base, ttl_s)
+                return place, how._replace(ttl_s=ttl_s)
             if kind != "ipns" or (further := read_name(text)) is None:
                 raise Refusal(502, f"{name} leads neither to content nor to a name")
             name = further
         raise Refusal(502, f"{named.name} leads through more than {STEPS_MAX} names")
+
+    def _noting(self, how: Resolution, name: str) -> Resolution:
+        key = read_key(name)
+        file_names = [name] if key is None else [text(key) + RECORD_ENDING for text in (key_text, peer_text)]
+        files = [(str(self._directory / each), self._read(each)) for each in file_names if self._directory is not None]
+        return how._replace(names=(*how.names, name if key is None else key_text(key)), files=(*how.files, *files))
 
     async def link(self, name: str) -> Pointer | None:
         """Return the link of a normalized DNS name, or None if it has none. Raises Refusal if the lookup fails."""
@@ -87,7 +122,7 @@ class Names:
             record = await self._head(name) if raw is None else open_record(key, raw)
         except FormatError as error:
             raise Refusal(502, f"the record of {name} is invalid: {error.message}") from None
-        left_ms = record.ends_ms - self._clock_ms()
+        left_ms = record.ends_ms - self.clock_ms()
         if left_ms <= 0:
             raise Refusal(502, f"the record of {name} has expired", "this gateway's operator can supply a newer one")
         return replace(record, ttl_s=min(record.ttl_s or USUAL_TTL_S, left_ms // 1000, TTL_S_MAX))
@@ -122,9 +157,14 @@ class Names:
         if self._directory is None:
             return None
         try:
-            with (self._directory / name).open("rb") as file:
-                return file.read(RECORD_BYTES_MAX + 1)
-        except (FileNotFoundError, NotADirectoryError):
-            return None
+            return _read_file(str(self._directory / name))
         except OSError as error:
             raise Refusal(500, f"cannot read the file of {name}: {error.strerror}") from None
+
+
+def _read_file(path: str) -> bytes | None:
+    try:
+        with open(path, "rb") as file:
+            return file.read(RECORD_BYTES_MAX + 1)
+    except (FileNotFoundError, NotADirectoryError):
+        return None

@@ -13,6 +13,7 @@ from dds.gateway.address import Place, fields_of
 from dds.gateway.compression import Compressor
 from dds.gateway.errors import Refusal
 from dds.gateway.formats import TYPES, Form, Wanted, read_form
+from dds.gateway.names import Resolution
 from dds.gateway.ranges import read_range
 from dds.gateway.walk import Found
 from dds.primitives._forwarding import forwarded
@@ -36,6 +37,8 @@ class Answer:
     content: CID | None = None  # the object that it is from
     file: CID | None = None  # whose bytes it is
     has_own_caching: bool = False  # its Cache-Control stands, whatever the TTL of the name
+    is_fixed: bool = False  # it came through a name, and is the same for as long as that leads to the same place
+    resolution: Resolution | None = None  # of that name
 
 
 async def _no_upload(content: CID, file: CID) -> bool:

@@ -1,4 +1,4 @@
-"""An LRU cache of complete, immutable responses. Entries are valid for one revision of the denylist.
+"""An LRU cache of complete responses. An entry holds while the denylist, and the name that led to it, are unchanged.
 
 A small body is kept in memory. A larger one of one block stays in the disk cache: it was verified against its CID when the
 entry was made, and the entry has the checksum of those bytes, which every later read compares.
@@ -13,6 +13,7 @@ from typing import Final, NamedTuple
 
 from dds import platforms
 from dds.gateway.headers import IMMUTABLE
+from dds.gateway.names import Resolution
 from dds.gateway.reply import Answer
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.checksum import crc32
@@ -41,6 +42,8 @@ class Terms(NamedTuple):
     since: int = 0  # the time of the board (_board.py) when it was requested
     until_ms: int = 0
     path: str = ""  # in the disk cache
+    resolution: Resolution | None = None  # of the name that led to it
+    counts_down: bool = False  # its max-age is what is left of that name's TTL
 
 
 class Entry(NamedTuple):
@@ -81,7 +84,7 @@ class ResponseCache:
         if (
             answer.status != 200
             or not isinstance(body := answer.body, bytes)
-            or not answer.headers.get("Cache-Control", "").startswith(IMMUTABLE)
+            or not (terms.resolution or answer.headers.get("Cache-Control", "").startswith(IMMUTABLE))
         ):
             return
         if terms.path and len(body) > IN_MEMORY_BYTES_MAX:
@@ -101,6 +104,8 @@ class ResponseCache:
 def _bytes_of(request: Request, entry: Entry) -> int:
     assert isinstance(entry.answer.body, bytes)
     around = max(ANSWER_BYTES, sum(map(len, entry.answer.headers.values())))  # a site may have long headers
+    if (how := entry.terms.resolution) is not None:
+        around += sum(2 * len(path) + len(before or b"") for path, before in how.files)
     return len(entry.answer.body) + around + 2 * len(request.target) + len(request.host) + len(request.accept)
 
 

@@ -110,6 +110,7 @@ class Gateway(Front):
         self._contents, self._refused, self._path_of = contents, refused, path_of
         self._domains, self._routes, self._names = tuple(domains), doors or {}, names or Names()
         self._admission, self._visitors = contents if isinstance(contents, Admission) else None, visitors or Visitors()
+        self._names_clock_ms = self._names.clock_ms
         self.on_failure: Callable[[], None] = lambda: None  # of a read, for the health check
         self._compressor = Compressor(self._board, revision)
 
@@ -128,7 +129,8 @@ class Gateway(Front):
                 if key is not None and isinstance(found.body, bytes) and (content := found.content) is not None:
                     until_ms = self.now_ms() + CACHE_LEASE_MS if self._admission is None else self._admission.until_ms(content)
                     path = self._path_of(found.file) if found.file and _is_block(found) else ""
-                    self._kept.keep(key, found, terms := Terms(content, since, until_ms, path))
+                    terms = Terms(content, since, until_ms, path, found.resolution, not found.has_own_caching)
+                    self._kept.keep(key, found, terms)
                 return await self._send(request, found, terms)
         except Refusal as refusal:
             return error_response(request, refusal)
@@ -228,11 +230,12 @@ class Gateway(Front):
         fields = fields_of(query)
         form = read_form(fields, header_of(request, "Accept")).form
         place = self._address(target, origin, site, form)
+        resolution = None
         if isinstance(place, Named):
             _check_path(self._rules().denies_name(place.name, place.names))
             if form is Form.IPNS_RECORD and not place.names:
                 return await record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
-            place = await self._names.place(place)
+            place, resolution = await self._names.resolve(place)
         if isinstance(place, FrontPage):
             page = assets.page_text("home").encode()
             return Answer(200, dict(assets.PAGE_HEADERS), page, len(page))
@@ -257,6 +260,8 @@ class Gateway(Front):
             found = await answer(asked, self._contents, self._refused, stack)
             if isinstance(found, Answer) and not asked.is_head:
                 await self._begin(found)
+        if isinstance(found, Answer) and found.is_fixed:
+            found.resolution = resolution
         if isinstance(found, Answer) and not (place.names or place.base):
             await self._make_upload_inert(found)
         return found

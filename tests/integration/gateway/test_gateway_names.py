@@ -172,8 +172,10 @@ async def test_a_dnslink_is_asked_for_and_kept_as_long_as_it_says() -> None:
     now_ms = 0
     try:
         links = DnsLinks(f"127.0.0.1:{transport.get_extra_info('sockname')[1]}", lambda: now_ms)
-        async with gateway(Names(dns=links.find)) as browser:
+        async with gateway(Names(dns=links.find, clock_ms=lambda: now_ms)) as browser:
             assert (await browser.get("/ipns/a.test/")).body == b"<p>home"
+            now_ms = 30_000
+            assert (await browser.get("/ipns/a.test/")).headers["Cache-Control"] == "public, max-age=70"
             assert zone.asked == {"_dnslink.a.test."}
             zone.texts["_dnslink.a.test."], now_ms = [f'"dnslink={HERE}/site/in/a.txt"'], 70_000
             kept = await browser.get("/", host="a.test")

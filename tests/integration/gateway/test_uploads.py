@@ -305,6 +305,15 @@ async def test_a_name_follows_its_owners_records_on_every_gateway(tmp_path: Path
             assert (await later.get(f"/ipns/{FIRST.name}")).body == b"version 2"
 
 
+async def test_a_record_sent_to_a_gateway_ends_the_cached_responses_of_its_name(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own:
+        for sequence, text in enumerate((b"first", b"second")):
+            content = json.loads((await own.upload(FIRST, text)).body)["cid"]
+            assert await own.publish(FIRST, FIRST.record(content, sequence, ttl_s=3600)) == 200
+            assert [(await own.get(f"/ipns/{FIRST.name}")).body for _ in range(2)] == [text, text]
+        assert b"dds_gateway_cache_hits_total 2" in (await own.get("/metrics")).body
+
+
 async def other_publishes(paid: PaidNetwork, record: bytes) -> None:
     key = read_key(SECOND.name) or b""
     await paid.ledger.submit(CREATOR, Transfer(STRANGER.public, TOKEN))

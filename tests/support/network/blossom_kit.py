@@ -33,8 +33,8 @@ class Person:
     def token(self, verb: str, *blobs: str, **fields: Any) -> dict[str, str]:
         return {"Authorization": header_of(self.event(verb, *blobs, **fields))}
 
-    def record(self, content: str, sequence: int, lasts_ms: int = YEAR_MS) -> bytes:
-        return sign_record(self._signer, f"/ipfs/{content}", sequence, ends_ms=int(time.time() * 1000) + lasts_ms, ttl_s=1)
+    def record(self, content: str, sequence: int, lasts_ms: int = YEAR_MS, ttl_s: int = 1) -> bytes:
+        return sign_record(self._signer, f"/ipfs/{content}", sequence, ends_ms=int(time.time() * 1000) + lasts_ms, ttl_s=ttl_s)
 
 
 def header_of(event: dict[str, Any]) -> str:

@@ -34,6 +34,7 @@ class NameCache:
         self._resolve, self._clock_ms = resolve, clock_ms
         self._cached: dict[str, tuple[Record | None, range]] = {}  # with its validity in milliseconds; oldest first
         self._lookups: dict[str, asyncio.Task[tuple[Record | None, range]]] = {}
+        self.on_change: Callable[[str], None] = lambda name: None  # its cached record has been replaced or withdrawn
 
     async def record(self, name: str, *, is_fresh: bool = False) -> Record | None:
         """Return a name's record, with the remaining TTL as its `ttl_s`. `is_fresh` looks it up even if it is cached.
@@ -60,14 +61,16 @@ class NameCache:
     def keep(self, name: str, record: Record | None, began_ms: int) -> tuple[Record | None, range]:
         """Cache a record that was the newest at that time."""
         ttl_s = ABSENT_S if record is None else min(record.ttl_s or TTL_S, TTL_S_MAX)
-        self.forget(name)
+        if (before := self._cached.pop(name, None)) is not None and before[0] != record:
+            self.on_change(name)
         found = self._cached[name] = record, range(began_ms, began_ms + 1000 * ttl_s)
         if len(self._cached) > CACHED_MAX:
-            self.forget(next(iter(self._cached)))
+            del self._cached[next(iter(self._cached))]
         return found
 
     def forget(self, name: str) -> None:
         self._cached.pop(name, None)
+        self.on_change(name)
 
     async def follow(self, named: NamedLink) -> str:
         """Return the link to the content that a name currently leads to.
