@@ -9,8 +9,12 @@ from dds.client._checks import machine
 from dds.harness.sim.tester.users import Users, require
 from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger_client._node_standing import read_standing
+from dds.ledger_client.client import open_ledger
 from dds.primitives.ids import id_text
+from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
+from dds.storage.homes.home import load_node_config
 from dds.storage.homes.keyfile import load_key
 from tests.sim.test_space_warnings import said
 from tests.support.virtual_time import play
@@ -85,7 +89,7 @@ async def following_the_steps_makes_a_home_safe(world):
     it.user.backup.unlink()  # the tester's, of which the home knows nothing
     _, _, *passphrase = it.users.backup_options(it.user)
     await it.dds("key backup", it.user.backup, *passphrase)
-    await it.dds(*status["next"][1]["todo"].partition("dds ")[2].replace("AMOUNT", "5").split(), "--yes")
+    await it.dds(*status["next"][1]["todo"].partition("dds ")[2].split(), "--yes")
     await it.dds("node alerts", "--url", "http://127.0.0.1:1/")
     status = await it.status()
     assert (status["data"]["state"], status["until"]["state"], steps(status)) == ("safe", "renewed", ["root-key"])
@@ -158,12 +162,25 @@ async def the_network_fills_up(world):
     assert status["room"]["state"] == "low" and "space" in steps(status)
 
 
+async def ledger_checks(files):
+    """Those of `dds doctor`, whose check of a node's ports needs real sockets."""
+    config = load_node_config(files.config_file)
+    async with open_ledger(config.ledger_access, network=config.network) as ledger:
+        return (await read_standing(ledger, config, load_key(files.key_file).public)).checks
+
+
 async def a_node_offers_more(world):
     it = await Member().begin(world)
     warned = await said(world, node := world.nodes[0], "node", "set", "--capacity", "900TiB")
     bond, pool = (each.replace(",", "") for each in re.findall(r"add ([\d,.]+) ECHO with", warned))
     todos = {each["code"]: each["todo"].partition(": ")[2] for each in (await it.status(node))["next"]}
     assert (todos["bond"], todos["collateral"]) == (f"dds stake bond {bond}", f"dds stake fund 0 {pool}"), warned
+
+    free = (await it.dds("node set", "--capacity", "10GiB", home=node))["node"]["pool_free"]
+    size_gib = free * 1024 // (3 * TOKEN)  # a TiB needs under 2 tokens at today's price, and about 6 at the highest
+    warned = await said(world, node, "node", "set", "--capacity", f"{size_gib}GiB")
+    (check,) = (each for each in await world.embed(node, "doctor").call(ledger_checks(node.home.node)) if each.name == "pool")
+    assert check.is_advice and f"add {check.todo.split()[-1]} ECHO" in warned.replace(",", ""), (check, warned)
 
 
 def test_following_the_steps_makes_a_home_safe(tmp_path):

@@ -249,6 +249,9 @@ def _pool(node: Node, params: Params, price: int) -> Check:
         need = collateral(params, room, price)
         found = f"{text}; that covers {human_bytes(room * node.pool_free // need)} of the {human_bytes(room)} that is unused"
         return Check("pool", "warn", found, f"offer less space, or add collateral: {fund}")
+    if amount:
+        advice = f"that suffices at today's price; for a higher one, add collateral: {fund}"
+        return Check("pool", "ok", text, advice, {"is_advice": True})
     return Check("pool", "ok", text)
 
 

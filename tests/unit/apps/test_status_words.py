@@ -22,6 +22,7 @@ from dds.primitives.cid import cid_of
 from dds.protocol._verdict import Check, Finding
 from dds.runtime import _boot, service_control
 from dds.runtime.services import node_service, unit_text
+from dds.storage.homes.backup_note import BackupNote, write_backup_note
 from dds.storage.homes.home import Home, NodeConfig, private_directory, write_node_config
 from dds.storage.homes.key_backup import COVERED_FILE, back_up_keys, keys_without_backup, restore_keys
 from dds.storage.homes.keyfile import create_key
@@ -148,6 +149,13 @@ def test_a_backup_by_an_earlier_release_covers_the_keys_before_it(operator):
     assert not (operator.root / COVERED_FILE).exists() and keys_without_backup(operator) == []
     os.utime(operator.root / "backed-up", (1, 1))
     assert keys_without_backup(operator) == ["node/node.key"]
+
+
+def test_a_backup_counts_only_once_its_owner_has_confirmed_the_passphrase(operator, tmp_path):
+    note = BackupNote(operator.identity().public, bytes(tmp_path / "keys.age"), "generated words")
+    write_backup_note(operator, note)
+    (check,) = (each for each in check_safeguards(operator) if each.fact("code") == "key-backup-not-moved")
+    assert status(check).answers["data"].state == "at-risk" and note.passphrase not in str(check)
 
 
 def test_a_daemon_that_serves_only_its_empty_home_needs_no_safeguard(operator):

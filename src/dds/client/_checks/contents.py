@@ -111,7 +111,7 @@ def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tu
         return None
     if books.budget is not None and books.budget.limit:
         return f"the renewal budget does not renew {counted(count, 'object')}", "to see why, run: dds contract list"
-    return "automatic renewal is off", "turn it on: dds renew --auto AMOUNT"
+    return "automatic renewal is off", "turn it on: dds renew --auto on"
 
 
 async def money_checks(ledger: LedgerClient, home: Home, books: LedgerSnapshot) -> list[Check]:

@@ -40,7 +40,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.catalog_mode import catalog_mode
-from dds.storage.homes.home import ClientConfig, Home, NodeHome, load_node_config
+from dds.storage.homes.home import EXPECTED_NAME, ClientConfig, Home, NodeHome, load_node_config
 from dds.storage.homes.keyfile import load_key
 from dds.storage.homes.known_nodes import load_known_nodes
 
@@ -82,8 +82,9 @@ async def _home(found: Findings, home: Home) -> None:
     found.is_reader = not (is_storing or home.node.config_file.exists() or ledger_service(home).exists or servers_of(home))
     try:
         config = home.client_config()
-        # With objects, a missing identity is an error; without, asking for it would create it.
-        key = home.identity() if is_storing and home.catalog_file.exists() else _any_key(home)
+        # For these homes a missing identity is an error. For others, asking for it would create it.
+        needs_identity = (is_storing and home.catalog_file.exists()) or (home.root / EXPECTED_NAME).exists()
+        key = home.identity() if needs_identity else _any_key(home)
     except DDSError as error:
         found.checks.append(Check("config", "fail", error.message, error.hint or f"edit {home.config_file}"))
         return

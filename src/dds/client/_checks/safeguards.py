@@ -17,6 +17,7 @@ from dds.protocol._verdict import Check
 from dds.runtime._boot import starts_at_boot
 from dds.runtime.services import Service, ledger_service, node_service, servers_of
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.backup_note import read_backup_note
 from dds.storage.homes.further_keys import unsaved_keys
 from dds.storage.homes.home import Home, load_node_config
 from dds.storage.homes.key_backup import IDENTITY, keys_without_backup
@@ -25,6 +26,7 @@ from dds.storage.homes.working_key import working_key_of
 NAME: Final = "safeguard"
 NO_KEY_BACKUP: Final = "no-key-backup"
 OLD_KEY_BACKUP: Final = "old-key-backup"
+BACKUP_NOT_MOVED: Final = "key-backup-not-moved"
 NOT_AT_BOOT: Final = "not-at-boot"
 NO_ALERTS: Final = "no-alerts"
 ROOT_KEY: Final = "root-key"
@@ -70,6 +72,9 @@ def _missing(home: Home, *, is_root_reported: bool) -> Iterator[Check]:
     if not channels_of(home_settings(home)):
         found = f"no alert tells you when {'your data is at risk' if is_storing else 'the node fails'}"
         yield _warn(NO_ALERTS, found, "name a webhook, such as an ntfy topic: dds node alerts --url URL")
+    if (note := read_backup_note(home)) is not None and note.passphrase:
+        found = f"your key backup {note.file} and its passphrase may exist only on this machine"
+        yield _warn(BACKUP_NOT_MOVED, found, "copy the file elsewhere; to see and confirm the passphrase: dds setup")
     if working_key_of(home) is not None:
         if unsaved := [each.name for each in unsaved_keys(home)]:
             found = f"your key backup does not cover {and_more(unsaved[0], len(unsaved))} yet"
@@ -82,11 +87,16 @@ def _missing(home: Home, *, is_root_reported: bool) -> Iterator[Check]:
         yield Check(NAME, "ok", found, todo, {"code": ROOT_KEY, "is_advice": True})
 
 
-def _key_backup(home: Home, *, is_storing: bool) -> Check | None:
+def keys_to_back_up(home: Home) -> list[str]:
+    """For a home whose identity is a root. Raises ConfigError or StorageError."""
     missing = keys_without_backup(home)
     if "node/node.key" in missing and all(each.name != "node" for each in public_services(home)):
         missing.remove("node/node.key")  # a home's own daemon has no stake, and can start again with a new key
-    if not missing:
+    return missing
+
+
+def _key_backup(home: Home, *, is_storing: bool) -> Check | None:
+    if not (missing := keys_to_back_up(home)):
         return None
     if IDENTITY in missing or not home.identity_file.exists():
         lost = "your private data, your tokens and the control of your content" if is_storing else "your tokens and stake"

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from dds.client._checks.contents import UNREADABLE, Records
 from dds.client._checks.network import RollCall
-from dds.client._checks.safeguards import NO_ALERTS, NO_KEY_BACKUP, NOT_AT_BOOT, OLD_KEY_BACKUP
+from dds.client._checks.safeguards import BACKUP_NOT_MOVED, NO_ALERTS, NO_KEY_BACKUP, NOT_AT_BOOT, OLD_KEY_BACKUP
 from dds.client.objects.stored_until import earliest_text, first_to_end, is_estimate, until_fields
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.text import counted
@@ -25,7 +25,20 @@ ENDING: Final = ("ends", "grace", "not-renewed")
 # By code, or else by name. Failures come before all warnings. A cause comes before its effects, and a loss before a risk.
 ORDER: Final = (
     *("home", "config", "key", "identity", LEDGER_STOPPED, "bootstrap", "hosts", "contents", "urgent-money", SERVES),
-    *(NO_KEY_BACKUP, "uploads", "alert", "catalog", "money", "renewal", OLD_KEY_BACKUP, "node", PEERS, OUTSIDE, *ASPECTS),
+    *(
+        NO_KEY_BACKUP,
+        BACKUP_NOT_MOVED,
+        "uploads",
+        "alert",
+        "catalog",
+        "money",
+        "renewal",
+        OLD_KEY_BACKUP,
+        "node",
+        PEERS,
+        OUTSIDE,
+        *ASPECTS,
+    ),
     *("witnesses", "nodes", "space", "archive", NOT_AT_BOOT, NO_ALERTS),
 )
 FOR_READERS: Final = ("disk", "rules-scheduled", "catalog", "alert")  # the warnings that concern a home that only reads
@@ -151,6 +164,8 @@ def _risks(found: Findings) -> list[str]:
         risks.append("a backup needs your attention")
     if found.named("release-pending"):
         risks.append("data that you need is about to be deleted")
+    if found.named(BACKUP_NOT_MOVED):
+        risks.append("your key backup may exist only on this machine")
     return risks + ["you have no key backup"] * bool(found.named(NO_KEY_BACKUP))
 
 

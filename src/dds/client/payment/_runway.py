@@ -62,7 +62,7 @@ def forecast_findings(books: LedgerSnapshot, account: bytes, income: int) -> lis
     date, is_urgent = date_text(paid_until_ms(params, epoch)), (epoch - books.epoch) * params.epoch_ms <= URGENT_MS
     if budget is None:
         found = f"nothing pays for some of this account's content after {date}, and automatic renewal is off"
-        return [Finding(CODE, found, "see: dds list; to keep everything: dds renew --auto AMOUNT", EARN, is_urgent)]
+        return [Finding(CODE, found, "see: dds list; to keep everything: dds renew --auto on", EARN, is_urgent)]
     earned = f", and its nodes earn {short_tokens(income * month_epochs(params))}" if income else ""
     found = (
         f"the money for renewals runs out about {date}: the account has {short_tokens(budget.balance)}, "

@@ -47,8 +47,8 @@ class KeyBackup:
         return self._passphrase or ("" if (note := self.note) is None else note.passphrase)
 
     def examine(self) -> Standing | None:
+        from dds.client._checks.safeguards import keys_to_back_up
         from dds.storage.homes.build_home import build_site_of
-        from dds.storage.homes.key_backup import keys_without_backup
         from dds.storage.homes.working_key import working_key_of
 
         if build_site_of(self.home):
@@ -57,7 +57,7 @@ class KeyBackup:
         self.home.identity()  # a devnet's home may have none yet
         if not self.home.is_backed_up():
             return Standing("missing", "none", todo)
-        if working_key_of(self.home) is None and (lacking := keys_without_backup(self.home)):
+        if working_key_of(self.home) is None and (lacking := keys_to_back_up(self.home)):
             return Standing("missing", f"the last one lacks {', '.join(lacking)}", todo)
         if (note := self.note) is None:
             return Standing("done", "made")

@@ -29,7 +29,7 @@ from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.node_names import node_label
 from dds.primitives.units import human_bytes
 from dds.protocol._ledger_words import ask_text, node_text, roles_text
-from dds.protocol._offer import affordable_capacity
+from dds.protocol._offer import affordable_capacity, pool_to_add
 from dds.protocol._offer import bond_needed as bond_needed
 from dds.protocol._offer import pool_needed as pool_needed
 
@@ -256,7 +256,7 @@ async def _lacking(desk: LedgerSession, node: Node, capacity_bytes: int) -> tupl
     assert operator is not None, "it has a node"
     others = await desk.find_many(NODES, [number_key(number) for number in operator.nodes if number != node.number])
     bond = max(0, bond_needed(params, offered_bytes(others) + capacity_bytes) - operator.bond)
-    return operator, bond, max(0, pool_needed(params, capacity_bytes, node.ask_price) - node.pool_free - node.pool_locked)
+    return operator, bond, pool_to_add(params, node, capacity_bytes, price_now(await desk.chain(), node.roles))
 
 
 async def tell_worth(desk: LedgerSession, node: Node, config: NodeConfig) -> None:
