@@ -1,6 +1,7 @@
 """What a founder and a new member are offered at a real terminal, on a founded network."""
 
 import io
+import json
 import os
 import re
 import shlex
@@ -8,8 +9,10 @@ import shutil
 import subprocess
 import sys
 from contextlib import ExitStack
+from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from random import Random
+from threading import Thread
 from types import SimpleNamespace
 
 import pytest
@@ -112,6 +115,35 @@ def test_declining_the_stake_stops_the_node_and_keeps_the_gift(machine):
     named = {rb"whose it is \[none\]: ": "Zoë's attic\n".encode(), rb"key backup\? \[Y/n\]: ": b"\x04"}
     assert "run: dds setup" in friend.type(f"{join} || true", named | ENTER), "Ctrl-D at the first offer"
     assert "Zoë's attic" in friend.dds.text("node", "status")
+
+
+class Webhook(BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.server.alerts.append(json.loads(self.rfile.read(int(self.headers["Content-Length"]))))
+        self.send_response(200 if self.path == "/right" else 404)
+        self.end_headers()
+
+
+def test_a_webhook_is_kept_only_if_it_takes_a_test_alert(machine):
+    founder, reader = machine("founder"), machine("reader")
+    founder.dds.run(*create().split()[1:])
+    with HTTPServer(("127.0.0.1", 0), Webhook) as server:
+        server.alerts = []
+        Thread(target=server.serve_forever, daemon=True).start()
+        url = f"http://127.0.0.1:{server.server_port}"
+        answers = {
+            rb"(?s)not kept.*webhook URL.*\]: ": f"{url}/right\n".encode(),
+            rb"webhook URL.*\]: ": f"{url}/wrong\n".encode(),
+            rb"\[Y/n\]: ": b"n\n",
+        }
+        try:
+            for each, line in (founder, "dds setup"), (reader, f"dds network join {founder.dds.text('network', 'invite')}"):
+                assert "this setting is not kept" in each.type(line, answers)
+                assert states(each)["alerts"] == "done"
+        finally:
+            server.shutdown()
+    assert [each["state"] for each in server.alerts].count("test") == 4
+    assert reader.dds.json("daemon", "status")["state"] == "running"
 
 
 @pytest.fixture
