@@ -20,6 +20,7 @@ from dds import platforms
 from dds.apps.cli import main as cli
 from dds.apps.cli.common import exits
 from dds.primitives.money import TOKEN
+from dds.storage.homes.server_lock import server_lock
 from tests.sim.test_restore import data, wait_days
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -165,6 +166,9 @@ async def a_reader_gets_tokens_and_notes_the_passphrase(world):
 
     await world.start(world.nodes[2]).started()
     await it.dds(laptop.host, "put", it.users.write(FILES, "photos"), "--yes")  # the root can still store
+    with server_lock(home, shared=True):  # as a running S3 server holds it
+        assert "Stop this home's gateway and S3 server" in await laptop.type("dds setup")
+    assert (await laptop.states())["working key"] == "missing"
     file.rename(stick := world.root / "stick.age")
     await laptop.type("dds setup", saying(Where=[str(stick)], passphrase=[passphrase]))
     assert await laptop.states() == DEFAULT_STATES | {"key backup": "done"}, "the working key has inherited the renewal"

@@ -194,7 +194,9 @@ class WorkingKey:
 
         self.session.say("A working key can be revoked if this machine is stolen. Your root key then exists only in the key")
         self.session.say("backup, and keeps a tenth of your tokens to pay for a revocation.")
-        if not ask_yes("Use a working key? It costs a small fraction of a token", default=True):
+        if is_serving := self._may_be_serving():
+            self.session.say("Stop this home's gateway and S3 server first: they cannot go on with the root key.")
+        if not ask_yes("Use a working key? It costs a small fraction of a token", default=not is_serving):
             return
         file, passphrase = self._choose_backup()
         # The file is about to be the root's only copy, so the root is read from it, and not from the home.
@@ -206,6 +208,13 @@ class WorkingKey:
             move_to_working_key(self.session, file, root, DEFAULT_NAME, yes=not has_content, default=True)
         except typer.Abort:  # the quote was declined
             self.session.say("the root key stays in this home")
+
+    def _may_be_serving(self) -> bool:
+        from dds.runtime.services import gateway_node, servers_of
+        from dds.storage.homes.server_lock import KEYS_DIRECTORY, is_served
+
+        has_s3 = (self._home.root / KEYS_DIRECTORY).exists() and is_served(self._home)
+        return has_s3 or bool(servers_of(self._home)) or gateway_node(self._home) is not None
 
     def _choose_backup(self) -> tuple[Path, str]:
         """The file, and its passphrase if that is known. An earlier backup stays valid beside a new one."""
