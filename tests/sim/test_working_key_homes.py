@@ -259,3 +259,19 @@ async def money_comes_back(world):
 
 def test_an_erasure_is_prompt_and_refunds_the_root_and_withdrawals_accept_yes(tmp_path):
     play(money_comes_back, tmp_path)
+
+
+async def a_revocation_from_before_the_key_is_repeated_elsewhere(world):
+    it, me = await begin(world)
+    early = await now(world)
+    await world.leap(2 * HOUR_S)
+    backup = await protect(it)
+    words = "key revoke laptop --since", early, *backup, "--yes"
+    first = await it.dds(it.home, *words)
+    await me.put("photo", data(1))
+    again = await it.dds(world.new_host("new-laptop"), *words)
+    assert (again["is_repeated"], again["account"]) == (True, first["account"])
+
+
+def test_a_time_before_the_key_was_made_is_recognized_as_the_same(tmp_path):
+    play(a_revocation_from_before_the_key_is_repeated_elsewhere, tmp_path)

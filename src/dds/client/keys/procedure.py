@@ -125,9 +125,9 @@ async def revoke(
         config = home.client_config()
         secret = secret_of(root, name, key.salt, config)
         *_, former, _ = None, *ring.line_of(root.public, account)
-        began_ms = (former and await Journal(network, former).finished_ms()) or 0
+        began_ms = await _made_ms(network, ring, account)
         notes = []
-        if former and key.revoked_epoch < 0 and await _is_repeated(home, network, ledger, former, since_ms):
+        if former and key.revoked_epoch < 0 and await _is_repeated(home, network, ledger, ring, former, since_ms):
             notes += [_already_revoked(name, began_ms), *[EARLIER_CHANGES] * (since_ms is not None)]
             async with scratch_client(home, "new", secret) as client:
                 await client.catalog_sync.pull(is_patient=True)
@@ -145,7 +145,15 @@ async def revoke(
     return await _install(home, outcome) if is_its_home else outcome
 
 
-async def _is_repeated(home: Home, network: Network, ledger: LedgerClient, former: bytes, since_ms: int | None) -> bool:
+async def _made_ms(network: Network, ring: Ring, account: bytes) -> int:
+    """When the succession that led to a key ended, or 0 if there was none. `network`: the root's."""
+    *_, former, _ = None, *ring.line_of(network.key.public, account)
+    return (former and await Journal(network, former).finished_ms()) or 0
+
+
+async def _is_repeated(
+    home: Home, network: Network, ledger: LedgerClient, ring: Ring, former: bytes, since_ms: int | None
+) -> bool:
     """Whether the command means the revocation that has replaced `former`, and not that of its heir. A new machine is what
     a second loss looks like, so there it takes two signs of a repetition.
     """
@@ -160,6 +168,7 @@ async def _is_repeated(home: Home, network: Network, ledger: LedgerClient, forme
         return key.stolen_epoch < 0 and is_unused and age_ms < REPEAT_MS
     if key.stolen_epoch < 0 or since_ms >= ended_ms:
         return False
+    since_ms = max(since_ms, await _made_ms(network, ring, former))  # the time that the ledger was told
     is_same_time = key.stolen_epoch == max(0, params.epoch_of(since_ms))
     if home.identity_file.exists() and home.identity().public == key.heir:
         return is_same_time or age_ms < NOTICE_MS
