@@ -146,3 +146,23 @@ async def the_ledger_has_never_seen_the_root(world):
 
 def test_a_new_ledger_learns_the_keys_and_keeps_their_list(tmp_path):
     play(the_ledger_has_never_seen_the_root, tmp_path)
+
+
+async def the_list_of_keys_is_paid_again(world, command):
+    it, _ = await begin(world)
+    snapshot = world.snapshot(world.ledger)
+    backup = await protect(it)
+    await roll_back(world, snapshot)
+
+    async def money():
+        status = await it.dds(it.home, "key status")
+        return status["root_balance"] + sum(each["balance"] for each in status["keys"])
+
+    before = await money()
+    assert (await it.dds(it.home, command, *backup))["cost"] == before - await money() > 0
+    assert (await it.dds(it.home, command, *backup))["cost"] == 0
+
+
+@pytest.mark.parametrize("command", ["key protect --yes", "key add laptop"])
+def test_a_command_that_pays_for_the_list_of_keys_reports_that(tmp_path, command):
+    play(the_list_of_keys_is_paid_again, tmp_path, command)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from itertools import pairwise
@@ -30,10 +31,12 @@ from dds.storage.homes.working_key import KeyInfo, derive_working_key, working_k
 RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
 ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
 
+OnCost = Callable[[int], object]  # is given base units that were paid for storage
+
 told = logging.getLogger(TOLD)
 
 
-async def add(home: Home, root: SigningKey, name: str, budget: int) -> BuildSecret:
+async def add(home: Home, root: SigningKey, name: str, budget: int, on_cost: OnCost = lambda cost: None) -> BuildSecret:
     """Add a working key, or find it again. The home's account fills it up to `budget`."""
     name = key_name(name)
     async with as_root(home, root) as (network, ledger):
@@ -51,7 +54,7 @@ async def add(home: Home, root: SigningKey, name: str, budget: int) -> BuildSecr
         if missing > 0:
             await warn_of_draining(ledger, payer, home.catalog_file, missing)
             await Executor(ledger, payer).transfer(key.public, missing)
-        await list_keys(home, network, ledger, key, payer)
+        on_cost(await list_keys(home, network, ledger, key, payer))
     return secret_of(root, name, salt, home.client_config())
 
 
@@ -93,16 +96,18 @@ async def list_keys(home: Home, network: Network, ledger: LedgerClient, newest: 
     return await paid_by(ledger, list_payer(network.key).public) - before
 
 
-async def register_again(home: Home, root: SigningKey, info: KeyInfo) -> bool:
+async def register_again(home: Home, root: SigningKey, info: KeyInfo, on_cost: OnCost = lambda cost: None) -> bool:
     """Make the ledger and the list of keys know a root's keys, and the home's sites. Returns whether it had forgotten a key."""
     async with as_root(home, root) as (network, ledger):
         had_forgotten = await _catch_up(home, network, ledger, info.name)
-        await list_keys(home, network, ledger, home.identity(), home.identity())
+        on_cost(await list_keys(home, network, ledger, home.identity(), home.identity()))
         ring = await read_ring(ledger, root.public)
     if ring.live(info.name) == info.account:
         async with open_client(home) as client:
             await client.refresh_catalog()
+            before = await paid_by(client.ledger(), info.account)
             await recover_addresses(client, root, ring.line_of(root.public, info.account), registers=True)
+            on_cost(await paid_by(client.ledger(), info.account) - before)
     return had_forgotten
 
 

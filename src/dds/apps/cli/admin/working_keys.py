@@ -59,9 +59,14 @@ def protect(
 
     home = session.open_home()
     if (info := working_key_of(home)) is not None:
-        if backup is not None and run_async(procedure.register_again(home, root_key(session, backup, passphrase_file), info)):
+        costs = list[int]()
+        root = None if backup is None else root_key(session, backup, passphrase_file)
+        if root is not None and run_async(procedure.register_again(home, root, info, costs.append)):
             session.say(f"the ledger had forgotten this key, and knows it again; now run: {command_hint('recover', session)}")
-        session.result({"name": info.name, "account": info.account}, f"this home already has the working key {info.name}")
+        data = {"name": info.name, "account": info.account, "cost": sum(costs)}
+        session.result(data, f"this home already has the working key {info.name}")
+        if sum(costs):
+            session.say(f"storing the list of your keys and your sites' addresses cost {short_tokens(sum(costs), up=True)}")
         return
     if backup is None:
         raise InputError(
@@ -275,11 +280,15 @@ def add(
         raise InputError(f"{out} already exists", hint="name a new directory for the home")
     units = parse_tokens(budget)
     root = root_key(session, backup, passphrase_file)
-    secret = run_async(procedure.add(session.open_home(), root, name, units), verbose=session.verbose)
+    costs = list[int]()
+    secret = run_async(procedure.add(session.open_home(), root, name, units, costs.append), verbose=session.verbose)
     assert secret.info is not None
     home = None if out is None else str(secret.make_home(out).root)
     text = None if home else secret.text()
-    session.result({"name": secret.info.name, "account": secret.info.account, "home": home, "key": text}, home or text or "")
+    data = {"name": secret.info.name, "account": secret.info.account, "home": home, "key": text, "cost": sum(costs)}
+    session.result(data, home or text or "")
+    if sum(costs):
+        session.say(f"storing the list of your keys cost {short_tokens(sum(costs), up=True)}")
     session.say(f"the account of {secret.info.name} is {account_text(secret.info.account)}")
     session.say(f"use it with --home {out}" if home else "keep this line secret; on the other machine, run: dds key use FILE")
 

@@ -220,7 +220,7 @@ class Quotes:
                 self._world.history.fail(f"{program.process.name} spent {spent} on the catalog, and reports {told}")
 
     def _check(self, command: str, program: Program, answer: Answer) -> None:
-        if command in ("key protect", "key revoke"):  # they have no quote, but report all that they have spent
+        if command in ("key protect", "key revoke", "key add"):  # they have no quote, but report all that they have spent
             spent = sum(each.pop(program.process, Bill()).costs.total() for each in (self._catalogs, self._commands))
             if answer.ok and spent > (reported := answer.results[0].get("cost", 0)):
                 self._world.history.fail(f"{program.process.name} spent {spent}, and reports {reported}")
