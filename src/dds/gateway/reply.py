@@ -55,7 +55,6 @@ class GatewayRequest:
     is_head: bool = False
     is_in_crowd: bool = False  # many other requests are in progress
     compressor: Compressor | None = None
-    now_ms: int = 0
     own_origin: Callable[[], str] = lambda: ""  # the URL of a page's own origin; empty if that can have no certificate
     is_upload: Callable[[CID, CID], Awaitable[bool]] = _no_upload  # of an object and a file in it; an upload runs no scripts
     fields: Mapping[str, str] = field(init=False)  # of the query

@@ -252,7 +252,6 @@ class Gateway(Front):
             is_head=request.method == "HEAD",
             is_in_crowd=self._under_way > CROWD,
             compressor=self._compressor,
-            now_ms=self.now_ms(),
             own_origin=partial(self._own_origin, place, origin),
             is_upload=self._is_upload,
         )
