@@ -9,6 +9,7 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.node_home import daemon_start_hint
 from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
 from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
 from dds.apps.cli.content.own_contents import (
@@ -162,9 +163,7 @@ def _keep(session: Session, chosen: Sequence[CID], term: str, *, keep: bool) -> 
         what = "automatic renewal is on" if keep else "no longer marked"
     session.result({"contents": rows}, "\n".join(dict.fromkeys(f"{printable(note.name)}: {what}" for note in notes)))
     if keep and not is_budgeted and not processes.find([home.node.root]):
-        session.say(
-            f"automatic renewal needs the daemon, which is not running; start it with: {command_hint('daemon start', session)}"
-        )
+        session.say(f"automatic renewal needs the daemon, which is not running; start it with: {daemon_start_hint(session)}")
 
 
 def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[RenewalOffer], bool]:
