@@ -94,6 +94,9 @@ async def following_the_steps_makes_a_home_safe(world):
     status = await it.status()
     assert (status["data"]["state"], status["until"]["state"], steps(status)) == ("safe", "renewed", ["root-key"])
 
+    await it.dds("publish", it.users.write({"index.html": b"hello"}, "site"), "--name", "blog", "--yes")
+    assert (await it.status())["data"]["objects"] == 2, "the archive and the site, without its address"
+
     await it.dds("wallet new", "--wallet", "savings")
     assert steps(await it.status()) == await it.safeguards() == ["old-key-backup"]
     await it.dds("key protect", *it.users.backup_options(it.user), "--yes")

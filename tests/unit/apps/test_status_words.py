@@ -19,6 +19,7 @@ from dds.client._checks.summary import Findings, summarize
 from dds.client.objects.health import Trouble
 from dds.client.objects.listing import ContentRow
 from dds.primitives.cid import cid_of
+from dds.protocol._references import Role
 from dds.protocol._verdict import Check, Finding
 from dds.runtime import _boot, service_control
 from dds.runtime.services import node_service, unit_text
@@ -61,6 +62,12 @@ def status(*checks, row=ROW, trouble="", held=0, is_partial=False, **facts):
 )
 def test_only_what_was_confirmed_now_is_safe(found, state, words):
     assert found.answers["data"].state == state and words in found.answers["data"].text
+
+
+def test_a_sites_address_is_checked_but_not_counted():
+    address = replace(ROW, content=cid_of(b"address"), role=Role.ADDRESS, looked_ms=None)
+    data = summarize(Findings(Records(NOW_MS, [ROW, address]), network="village", is_listed=True)).answers["data"]
+    assert (data.facts["objects"], data.state) == (1, "unknown")
 
 
 def test_failures_come_first_and_then_what_loses_data_soonest():

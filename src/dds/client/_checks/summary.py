@@ -17,10 +17,12 @@ from dds.client.objects.stored_until import earliest_text, first_to_end, is_esti
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol._references import Role
 from dds.protocol._verdict import ASPECTS, OUTSIDE, PEERS, SERVES, VERDICT, Check, Verdict
 
 LABELS: Final = {"data": "Data", "until": "Until", "room": "Space", "nodes": "Nodes", "ledger": "Ledger", "node": "My node"}
 LEDGER_STOPPED: Final = "ledger-stopped"
+SUPPORTING: Final = (Role.ADDRESS, Role.ANCHOR, Role.STORE_LOG, Role.INDEX)  # checked, but not what the user has stored
 ENDING: Final = ("ends", "grace", "not-renewed")
 # By code, or else by name. Failures come before all warnings. A cause comes before its effects, and a loss before a risk.
 ORDER: Final = (
@@ -124,10 +126,12 @@ def _steps(checks: Sequence[Check], *, is_reader: bool) -> list[Check]:
 
 def _data(found: Findings) -> Answer:
     records = found.records
-    objects = sum(row.count for row in records.rows)
-    size_bytes = sum(row.size_bytes for row in records.rows)
+    counted_rows = [row for row in records.rows if row.role not in SUPPORTING] or records.rows
+    objects = sum(row.count for row in counted_rows)
+    size_bytes = sum(row.size_bytes for row in counted_rows)
     unchecked = sum(row.count for row in records.rows if row.term != "ended" and (row.looked_ms or 0) < records.now_ms)
-    unreadable = records.count(*UNREADABLE)
+    unchecked = min(unchecked, objects)
+    unreadable = min(records.count(*UNREADABLE), objects)
     facts: dict[str, object] = {"objects": objects, "size_bytes": size_bytes, "unchecked": unchecked, "unreadable": unreadable}
     if not found.is_listed:
         return Answer("unknown", "Unknown: this home cannot tell what you have stored.", dict.fromkeys(facts))
