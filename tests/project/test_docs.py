@@ -105,6 +105,18 @@ def test_a_page_a_heading_and_a_link_that_do_not_exist_are_found(tmp_path: Path)
     assert broken_citations(f'# {room}/ledger.md, "Blocks" and\n# "No\n# such"') == [f'{room}/ledger.md, "No such"']
 
 
+def test_the_readme_and_the_guides_avoid_the_terms_and_senses_of_the_specifications() -> None:
+    inner = re.compile(
+        r"(?i)\b(verdicts?|releas(ed|ing)|(its|the|their|\d+) shares|epochs?|lanes?|anchors?|stripes?|ssn|asn)\b"
+    )
+    found = {}
+    for name in (each for each in PAGES if each == "README.md" or each.startswith("docs/guides/")):
+        prose = re.sub(r"`[^`]*`|\]\([^)]*\)", "", without_code((REPOSITORY / name).read_text()))
+        if words := [each[0] for each in inner.finditer(in_one_line(prose))]:
+            found[name] = words
+    assert not found
+
+
 def test_the_specification_has_every_parameter_of_the_ledger_with_its_default() -> None:
     rows = re.findall(r"(?m)^\| `(\w+)` \| ([\d,]+) \| ([\d,]*) ?\|", (REPOSITORY / "docs/spec/ledger.md").read_text())
     told = {name: (number(default), number(devnet or default)) for name, default, devnet in rows}
