@@ -41,6 +41,9 @@ async def answer(asked: GatewayRequest, contents: Contents, refused: Refused, st
     found.content = held.root.cid
     if not place.is_isolated:
         found.headers = headers.ON_SHARED_ORIGIN | found.headers
+        if not place.names and found.headers.get("Content-Type", "").startswith("text/plain"):
+            # A script without a name has this type, and nosniff would block it. No browser takes plain text for a page.
+            del found.headers["X-Content-Type-Options"]
     if place.name:
         caching = found.headers.get("Cache-Control", "")
         is_sites_choice = found.has_own_caching and caching not in (headers.REVALIDATE, "no-store")

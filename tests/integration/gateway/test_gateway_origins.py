@@ -81,6 +81,13 @@ async def test_only_a_page_is_sent_to_its_own_origin(tmp_path):
         assert (await get("/", host=f"{photo}.ipfs.{DOMAIN}")).body == INERT[b"a.jpg"], "as earlier releases redirected it"
 
 
+async def test_other_sites_can_load_a_script_by_its_own_cid(tmp_path):
+    async with public(tmp_path, b"console.log(1)") as (get, (cid,), _):
+        got = await get(f"/ipfs/{cid}")
+        assert got.headers["Content-Type"].startswith("text/plain") and "X-Content-Type-Options" not in got.headers
+        assert got.headers["Content-Security-Policy"].startswith("sandbox")
+
+
 async def test_a_page_whose_name_can_have_no_certificate_opens_in_a_sandbox(tmp_path):
     async with public(tmp_path, {b"index.html": PAGE}) as (get, (cid,), _):
         (tmp_path / (long := f"{'a' * 60}.test")).write_text(cid)
