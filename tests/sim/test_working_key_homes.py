@@ -275,3 +275,25 @@ async def a_revocation_from_before_the_key_is_repeated_elsewhere(world):
 
 def test_a_time_before_the_key_was_made_is_recognized_as_the_same(tmp_path):
     play(a_revocation_from_before_the_key_is_repeated_elsewhere, tmp_path)
+
+
+async def an_image_with_an_unsent_put_outlasts_the_tombstone(world):
+    it, me = await begin(world, 3)
+    await me.put("diary", data(2), "--term", "5y")
+    with patch.object(CatalogSync, "sync", side_effect=UnavailableError("offline")):
+        secret = await me.put("secret", data(1), "--term", "2y")
+    image = world.snapshot(it.home)
+    await it.dds(it.home, "catalog sync")
+    await me.rm("secret", "--erase")
+    await wait_days(world, 400)
+    await me.rm((await me.put("other", data(3)))["content"])  # which prunes the tombstones
+    world.restore(it.home, image)
+    await it.dds(it.home, "catalog sync")
+    assert {each["name"]: each["health"] for each in await me.rows()} == {"diary": "healthy", "secret": "lost"}
+    assert not (await world.dds(it.home, "get", secret["content"], "-o", it.users.write({}, "out"))).ok
+    await me.rm("secret")
+    assert await me.names(await it.users.restore(it.owner)) == ["diary"]
+
+
+def test_a_very_old_image_brings_back_only_the_name_of_an_erased_object(tmp_path):
+    play(an_image_with_an_unsent_put_outlasts_the_tombstone, tmp_path)
