@@ -155,6 +155,7 @@ conda: $(STAMP) $(CONDA)/.ready ## run the README's example and the daemon on co
 # Both environments use the C extensions in src, which keep to the stable ABI of Python 3.11.
 test-conda: $(CONDA)/.ready ## `make test` on conda-forge's Python 3.14, in an environment of its own
 	$(MAKE) --no-print-directory test VENV=$(CONDA_VENV) PYTHON="$(CURDIR)/$(CONDA)/bin/python"
+	$(CONDA_VENV)/bin/pytest tests/sim/test_put_jobs.py -k abandoning_or_erasing # a long story that cancels shielded work
 
 container: $(STAMP) ## build the Dockerfile with buildah, and run a node and a gateway from it; needs root
 	@{ command -v buildah && command -v mmdebstrap; } >/dev/null || { echo "this needs buildah and mmdebstrap; on Debian: apt-get install buildah mmdebstrap" >&2; exit 2; }

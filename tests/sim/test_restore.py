@@ -333,7 +333,7 @@ def test_a_restored_post_does_not_become_the_newest_version(tmp_path):
 async def names_are_mistaken(world):
     async def pass_a_list():
         async with Client(it.home.home.root) as client:
-            with pytest.raises(InputError, match="must be a string"):
+            with pytest.raises(InputError, match="as a string"):
                 await client.restore(["a1"])
 
     it, me = await begin(world)
