@@ -12,6 +12,7 @@ from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.primitives.cid import cid_text
 from dds.primitives.money import format_tokens
 from dds.storage.client_state.catalog import Catalog
+from tests.sim.test_carrying_over import say
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
@@ -207,6 +208,19 @@ async def neither_a_wrong_clock_nor_a_new_policy_does_harm(world):
     assert await it.doctor() == [], "retention is no large removal"
 
 
+async def a_weak_geometry_is_repeated_only_with_a_warning(world):
+    it = await Owner().begin(world)
+
+    async def warnings(*words):
+        (it.folder / "new.jpg").write_bytes(it.random.randbytes(900))
+        return await say(it.village, "backup", it.folder, "--yes", *words)
+
+    assert "--class auto" not in await warnings("--class", "custom", "-k", 1, "-m", 1)
+    assert "survives the loss of 1 node where the default survives 2" in await warnings()
+    assert "survives the loss of any 2 nodes" in await warnings("--class", "auto")
+    assert "--class auto" not in await warnings()
+
+
 def test_a_bad_night(tmp_path):
     play(a_bad_night_removes_nothing_and_is_told_without_a_daemon, tmp_path)
 
@@ -220,6 +234,7 @@ def test_a_bad_night(tmp_path):
         content_that_returns_stays_until_its_last_version_goes,
         another_homes_daemon_tells_that_the_backup_has_stopped,
         neither_a_wrong_clock_nor_a_new_policy_does_harm,
+        a_weak_geometry_is_repeated_only_with_a_warning,
     ],
 )
 def test_backups(story, tmp_path):

@@ -19,7 +19,9 @@ import pytest
 from dds import platforms
 from dds.apps.cli import main as cli
 from dds.apps.cli.common import exits
+from dds.primitives.errors import InputError
 from dds.primitives.money import TOKEN
+from dds.storage.homes import key_backup
 from dds.storage.homes.server_lock import server_lock
 from tests.sim.test_restore import data, wait_days
 from tests.sim.test_small_networks import village
@@ -118,6 +120,24 @@ async def a_default_member_returns_after_two_years(world):
     assert {name: (restored / name).read_bytes() for name in FILES} == FILES
     assert set((await new.states()).values()) == {"done", "missing"} and (await new.states())["alerts"] == "missing"
     assert not (await world.dds(careless.host, "get", stored["link"], "-o", it.users.write({}, "out"))).ok
+
+
+async def a_mistyped_passphrase_is_asked_for_again(world):
+    it = await village(world, 4, with_content=False)
+    old, new = Laptop(it, "old"), Laptop(it, "new")
+    shown = await old.join()
+    shutil.copy(file := Path(re.search(r"1\. Copy (\S+) to another machine", shown)[1]), new.directory)
+
+    def decrypt(raw, passphrase):  # simulated backups are not encrypted
+        if passphrase != passphrase_in(shown):
+            raise InputError("cannot decrypt the file")
+        return raw
+
+    with patch.object(key_backup, "decrypt", decrypt):
+        await new.type(f"dds key restore {file.name}", lambda question: "wrong", status=exits.BAD_INPUT)
+        assert len(new.questions) == 3
+        typed = iter(["wrong", passphrase_in(shown)])
+        assert "try again" in await new.type(f"dds key restore {file.name}", lambda question: next(typed))
 
 
 async def every_question_is_interrupted(world):
@@ -223,6 +243,7 @@ def test_a_default_member_gets_a_folder_back_two_years_after_losing_the_machine(
         every_question_is_interrupted,
         a_reader_gets_tokens_and_notes_the_passphrase,
         bad_answers_are_asked_again,
+        a_mistyped_passphrase_is_asked_for_again,
         a_revocation_is_mistyped_and_declined,
     ],
 )

@@ -27,8 +27,11 @@ from dds.client.session import ClientSession
 from dds.client.undo.watch import Watch
 from dds.client.write.job_keys import KEPT_NOTE
 from dds.ledger_client.spending import Priced
+from dds.placement.policy import FALLBACK_CLASS
+from dds.placement.sizing import default_geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
+from dds.primitives.text import counted
 from dds.protocol._verdict import Finding
 from dds.protocol.histories import History, Version
 from dds.protocol.retention import thinned
@@ -123,6 +126,7 @@ async def back_up(
                 problems += [_unpaid(history, row.content, row.problem) for row in paid.contents if row.problem]
         alerts = await asyncio.to_thread(backup_findings, client.catalog, client.network.now_ms())
     notes = [NO_KEY_BACKUP] * (not client.home.is_backed_up()) + [NO_CATALOG] * (not catalog_mode(client.home).is_on)
+    notes += _weaker_than_default(client, request, options)
     is_new = before is None or before.newest.content != stored.content
     stored = replace(stored, notes=[each for each in stored.notes if each != KEPT_NOTE])  # it is what a backup is
     return Backup(stored, history, is_new, removed, extended, cost, problems, alerts, notes)
@@ -244,6 +248,17 @@ def _options(request: Request, history: History | None) -> PutOptions:
         allow_empty=request.allow_empty,
         retention=request.retention or (history and history.retention) or RETENTION,
     )
+
+
+def _weaker_than_default(client: ClientSession, request: Request, options: PutOptions) -> list[str]:
+    """A geometry that was chosen during an outage is repeated like any option, and must not stay unnoticed."""
+    usual = default_geometry(len(client.network.candidates(FALLBACK_CLASS)))
+    if "class_name" in request.settings or options.m is None or usual is None or options.m >= usual.m:
+        return []
+    return [
+        f"this backup repeats -k {options.k} -m {options.m}, so it survives the loss of {counted(options.m, 'node')} "
+        f"where the default survives {usual.m}; to return to the default, pass --class auto once"
+    ]
 
 
 async def _store(

@@ -165,7 +165,9 @@ def _ask_for_name(session: Session) -> str:
     """The default is none: the name is public, and a host name or a user name may say more than its owner wants."""
     while True:
         try:
-            return checked_name(ask_text("A public name for this node, so that members can tell whose it is", "none"))
+            typed = ask_text("A public name for this node, so that members can tell whose it is", "none")
+            if typed.casefold() not in ("y", "yes"):  # the other questions take yes and no
+                return "" if typed.casefold() in ("n", "no", "none") else checked_name(typed)
         except InputError as error:
             session.say("; ".join(filter(None, (error.message, error.hint))))
 

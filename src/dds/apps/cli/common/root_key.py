@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -15,6 +16,8 @@ from dds.primitives.errors import InputError
 if TYPE_CHECKING:
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.key_backup import Backup
+
+ATTEMPTS_MAX: Final = 3  # to type a passphrase
 
 PassphraseOption = Annotated[
     Path | None,
@@ -30,7 +33,15 @@ def read_backup(session: Session, file: Path, passphrase_file: Path | None) -> B
 
     if not file.is_file():
         raise InputError(f"{file} does not exist or is not a file")
-    backup = open_backup(file, spellings(session, passphrase_file))
+    for attempt in count(1):
+        typed = spellings(session, passphrase_file)
+        try:
+            backup = open_backup(file, typed)
+            break
+        except InputError as error:
+            if passphrase_file is not None or attempt == ATTEMPTS_MAX:
+                raise
+            replace(session, quiet=False).say(f"{error.message}; try again")
     if is_weak(backup.passphrase):
         replace(session, quiet=False).say(f"warning: {WEAK}")
     return backup
