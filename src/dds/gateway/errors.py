@@ -55,6 +55,13 @@ class Refusal(Exception):
         return self.status in (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
 
 
+def is_unservable(error: Exception) -> bool:
+    """Whether content is unavailable, erased or refused, as opposed to a wrong path or request."""
+    if isinstance(error, Refusal):
+        return error.status == HTTPStatus.GONE
+    return isinstance(error, UnavailableError | RemoteError)
+
+
 def refusal_of(error: DDSError, *, is_operator: bool = False) -> Refusal:
     """The response for a failed read. Errors of other kinds are invalid input: 400. Those of the network and the disk may name
     addresses, debts and files, so only the operator sees them.

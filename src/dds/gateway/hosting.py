@@ -303,7 +303,10 @@ async def _assembled(
     mirrored = Blobs(client.network, anybodys, refused, own_blob) if settings.only_own else blobs
     blobs.keeper = keeper
     mirrored.keeper = keeper
-    names = Names(home.names_dir, _dns(settings.dns), lambda: client.network.now_ms(), publishers.record, is_denied_name)
+    recheck = client.heads.names.recheck
+    names = Names(
+        home.names_dir, _dns(settings.dns), lambda: client.network.now_ms(), publishers.record, is_denied_name, recheck
+    )
     blossom = None if keeper is None else Blossom(keeper, writes, refused, home.spool_dir, now_ms, mirrored)
     reading = RecentWork(partial(probe_reads, client))
     public = domains[: len(settings.domains)]

@@ -55,7 +55,7 @@ class Resolution(NamedTuple):
 
 class Names:
     """`directory` holds the operator's files. `dns` looks up a DNSLink, and `heads` a key's record on the network.
-    `denied` tells whether a name is on a denylist.
+    `denied` tells whether a name is on a denylist. `recheck` refreshes what `heads` has cached, at a limited rate.
     """
 
     def __init__(
@@ -65,8 +65,10 @@ class Names:
         clock_ms: Callable[[], int] = wall_clock_ms,
         heads: Callable[[str], Awaitable[Record | None]] | None = None,
         denied: Callable[[str], bool] = lambda name: False,
+        recheck: Callable[[str], Awaitable[None]] | None = None,
     ) -> None:
         self._denied = denied
+        self._recheck = recheck
         self._directory, self._dns, self.clock_ms, self._heads = directory, dns, clock_ms, heads
 
     async def place(self, named: Named) -> Place:
@@ -94,6 +96,18 @@ class Names:
                 raise Refusal(502, f"{name} leads neither to content nor to a name")
             name = further
         raise Refusal(502, f"{named.name} leads through more than {STEPS_MAX} names")
+
+    async def moved(self, named: Named, place: Place, how: Resolution) -> tuple[Place, Resolution] | None:
+        """Resolve a name again, because its content cannot be served. None if it still leads there, or the lookup fails."""
+        if self._recheck is None:
+            return None
+        try:
+            for name in how.names:
+                await self._recheck(name)
+        except UnavailableError:
+            return None
+        found = await self.resolve(named)
+        return None if (found[0].root, found[0].base) == (place.root, place.base) else found
 
     def _noting(self, how: Resolution, name: str) -> Resolution:
         key = read_key(name)

@@ -49,10 +49,10 @@ from dds.gateway.blossom import Blossom
 from dds.gateway.certificates import Certificates, can_have_certificate
 from dds.gateway.compression import Compressor
 from dds.gateway.deny_rules import DenyRules
-from dds.gateway.errors import Refusal, refusal_of
+from dds.gateway.errors import Refusal, is_unservable, refusal_of
 from dds.gateway.formats import Form, read_form
 from dds.gateway.interfaces import Contents, Refused, RouteHandler, nothing_refused
-from dds.gateway.names import Names
+from dds.gateway.names import Names, Resolution
 from dds.gateway.page import assets
 from dds.gateway.record_answer import record_answer
 from dds.gateway.reply import Answer, GatewayRequest, Pieces
@@ -230,17 +230,32 @@ class Gateway(Front):
         fields = fields_of(query)
         form = read_form(fields, header_of(request, "Accept")).form
         place = self._address(target, origin, site, form)
-        resolution = None
         if isinstance(place, Named):
             _check_path(self._rules().denies_name(place.name, place.names))
             if form is Form.IPNS_RECORD and not place.names:
                 return await record_answer(self._names, place.name, known.get("If-None-Match", ""), fields.get("filename", ""))
-            place, resolution = await self._names.resolve(place)
+            return await self._by_name(request, origin, query, place)
         if isinstance(place, FrontPage):
             page = assets.page_text("home").encode()
             return Answer(200, dict(assets.PAGE_HEADERS), page, len(page))
         if isinstance(place, Redirect):
             return place
+        return await self._content(request, origin, query, place, None)
+
+    async def _by_name(self, request: web.BaseRequest, origin: Origin, query: str, named: Named) -> Answer | Redirect:
+        """A cached name may lead to a version that its publisher has replaced and erased since."""
+        resolved = await self._names.resolve(named)
+        try:
+            return await self._content(request, origin, query, *resolved)
+        except (Refusal, DDSError) as error:
+            if not is_unservable(error) or (moved := await self._names.moved(named, *resolved)) is None:
+                raise
+        return await self._content(request, origin, query, *moved)
+
+    async def _content(
+        self, request: web.BaseRequest, origin: Origin, query: str, place: Place, resolution: Resolution | None
+    ) -> Answer | Redirect:
+        known = request.headers
         _check_path(self._rules().denies(place.root, (*place.base, *place.names)))
         if known.get("Service-Worker") == "script" and not place.is_isolated:
             raise Refusal(400, "service workers are not allowed on the shared origin", "open the site at its subdomain")

@@ -9,6 +9,7 @@ from dataclasses import replace
 
 import aiohttp
 
+from dds.client.replicated.heads.names import RECHECK_MS
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.sites import publish
@@ -232,3 +233,38 @@ async def test_the_homes_gateway_obeys_at_once_and_shared_caches_within_an_hour(
         assert not list(own.client.home.cache_dir.rglob(cid_text(cid_of(secret))))
         await command(own, "gateway", "refuse", "blog")
         assert (await own.get(f"{site.path}?format=ipns-record")).status == 410
+
+
+async def test_a_site_stays_online_when_the_version_that_a_gateway_knows_is_erased_or_refused(tmp_path, monkeypatch):
+    (folder := tmp_path / "site").mkdir()
+    (folder / "same.txt").write_text("unchanged")
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "own", ANYONE) as own, gateway(paid, "stranger") as other:
+
+        async def published(text):
+            (folder / "index.html").write_text(text)
+            async with open_client(own.client.home) as client:  # the gateway's own session would tell its cache
+                return await publish(client, folder, "blog", keep=1, ttl_s=3600)
+
+        async def shown(at, name=""):
+            got = await at.get(f"{first.site.path}/{name}")
+            return got.status, got.text
+
+        first = await published("one")
+        assert await shown(own) == await shown(other) == (200, "one")
+        second = await published("two")
+        assert (await shown(own, "absent"))[0] == 404
+        assert await shown(own) == (200, "one"), "a wrong path causes no lookup"
+        await command(own, "rm", cid_text(first.stored.content), "--erase", "--yes")
+        assert await asyncio.gather(shown(own), shown(own, "same.txt")) == [(200, "two"), (200, "unchanged")]
+        await command(other, "gateway", "refuse", cid_text(first.stored.content))
+        assert await shown(other) == (200, "two")
+
+        await command(other, "gateway", "refuse", cid_text(second.stored.content))
+        cache, lookups = other.client.heads.names, []
+        resolve, now_ms = cache._resolve, other.client.network.now_ms()
+        monkeypatch.setattr(cache, "_resolve", lambda name: lookups.append(name) or resolve(name))
+        monkeypatch.setattr(cache, "_clock_ms", lambda: now_ms)
+        for count in 1, 2:
+            now_ms += RECHECK_MS
+            assert {(await shown(other))[0] for _ in range(10)} == {410}
+            assert len(lookups) == count

@@ -22,6 +22,7 @@ from dds.wire.ipns import Record
 TTL_S: Final = 60
 TTL_S_MAX: Final = 86_400
 ABSENT_S: Final = 5  # how long the absence of a record is cached
+RECHECK_MS: Final = 2_000  # at least, between two early lookups of one name
 CACHED_MAX: Final = 1024
 LOOKUPS_MAX: Final = 64  # at once: a gateway's visitors can make up names
 STEPS_MAX: Final = 8  # in a chain of names
@@ -34,6 +35,7 @@ class NameCache:
         self._resolve, self._clock_ms = resolve, clock_ms
         self._cached: dict[str, tuple[Record | None, range]] = {}  # with its validity in milliseconds; oldest first
         self._lookups: dict[str, asyncio.Task[tuple[Record | None, range]]] = {}
+        self._rechecked_ms: dict[str, int] = {}  # only the recent ones
         self.on_change: Callable[[str], None] = lambda name: None  # its cached record has been replaced or withdrawn
 
     async def record(self, name: str, *, is_fresh: bool = False) -> Record | None:
@@ -46,6 +48,17 @@ class NameCache:
         if is_fresh or self._clock_ms() not in valid:
             record, valid = await shielded(self._lookups.get(name) or self._start(name))
         return record and replace(record, ttl_s=max(1, (valid.stop - self._clock_ms()) // 1000))
+
+    async def recheck(self, name: str) -> None:
+        """Look a cached name up before its TTL ends, unless that was just done. Raises as `record`."""
+        now_ms = self._clock_ms()
+        recent = range(now_ms - RECHECK_MS + 1, now_ms + 1)
+        if name not in self._lookups:
+            if name not in self._cached or self._rechecked_ms.get(name, recent.stop) in recent:
+                return
+            self._rechecked_ms = {each: at_ms for each, at_ms in self._rechecked_ms.items() if at_ms in recent}
+            self._rechecked_ms[name] = now_ms
+        await self.record(name, is_fresh=True)
 
     def _start(self, name: str) -> asyncio.Task[tuple[Record | None, range]]:
         if len(self._lookups) >= LOOKUPS_MAX:
