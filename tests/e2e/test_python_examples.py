@@ -33,6 +33,14 @@ def test_no_other_page_has_an_example():
     assert {page for page in pages if EXAMPLE.search(page.read_text())} == {MANUAL, APP}, "run it in this file"
 
 
+def test_no_example_writes_to_a_name_of_the_guides():
+    """A reader tries them in the home and the directory that hold their real site."""
+    typed = " ".join(block.script for page in [REPOSITORY / "README.md", *GUIDES.glob("*.md")] for block in shell_blocks(page))
+    calls = re.findall(r"client\.(?:put|publish|backup|get)\(.*", "".join(EXAMPLE.findall(MANUAL.read_text())))
+    names = {name for call in calls for name in re.findall(r'(?<!b)"([a-z][\w.-]*)"[,)]', call)}
+    assert "hello-python" in names and not names & set(typed.split())
+
+
 def found_a_network(directory, cleanup):
     """Three nodes, the least that a network can have. Returns an invitation with tokens."""
     founder, *members = homes = [Program(directory / f"node-{number}") for number in range(3)]
@@ -84,7 +92,7 @@ def test_the_examples_do_what_their_pages_say(tmp_path):
         content, note, secret, address, page, entry, version, quote, *rest = run_examples(MANUAL, developer, tmp_path)
         assert (content, note, secret) == (cid_text(cid_of(b"Hello")), "b'Hello'", "b'For friends'")
         assert address.startswith("/ipns/k51") and page == "b'<h1>Hello</h1>'"
-        assert (tmp_path / "site/index.html").read_text() == "<h1>Hello</h1>" and entry == "index.html file 14"
+        assert (tmp_path / "hello-folder/index.html").read_text() == "<h1>Hello</h1>" and entry == "index.html file 14"
         assert version.endswith(f" oldest {page}")
         assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days", quote)
         assert rest == ["3 of 3 shares proven", "b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]

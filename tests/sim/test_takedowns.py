@@ -37,7 +37,7 @@ async def a_site_is_erased(world):
     live = await publish(it, 4)
     await it.dds(it.home, "put", it.users.write({"index.html": data(3, 2000), "logo": data(0)}, "archive"), "--yes")
     link = f"https://{live['address'].removeprefix('/ipns/')}.ipns.gateway.test/"
-    assert "path cannot" in await say(it, "rm", f"{link}logo", "--erase", "--force", "--yes", status=2)
+    assert "from a version" in await say(it, "rm", f"{link}logo", "--erase", "--force", "--yes", status=2)
     assert "no longer lists" in await say(it, "rm", link, "--erase", "--force", status=2)
     assert "not a site of this home" in (await world.dds(world.founder, "rm", link, "--erase", "--yes")).stderr
     assert all(await readable(it, lost, dropped, kept, live))

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict, cast
 
-from dds.api.results import Stored, stored_of
+from dds.api.results import Stored, _OfOneObject, stored_of
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 
@@ -48,7 +48,7 @@ class BackupOptions(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True)
-class BackedUp:
+class BackedUp(_OfOneObject):
     """The result of a backup."""
 
     name: str  # selects its history
@@ -59,6 +59,16 @@ class BackedUp:
     cost: int  # base units, including the extension of earlier versions
     doubt: str | None  # why this version is suspicious
     warnings: list[str]  # alerts about any backup, and what retention or payment has left undone
+
+    @property
+    def content(self) -> str:
+        """The ContentID of this version."""
+        return self.stored.content
+
+    @property
+    def link(self) -> str:
+        """What reads this version: its ContentID with the key."""
+        return self.stored.link
 
 
 def request_of(source: Path, name: str, options: BackupOptions) -> Request:

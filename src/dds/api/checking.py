@@ -35,10 +35,12 @@ def _text(value: object) -> object:
 
 
 def _link(value: object) -> object:
-    """The results of `put`, `share` and `publish` stand for their links."""
-    from dds.api.results import Published, Stored
+    """The results of storing stand for their links, and those that describe one object for its ContentID."""
+    from dds.api.results import Published, Stored, _OfOneObject
     from dds.api.shares import Shared
 
+    if isinstance(value, _OfOneObject):
+        return getattr(value, "link", None) or getattr(value, "content", None)
     if isinstance(value, Stored | Shared):
         return value.link
     return value.address if isinstance(value, Published) else _text(value)

@@ -1,7 +1,7 @@
 """The asyncio client. It shares the home, configuration, account and limits of the `dds` command.
 
     async with Client() as client:
-        stored = await client.put("site")
+        stored = await client.put("hello-folder")
         async with client.open(f"{stored.content}/index.html") as file:
             print(await file.read())
 
@@ -103,7 +103,11 @@ class Client(Storing):
 
         client, _ = self._opened()
         which = Which(names.span_of(client, at), all_versions)
-        found = await (Targets(client).to_erase(contents, which) if erase else names.removable(client, contents, which))
+        try:
+            found = await (Targets(client).to_erase(contents, which) if erase else names.removable(client, contents, which))
+        except InputError:
+            await Targets(client).refuse_paths(text for text in contents if not erase and "/" in text.rstrip("/"))
+            raise
         async with self._paying(AMOUNT_MAX if max_cost is None else max_cost, "repacking") as confirm:
             plan = await remove(
                 client,

@@ -17,6 +17,13 @@ from dds.primitives.errors import InputError
 WHENCE: Final = (io.SEEK_SET, io.SEEK_CUR, io.SEEK_END)
 
 
+def refuse_directory(opened: OpenedContent) -> None:
+    """Raises InputError with a hint for programs; the layer below has one for commands."""
+    if opened.kind == "directory":
+        hint = 'add a file\'s path, such as "/index.html" for the front page of a site; ls() lists the entries'
+        raise InputError(f"{opened.path or 'this'} is a directory, not a file", hint=hint)
+
+
 @checking
 class File:
     """The file returned by `Client.open`. Calls of `read_range` may run concurrently; `read` and `seek` share one position.
@@ -44,6 +51,7 @@ class File:
             InputError: this is not a file.
             UnavailableError: the next block cannot be fetched.
         """
+        refuse_directory(self._opened)
         async with aclosing(self._opened.read_range(start, stop)) as pieces:
             while piece := await self._next_of(pieces):
                 yield piece
@@ -85,6 +93,7 @@ class File:
 
     async def _next_piece(self, size: int) -> bool:
         if self._pieces is None:
+            refuse_directory(self._opened)
             self._pieces = self._opened.read_range(self._at, sure=size)
         piece = await self._next_of(self._pieces)
         self._rest = memoryview(piece)

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from dds.api.arguments import content_id, site_or_content
-from dds.api.results import moment
+from dds.api.results import _OfOneObject, moment
 from dds.client.links import Link, parse_path
 from dds.client.named_links import find_name
 from dds.client.read.tree_changes import Change as Change
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Version:
+class Version(_OfOneObject):
     """A version of a name, or of a path in it."""
 
     content: str  # of the whole version

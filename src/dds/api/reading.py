@@ -12,7 +12,7 @@ from dds.api.arguments import content_id, patterns
 from dds.api.checking import checking
 from dds.api.connection import Connection, silent
 from dds.api.costs import read_consent
-from dds.api.file import File
+from dds.api.file import File, refuse_directory
 from dds.api.incoming import local_path
 from dds.api.names import Version
 from dds.api.results import (
@@ -112,6 +112,7 @@ class Reading(Connection):
         quoter = client.read_quoter([link.cid], consent)
         async with quoter.paying():
             opened = await client.open(link.cid, link.path, link.key, follow_symlinks=True)
+            refuse_directory(opened)
             if opened.kind == "file":
                 await quoter.expect(len(range(opened.size)[start:stop]))
             return await opened.read(start, stop)

@@ -25,6 +25,12 @@ if TYPE_CHECKING:
     from dds.client.write.class_choice import Explanation
 
 
+class _OfOneObject:
+    """A result that a program may pass back: it stands for its `link` if it has one, and otherwise for its `content`."""
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True, slots=True)
 class Quote:
     """The highest cost of a put. `str()` formats it for people."""
@@ -82,6 +88,11 @@ class Published:
     removed: list[str]  # ContentIDs of versions that the site no longer keeps
     notes: list[str]
 
+    @property
+    def content(self) -> str:
+        """The ContentID of this version."""
+        return self.stored.content
+
 
 @dataclass(frozen=True, slots=True)
 class Entry:
@@ -96,7 +107,7 @@ class Entry:
 
 
 @dataclass(frozen=True, slots=True)
-class Stat:
+class Stat(_OfOneObject):
     """Size, redundancy and paid term of one object."""
 
     content: str
@@ -114,7 +125,7 @@ class Stat:
 
 
 @dataclass(frozen=True, slots=True)
-class HomeContent:
+class HomeContent(_OfOneObject):
     """One object that this home stores."""
 
     content: str

@@ -144,6 +144,7 @@ class Storing(Reading):
         Raises:
             As `put`. UnavailableError: too few holders of the name answer. Repeating the call is safe.
         """
+        from dds.client._removing import with_readable_note
         from dds.client.sites.sites import publish
 
         client, home = self._opened()
@@ -152,7 +153,7 @@ class Storing(Reading):
             done = await publish(
                 client, path, name, chosen, progress, keep=keep, ttl_s=ttl_s, confirm=confirm, allow_empty=allow_empty
             )
-        return published_of(done)
+        return published_of(await with_readable_note(client, done))
 
     async def share(
         self,

@@ -1,7 +1,7 @@
 """The blocking client, for scripts and notebooks. It also works where an event loop is already running.
 
     with SyncClient() as client:
-        stored = client.put("site")
+        stored = client.put("hello-folder")
         print(client.read(f"{stored.content}/index.html"))
 
 It runs a `Client` on an event loop in a background thread. Any thread may call its methods, and Ctrl-C cancels a call.

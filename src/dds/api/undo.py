@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING
 
-from dds.api.results import moment
+from dds.api.results import _OfOneObject, moment
 from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import cid_text
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class RemovedContent:
+class RemovedContent(_OfOneObject):
     """A removed name, or a version or the address of a site."""
 
     content: str

@@ -12,6 +12,7 @@ from dataclasses import replace
 from typing import Final
 
 from dds.client._erasing import purge_due, recording, withdraw_queued
+from dds.client._receipts import readable_text
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.removal import Erasure, RemovalPlan, StillReadable
 from dds.client.objects.shares import staying_shares
@@ -19,8 +20,9 @@ from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
-from dds.client.sites.site_parts import harm_to_buckets, harm_to_sites, site_parts
-from dds.client.takedowns import Earlier
+from dds.client.sites.site_parts import SitePart, harm_to_buckets, harm_to_sites, site_parts
+from dds.client.sites.sites import Publication
+from dds.client.takedowns import Earlier, how_to_take_back
 from dds.client.undo.intent import on_purpose
 from dds.client.undo.removed import examine
 from dds.client.uploads.removal import harm_to_owners, record_uploads
@@ -90,11 +92,14 @@ async def remove(
     losing = [each for each in parts if each.content in gone or each.site in {ref.owner for ref in going[each.content]}]
     harms = {
         Role.PACK: await asyncio.to_thread(harm_to_buckets, client, gone),
-        Role.VERSION: harm_to_sites(losing),
+        Role.VERSION: _harm_to_sites(losing, sites),
         Role.UPLOAD: harm_to_owners([cid for cid in contents if any(each.role == Role.UPLOAD for each in going[cid])]) + doubts,
     }
     if refused := [harm for role, each in harms.items() if role not in force for harm in each]:
-        raise InputError(f"{'; '.join(refused)}; nothing was removed", hint=f"to remove it anyway, {how_to_force}")
+        hint = f"to remove it anyway, {how_to_force}"
+        if live := next((each.site for each in losing if each.role == "live" and Role.VERSION not in force), ""):
+            hint = f"to take back only a part, {how_to_take_back(live)}; {hint}"
+        raise InputError(f"{'; '.join(refused)}; nothing was removed", hint=hint)
     for harm in (harm for each in harms.values() for harm in each):
         warn(harm)
 
@@ -148,6 +153,28 @@ async def remove(
     if erase:
         plan = await _erase(client, [*contents, *unlisted], earlier.notes, plan, confirm_repack, progress)
     return await _with_undo(client, plan)
+
+
+def _harm_to_sites(parts: Sequence[SitePart], whole: Collection[str]) -> list[str]:
+    """A site that the user has named gets one sentence, without the ContentIDs of its parts."""
+    named = sorted({each.site for each in parts if each.site in whole and each.role != "old"})
+    return [
+        *(f"this takes the address and the live version of the site {each}, so the site goes offline" for each in named),
+        *harm_to_sites([each for each in parts if each.site not in whole]),
+    ]
+
+
+async def with_readable_note(
+    client: ClientSession, done: Publication, command: Callable[[str], str] = "dds {}".format
+) -> Publication:
+    """Tell a publisher who withdraws old versions that they stay readable. `command`: as for `readable_text`."""
+    if not (done.withdraws and done.removed and done.removal):
+        return done
+    names = {cid: [version_of(done.site.name).name] for cid in done.removed}
+    readable = StillReadable(True, False, [*map(cid_text, done.removed)])
+    plan = await _with_undo(client, replace(done.removal, names=names, readable=readable))
+    text = readable_text(plan, is_paid=client.network.configured_ledger() is not None, command=command)
+    return replace(done, notes=[*done.notes, text]) if text else done
 
 
 async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:

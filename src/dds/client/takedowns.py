@@ -6,6 +6,7 @@ Source: docs/spec/erasure.md, "What a link covers".
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -21,7 +22,7 @@ from dds.client.target_links import TargetLink, listed_names, parse_target
 from dds.client.undo.removed import Removed, find_removed
 from dds.client.write.local_puts import held_here, notes_of
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
-from dds.primitives.errors import FormatError, InputError, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, InputError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.text import counted, printable
 from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
@@ -77,6 +78,22 @@ class _Target:
     is_by_dns: bool = False  # whoever has the domain chose it
 
 
+def how_to_take_back(site: str) -> str:
+    publish = shlex.join(["dds", "publish", "DIR", "--name", printable(site), "--keep", "1"])
+    return f"publish the site without it ({publish}), and then erase the old versions with the command that this prints"
+
+
+def _require_whole(target: _Target, verb: str) -> None:
+    if not target.paths[0]:
+        return
+    if target.site:
+        hint = how_to_take_back(target.site)
+    else:
+        whole = _shown(target.name or cid_text(target.contents[0]))
+        hint = f"{verb} all of {whole}; or store a version without it, and {verb} the earlier ones by their ContentIDs"
+    raise InputError(f"one file or folder cannot be {verb}d from a version, because a version never changes", hint=hint)
+
+
 class Targets:
     """For one command."""
 
@@ -98,10 +115,7 @@ class Targets:
                 meant = target.site or cid_text(target.contents[0])
                 hint = f"if you mean that, give {_shown(meant)}"
                 raise InputError(f"{_shown(text)} leads to {_shown(meant)}, but anybody's domain can do so", hint=hint)
-            if target.paths[0]:
-                whole = target.site or target.name or cid_text(target.contents[0])
-                hint = f"erase {_shown(whole)}; or store a version without it, and erase the earlier ones by their ContentIDs"
-                raise InputError("a path cannot be erased by itself", hint=hint)
+            _require_whole(target, "erase")
             if target.named is None:
                 which.require_no_time(text)
             found.append(await asyncio.to_thread(self._one_history, target, which) if target.name else target)
@@ -129,6 +143,16 @@ class Targets:
         earlier = [cid for cid in earlier if cid not in others]
         tombstones = [each for each in tombstones if each.content not in others]
         return replace(result, earlier=Earlier(earlier, tombstones, self.notes))
+
+    async def refuse_paths(self, texts: Iterable[str]) -> None:
+        """For a plain removal that has failed. Raises InputError if that is because one is a path in an object or own site."""
+        for text in texts:
+            try:
+                target = await self._find(text)
+            except DDSError:
+                continue
+            if target.site or not target.anchors:
+                _require_whole(target, "remove")
 
     async def to_refuse(self, text: str) -> list[CID]:
         """A site's address comes first. Raises InputError if it is unknown, and UnavailableError if it cannot be looked up."""

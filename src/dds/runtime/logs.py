@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import json
 import logging
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
 from io import TextIOWrapper
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TextIO
 
 from dds import platforms
 from dds.primitives import errors
@@ -45,6 +46,14 @@ class JsonLines(logging.Formatter):
 
 
 TOLD: Final = errors.TOLD
+
+
+class ToStderr(logging.StreamHandler[TextIO]):
+    """Writes to whatever `sys.stderr` is at the time. A progress bar replaces it, in order to print lines above itself."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        self.stream = sys.stderr
+        super().emit(record)
 
 
 class PlainLines(logging.Formatter):

@@ -108,3 +108,20 @@ def test_the_file_system(world, tmp_path):
     for call in lambda: system.pipe(path, b""), lambda: system.put_file(tmp_path / "new", path), lambda: system.rm(path):
         with pytest.raises(NotImplementedError, match="read-only"):
             call()
+
+
+def test_results_can_be_passed_back(world, tmp_path):
+    client = world.owner
+    (folder := tmp_path / "passed back").mkdir()
+    (folder / "index.html").write_text("<p>passed back")
+    backed_up = client.backup(folder, **SMALL)
+    site = client.publish({"index.html": "<p>passed back"}, "passed", **SMALL)
+    assert (backed_up.content, site.content) == (backed_up.stored.content, site.stored.content)
+    (row,) = (each for each in client.list() if each.content == site.content)
+    for number, result in enumerate([backed_up, backed_up.link, site, row, client.stat(site), *client.versions("passed")]):
+        client.get(result, tmp_path / str(number))
+        assert (tmp_path / str(number) / "index.html").read_text() == "<p>passed back"
+    for link in site.address, f"http://{site.address.removeprefix('/ipns/')}.ipns.localhost:8080/":
+        with pytest.raises(InputError, match="is a directory") as refused:
+            client.read(link)
+        assert "/index.html" in refused.value.hint and "ls()" in refused.value.hint

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import json
 import random
+import re
+import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
 from dataclasses import dataclass, replace
 from http.client import HTTPConnection, HTTPResponse
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -344,3 +347,42 @@ def test_an_endowment_keeps_address_and_catalog_as_long_out_of_its_amount(
 
         (pack_end_ms,) = world.thread.run(outgrow_the_head())
         assert pack_end_ms > rows[0]["paid_until_ms"] + century_ms
+
+
+def test_a_blogger_is_told_how_to_open_a_site_and_take_a_post_back(tmp_path, capsys):
+    with world_of(tmp_path, 4, capsys) as world:
+        home, folder = world.creator("laptop"), tmp_path / "public"
+
+        def published(text, *argv):
+            (folder / "index.html").write_text(text)
+            return world.said(home, "publish", str(folder), "--name", "blog", "--yes", *argv)
+
+        address = world.publish(home, "one", "--keep", "2")["address"]
+        second, third = world.publish(home, "two"), world.publish(home, "three", "--keep", "2")
+        assert third["removed"] and not third["notes"], "an ordinary publication says nothing of erasing"
+        assert f"share: {address}/about%20me.txt" in world.said(home, "share", "blog/about me.txt")
+        assert world.dds(home, "share", "blog")["address"] == world.dds(home, "share", address)["address"] == f"{address}/"
+        assert world.dds(home, "share", third["content"])["address"] is None
+
+        for text, more in product(("blog/index.html", f"{address}/index.html"), ((), ("--erase",))):
+            error = world.dds(home, "rm", text, *more, status=2)["error"]
+            assert "from a version" in error["message"] and "--name blog --keep 1" in error["hint"]
+        assert "from a version" in str(world.dds(home, "rm", f"{second['content']}/index.html", status=2))
+        assert "from a version" not in str(world.dds(home, "rm", "unknown/index.html", status=2))
+        error = world.dds(home, "rm", "blog", "--erase", status=2)["error"]
+        assert error["message"].count("the site blog") == 1 and "baf" not in error["message"]
+        assert "--keep 1" in error["hint"] and "--force" in error["hint"]
+
+        said = published("four", "--keep", "1")
+        assert f"'dds gateway run --home {home.root}' and open http://localhost:8080{address}/" in said
+        assert re.search(r"stays readable by anyone who has its link or ContentID until (about|at least) \d", said)
+        erase = shlex.split(re.findall(r"offline now, run: dds (.*)", said)[0])
+        assert set(erase) == {"rm", "--erase", second["content"], third["content"], "--home", str(home.root)}
+        said = world.said(home, *erase, "--yes")
+        assert "will be erased" in said and f"erased {second['content']}" in said
+        assert world.front_page(home, address) == "four"
+        with SyncClient(home.root) as python:
+            site = python.publish({"index.html": "five"}, "blog", keep=1, max_cost="1")
+            assert site.notes[-1].endswith(f"dds rm --erase {site.removed[0]}")
+            with pytest.raises(InputError, match="cannot be removed from a version"):
+                python.remove("blog/index.html")

@@ -76,6 +76,7 @@ from dds.wire.log import POST_BYTES_MAX
 from dds.wire.site_history import KEEP_MAX, History, Version
 
 if TYPE_CHECKING:
+    from dds.client.objects.removal import RemovalPlan
     from dds.client.objects.renewal import RenewalOffer
 
 CATALOG_PREFIX: Final = SITE_PREFIX  # marks versions that retention may remove
@@ -107,6 +108,8 @@ class Publication:
     removed: list[CID] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     warned: list[str] = field(default_factory=list)  # those of the notes that were logged before the quote
+    removal: RemovalPlan | None = None  # of `removed`
+    withdraws: bool = False  # the caller has lowered `keep`, or asked for this version alone
 
 
 def site_of(name: str, head: SiteHead) -> Site:
@@ -239,7 +242,8 @@ async def publish(
         deposited = None if stored.payment.deposited is None else max(0, spent.debited)
         payment = structs.replace(stored.payment, until_ms=until_ms, deposited=deposited, **spent.reported)
         stored = replace(stored, payment=payment)
-    return replace(done, stored=stored, notes=[*warned, *done.notes], warned=warned)
+    withdraws = keep is not None and (keep == 1 or keep < head.history.keep)
+    return replace(done, stored=stored, notes=[*warned, *done.notes], warned=warned, withdraws=withdraws)
 
 
 async def _store_as_long(
@@ -510,4 +514,4 @@ async def _switch(
     except DDSError as error:
         return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
     notes = [f"the site has dropped {cid_text(each)}, but its endowment goes on keeping that version" for each in endowed]
-    return replace(done, removed=[each for each in dropped if each not in plan.staying], notes=notes)
+    return replace(done, removed=[each for each in dropped if each not in plan.staying], notes=notes, removal=plan)

@@ -166,7 +166,7 @@ def run(
         async with host_gateway(client, session.open_home(), settings) as hosted:
             address = f"http://{browser_name(host)}:{hosted.port}"
             session.result({"address": address, "host": host, "port": hosted.port}, address)
-            session.say(f"open this address or {address}/ipfs/CONTENTID in a browser; press Ctrl-C to stop")
+            session.say("open it in a browser, alone or with a site's /ipns/k51... or /ipfs/CONTENTID; press Ctrl-C to stop")
             if not is_loopback(host) and not settings.only_own:
                 session.say("anyone who can reach this machine can read through the gateway, at this home's expense")
             if policy is not None:

@@ -245,17 +245,17 @@ def show_log(*, verbose: bool) -> None:
     """With --verbose, send the log to standard error. Otherwise an operation's result reports what matters."""
     import logging
 
-    from dds.runtime.logs import TOLD, PlainLines
+    from dds.runtime.logs import TOLD, PlainLines, ToStderr
 
     root = logging.getLogger()
     if not root.handlers:
-        handler = logging.StreamHandler() if verbose else logging.NullHandler()
+        handler = ToStderr() if verbose else logging.NullHandler()
         handler.setFormatter(PlainLines())
         root.addHandler(handler)
         root.setLevel(logging.INFO)
     told = logging.getLogger(TOLD)
     if not (verbose or told.handlers):
-        lines = logging.StreamHandler()
+        lines = ToStderr()
         lines.setFormatter(PlainLines("note: %(message)s"))
         told.addHandler(lines)
 

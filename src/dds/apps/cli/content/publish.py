@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated
@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.asking import GiveUpOption
-from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
 from dds.apps.cli.content.put import (
@@ -26,6 +26,7 @@ from dds.apps.cli.content.put import (
 )
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
+from dds.primitives.errors import DDSError
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
@@ -88,6 +89,7 @@ def publish(
     confirm = quote_prompt(session, accept=yes, question="Publish it?")
 
     async def work(client: ClientSession) -> Publication:
+        from dds.client._removing import with_readable_note
         from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.sites import sites
         from dds.client.sites.site_head import known_heads, writing_off_site
@@ -106,6 +108,7 @@ def publish(
                 index=index,
                 allow_empty=allow_empty,
             )
+        done = await with_readable_note(client, done, lambda words: command_hint(words, session))
         versions = [CID(each.content) for each in done.site.versions]
         return replace(done, notes=[*done.notes, *await sponsorship_notes(client.network, done.removed, versions)])
 
@@ -155,10 +158,18 @@ def tell_publication(session: Session, done: Publication, until: str | None = No
         lines.append(f"no new version: the site already shows this content, as {what}")
     if done.removed:
         lines.append(f"removed {counted(len(done.removed), 'old version')}; the site keeps {site.keep}")
-    if url is not None:
-        lines.append(f"link for readers: {url}")
+    lines.append(_local_link_line(session, site) if url is None else f"link for readers: {url}")
     for line in [*lines, dnslink_line(site), *(f"note: {note}" for note in done.notes if note not in done.warned)]:
         session.say(line)
+
+
+def _local_link_line(session: Session, site: Site) -> str:
+    from dds.storage.homes.server_config import GatewayConfig, gateway_config
+
+    port = GatewayConfig().port
+    with suppress(DDSError):  # the site is published, whatever is wrong with gateway.toml
+        port = (gateway_config(session.open_home()) or GatewayConfig()).port or port
+    return f"to see it, run '{command_hint('gateway run', session)}' and open http://localhost:{port}{site.path}/"
 
 
 def dnslink_line(site: Site) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -75,7 +76,11 @@ def rm(
 
     is_asking = not (yes or session.json) and sys.stdin.isatty()
     which = Which(span_of(at), all_versions or is_asking, "pass --all-versions, or --at TIME for one")
-    listed = None if erase else _listed(session, contents, which)
+    try:
+        listed = None if erase else _listed(session, contents, which)
+    except InputError:
+        _refuse_paths(session, [text for text in contents if "/" in text.rstrip("/")])
+        raise
 
     def confirm(plan: RemovalPlan) -> bool:
         for line in describe(plan, erase=erase, verbose=session.verbose):
@@ -149,6 +154,13 @@ def rm(
             session.say(summary(plan.compaction, "repacked"))
         for problem in plan.compaction.problems:
             session.say(f"note: not compacted: {problem}; see: {command_hint('compact', session)}")
+
+
+def _refuse_paths(session: Session, texts: Sequence[str]) -> None:
+    from dds.client.takedowns import Targets
+
+    if texts:
+        with_client(replace(session, quiet=True), lambda client: Targets(client).refuse_paths(texts))
 
 
 def _listed(session: Session, texts: Sequence[str], which: Which) -> Erasable:
@@ -235,8 +247,8 @@ def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -
 
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if erase:
-        lines = lines if plan.contents else ["this home does not list it; whatever this key has stored of it is erased"]
-        lines.append("nodes stop serving your copy now; others' copies are not affected")
+        lines = lines if plan.contents else ["it is not in this home's list; whatever your key has stored of it will be erased"]
+        lines.append("nodes will stop serving your copy at once; others' copies are not affected")
     lines += map(printable, [*removal_effects(plan, erase=erase), *plan.notes])
     if verbose and (plan.segments or plan.shared):
         lines.append(f"rent ends for {segments_text(plan.segments)}, and goes on for {segments_text(plan.shared)}")

@@ -80,9 +80,13 @@ def share(
                 consent=read_prompt(session, yes=yes),
                 progress=report,
             )
-        session.result(_json(session, made), [made.link], exact=made.link)
+        stable = await _stable_link(client, content, link.path) if made.stored is None else None
+        session.result({**_json(session, made), "address": stable}, [made.link], exact=made.link)
         if made.stored is None:
             session.say(sharing.PUBLIC_NOTE)
+            if stable is not None:
+                url = client.home.client_config().public_url(stable) or stable
+                session.say(f"this link shows only one version; to give readers the newest at any time, share: {url}")
         else:
             until = await puts_until(session, client, [made.stored])
             for line in summary(made.stored, verbose=session.verbose, until=until):
@@ -98,6 +102,23 @@ def share(
 
     with pointing_to_versions(session, content):
         with_client(session, work)
+
+
+async def _stable_link(client: ClientSession, text: str, path: str) -> str | None:
+    """The same path below the site's address, if the user has named a site."""
+    from urllib.parse import quote
+
+    from dds.client.named_links import find_name
+    from dds.client.own_names import look_up_path, site_in
+    from dds.client.sites.site_head import site_address
+
+    if named := find_name(text):
+        address = named.name
+    elif (site := site_in(client.catalog, text)) and not look_up_path(client.catalog, text):
+        address = (await site_address(client, site[0])).name
+    else:
+        return None
+    return f"/ipns/{address}/{quote(path, errors='surrogateescape')}"
 
 
 def _erase_command(session: Session, made: Share) -> str:
