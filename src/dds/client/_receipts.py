@@ -58,10 +58,11 @@ def refund_text(plan: RemovalPlan) -> str:
     """Where a removal's refund goes, and when. Empty if there is none."""
     if plan.refund_ms is None or not plan.refund:
         return ""
-    account = "your root (see 'dds key fund')" if plan.refunds_root else "your account"
+    account = "your root key" if plan.refunds_root else "your account"
     parts = (plan.refund_to_account, f"returns to {account}"), (plan.refund - plan.refund_to_account, f"is {SET_ASIDE}")
     where = " and ".join(f"{short_tokens(amount)} {goes}" for amount, goes in parts if amount)
-    return f"{where} on or after {date_text(plan.refund_ms)}"
+    how = "; 'dds key fund' sends it from there to this home" if plan.refunds_root and plan.refund_to_account else ""
+    return f"{where} on or after {date_text(plan.refund_ms)}{how}"
 
 
 def removal_effects(plan: RemovalPlan, *, erase: bool = False) -> list[str]:

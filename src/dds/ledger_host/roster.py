@@ -82,8 +82,9 @@ def home_config(files: LedgerHome) -> ClientConfig | None:
 
 def no_genesis(files: LedgerHome) -> ConfigError:
     hint = (
-        "after 'dds ledger prepare', run 'dds network join INVITATION' for a running network, or "
-        "'dds ledger join TICKET' for a new one; to start from a backup, run 'dds ledger restore FILE'"
+        "if the ledger was lost, rebuild it from the nodes' copies with 'dds ledger appoint --self --advertise HOST', or from "
+        "a ledger backup with 'dds ledger restore FILE'; after 'dds ledger prepare', run 'dds network join INVITATION' for a "
+        "running network, or 'dds ledger join TICKET' for a new one"
     )
     return ConfigError(f"{files.genesis_file} is missing", hint=hint)
 

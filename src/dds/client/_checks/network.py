@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 
+from dds.client._checks.identity import public_key_in
 from dds.client._checks.upgrade import check_rules, check_software
 from dds.client.discovery.network import Network, open_network
 from dds.ledger_client._poll import read_poll
@@ -48,7 +49,7 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
                 if network.answered and (
                     network.is_small or home.catalog_file.exists()
                 ):  # a large network always has some nodes down
-                    checks += await check_responding(network, config)
+                    checks += await check_responding(network, config, home)
                 if config.ledger:
                     with suppress(DDSError):  # other checks report an unreachable ledger
                         checks += await check_rules(network.ledger(config.ledger_access))
@@ -134,11 +135,23 @@ class RollCall:
         labels = [node_label(node, self.names.get(node)) for node in nodes[:NAMED_MAX]]
         return ", ".join(labels) + (f" and {len(nodes) - NAMED_MAX:,} more" if len(nodes) > NAMED_MAX else "")
 
-    def checks(self) -> list[Check]:
+    def shortage(self) -> str:
+        """Why nothing can be stored now. Empty if enough nodes answer."""
+        if (count := len(self.asked) - len(self.silent)) >= NODES_MIN:
+            return ""
+        return f"storing needs {NODES_MIN} nodes, and {f'only {count}' if count else 'none'} answer{'s' * (count < 2)}"
+
+    def checks(self, home: Home | None = None) -> list[Check]:
         if not self.silent:
             return []
         found = f"no response from {len(self.silent)} of {counted(len(self.asked), 'node')}: {self.silent_text()}"
         todo = "ask the owners to run 'dds status' there; to see which of your objects are affected: dds list"
+        if home is not None and public_key_in(home.node.key_file) in self.silent:
+            others = "ask the others' owners to run 'dds status'; " * (len(self.silent) > 1)
+            own = "this home has the key of one; if its machine is gone, run it here: dds network join INVITATION --node"
+            if home.node.config_file.exists():
+                own = "your own node is down; to see why: dds node status"
+            todo = others + own
         return [Check("nodes", "warn", found, todo, self.to_dict())]
 
     def to_dict(self) -> dict[str, object]:
@@ -170,9 +183,9 @@ async def roll_call(network: Network, config: ClientConfig, *, asks_ledger: bool
     return RollCall(nodes, silent, names)
 
 
-async def check_responding(network: Network, config: ClientConfig) -> list[Check]:
+async def check_responding(network: Network, config: ClientConfig, home: Home | None = None) -> list[Check]:
     """Warn if nodes are down."""
-    return (await roll_call(network, config)).checks()
+    return (await roll_call(network, config)).checks(home)
 
 
 async def check_quorum(network: Network, config: ClientConfig) -> list[Check]:

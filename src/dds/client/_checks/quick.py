@@ -15,12 +15,12 @@ from typing import Any, Final
 
 from dds.client._checks.contents import OF_HEALTH, Records, check_alerts, content_checks, money_checks, read_records
 from dds.client._checks.hosts import check_hosts
-from dds.client._checks.identity import examine_identity
+from dds.client._checks.identity import examine_identity, has_tokens, public_key_in
 from dds.client._checks.machine import check_clock, check_disk, check_keys
 from dds.client._checks.network import check_nodes, check_quorum, check_records, check_space, roll_call
 from dds.client._checks.own_node import finding_check, health_check
 from dds.client._checks.safeguards import check_safeguards, has_objects
-from dds.client._checks.summary import LEDGER_STOPPED, Findings, Status, summarize
+from dds.client._checks.summary import LEDGER_LOST, LEDGER_STOPPED, Findings, Status, summarize
 from dds.client._checks.upgrade import check_contracts, check_rules
 from dds.client._own_node import fresh_health, verdict_of
 from dds.client.discovery.network import Network, open_network
@@ -43,11 +43,13 @@ from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import EXPECTED_NAME, ClientConfig, Home, NodeHome, load_node_config
 from dds.storage.homes.keyfile import load_key
 from dds.storage.homes.known_nodes import load_known_nodes
+from dds.storage.ledger_state.ledger_home import LedgerHome
 
 ANSWER_S: Final = 5.0  # for the ledger's first answer, and for the home's node
 STEP_S: Final = 10.0  # for joining the network, and for each check
 CONTENTS_S: Final = 30.0  # for asking the holders, which takes longer in a large home
 MANIFESTS_S: Final = 2.0  # for those that the home has not read yet
+ASK_OR_APPOINT: Final = "if you are online, tell its operator; if its machine is gone for good, see: dds ledger appoint --help"
 
 
 async def read_status(home: Home) -> Status:
@@ -95,18 +97,20 @@ async def _home(found: Findings, home: Home) -> None:
         try:
             joining = asyncio.create_task(_join(stack, home, config, key))
             tasks.append(joining)
-            identity = []
+            identity: list[Check] = []
+            is_funded = False
             if (ledger := await _ledger(found, stack, home, config)) is not None:
                 tasks += map(asyncio.create_task, _ledger_steps(found, config, ledger))
-                identity = await examine_identity(home)
+                identity, is_funded = await asyncio.gather(examine_identity(home), has_tokens(home))
+                found.is_reader &= not is_funded
             found.checks += identity
             if (network := await joining) is None:
                 found.checks.append(_no_node(found))
             else:
-                tasks.append(calling := asyncio.create_task(_nodes(found, config, network)))
+                tasks.append(calling := asyncio.create_task(_nodes(found, home, config, network)))
                 network = network if await _is_online(found, home, network, calling) else None
             if all(each.grade != "fail" for each in identity):  # otherwise its heir pays, so everything would seem to expire
-                found.checks.extend(await asyncio.to_thread(check_safeguards, home, identity))
+                found.checks.extend(await asyncio.to_thread(check_safeguards, home, identity, has_tokens=is_funded))
                 await _contents(found, home, key, network, ledger)
             await asyncio.gather(*tasks)
         finally:
@@ -141,19 +145,30 @@ async def _ledger(found: Findings, stack: AsyncExitStack, home: Home, config: Cl
         await within(ledger.head(), ANSWER_S)
     except (DDSError, TimeoutError) as error:
         why = error.message if isinstance(error, DDSError) else f"no answer within {ANSWER_S:g} s"
-        found.checks.append(_no_ledger(home, why))
+        found.checks.append(_no_ledger(home, config, why))
         return None
     found.has_ledger = True
     return ledger
 
 
-def _no_ledger(home: Home, why: str) -> Check:
+def _no_ledger(home: Home, config: ClientConfig, why: str) -> Check:
     service = ledger_service(home)
+    if service.process() is None and _has_only_host_key(LedgerHome(service.root), config):
+        found = "the ledger does not answer; this home has the key of its host, but not its data"
+        todo = "if that machine is gone for good, rebuild the ledger here: dds ledger appoint --self --advertise HOST"
+        return Check("hosts", "fail", found, todo, {"code": LEDGER_LOST})
     if service.exists and service.process() is None:
         todo = f"start it: {service_command('start', service)}"
         return Check("hosts", "fail", "the ledger's host on this machine is not running", todo, {"code": LEDGER_STOPPED})
-    todo = f"see {service.root / 'ledger.log'}" if service.exists else "if you are online, ask its operator to run: dds status"
+    todo = f"see {service.root / 'ledger.log'}" if service.exists else ASK_OR_APPOINT
     return Check("hosts", "fail", why if "the ledger" in why else f"the ledger cannot be read: {why}", todo)
+
+
+def _has_only_host_key(files: LedgerHome, config: ClientConfig) -> bool:
+    """As after `dds key restore` on a new machine. Starting the service cannot help then, with or without ledger.toml."""
+    if files.genesis_file.exists() or files.store_file.exists() or files.nomination_file.exists():
+        return False
+    return public_key_in(files.key_file) in config.ledger_access.signers
 
 
 async def _join(stack: AsyncExitStack, home: Home, config: ClientConfig, key: SigningKey) -> Network | None:
@@ -189,12 +204,12 @@ def _ledger_steps(found: Findings, config: ClientConfig, ledger: LedgerClient) -
     ]
 
 
-async def _nodes(found: Findings, config: ClientConfig, network: Network) -> None:
+async def _nodes(found: Findings, home: Home, config: ClientConfig, network: Network) -> None:
     async def call() -> list[Check]:
         found.roll = await roll_call(network, config, asks_ledger=found.has_ledger)
         if found.roll.asked and len(found.roll.silent) == len(found.roll.asked) and not network.answered:
             return [_no_node(found)]
-        return [*found.roll.checks(), *await check_records(network)]
+        return [*found.roll.checks(home), *await check_records(network)]
 
     steps = [_step(found, "nodes", "the nodes", call())]
     if found.has_ledger:

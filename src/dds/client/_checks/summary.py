@@ -22,11 +22,24 @@ from dds.protocol._verdict import ASPECTS, OUTSIDE, PEERS, SERVES, VERDICT, Chec
 
 LABELS: Final = {"data": "Data", "until": "Until", "room": "Space", "nodes": "Nodes", "ledger": "Ledger", "node": "My node"}
 LEDGER_STOPPED: Final = "ledger-stopped"
+LEDGER_LOST: Final = "ledger-lost"
 SUPPORTING: Final = (Role.ADDRESS, Role.ANCHOR, Role.STORE_LOG, Role.INDEX)  # checked, but not what the user has stored
 ENDING: Final = ("ends", "grace", "not-renewed")
 # By code, or else by name. Failures come before all warnings. A cause comes before its effects, and a loss before a risk.
 ORDER: Final = (
-    *("home", "config", "key", "identity", LEDGER_STOPPED, "bootstrap", "hosts", "contents", "urgent-money", SERVES),
+    *(
+        "home",
+        "config",
+        "key",
+        "identity",
+        LEDGER_STOPPED,
+        "bootstrap",
+        LEDGER_LOST,
+        "hosts",
+        "contents",
+        "urgent-money",
+        SERVES,
+    ),
     *(
         NO_KEY_BACKUP,
         BACKUP_NOT_MOVED,
@@ -96,9 +109,21 @@ def summarize(found: Findings) -> Status:
     answers["node"] = None if found.health is None else _node(found.health)
     # These were confirmed just now, unlike the records that `dds doctor` shows.
     checks = [replace(each, grade="fail") if each.fact("code") in UNREADABLE else each for each in found.checks]
+    checks = [_feasible(each, found) for each in checks]
     checks.sort(key=_urgency)
     given = {name: each for name, each in answers.items() if each is not None}
     return Status(found.network, given, _steps(checks, is_reader=found.is_reader), checks)
+
+
+def _feasible(check: Check, found: Findings) -> Check:
+    """Do not send the user to a repair that cannot work yet."""
+    if check.fact("code") != "at-risk":
+        return check
+    if found.is_paid and not found.has_ledger:
+        return replace(check, todo=f"once the ledger answers again, run: {check.todo}")
+    if found.roll is not None and found.roll.shortage():
+        return replace(check, todo=f"bring the nodes back; if they are gone for good, invite others and run: {check.todo}")
+    return check
 
 
 def _urgency(check: Check) -> tuple[int, int, str]:
@@ -215,14 +240,22 @@ def _until(found: Findings) -> Answer | None:
 
 def _room(found: Findings) -> Answer:
     facts = dict.fromkeys(("used_bytes", "usable_bytes", "safe_bytes"))
+    shortage = "" if found.roll is None else found.roll.shortage()
+    blocked = f"Nothing can be stored now: {shortage}."
+    if not found.is_paid and shortage:
+        return Answer("blocked", blocked, facts)
     if not found.is_paid:
         return Answer("unknown", "Not counted without a ledger. For each node's space: dds top", facts)
     checks = found.named("space") or found.named("archive")
+    if found.has_ledger and not checks and shortage and found.roll is not None and len(found.roll.asked) >= NODES_MIN:
+        return Answer("blocked", blocked, facts)  # the ledger has marked them offline
     if found.has_ledger and not checks:
         return Answer("none", f"None yet: storing needs at least {NODES_MIN} storage nodes.", facts)
     if not checks or checks[0].detail is None:
         return Answer("unknown", "Unknown: it could not be read from the ledger.", facts)
     facts = {name: checks[0].fact(name) for name in facts}
+    if shortage:
+        return Answer("blocked", blocked, facts)
     if checks[0].grade == "ok":
         return Answer("ok", f"In the network, {checks[0].found}.", facts)
     return Answer("low", f"Nearly full: {checks[0].found}.", facts)

@@ -14,7 +14,7 @@ from dds.primitives.ids import short_id
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home, private_directory
-from dds.storage.homes.key_backup import IDENTITY, KEY_NAME, key_files
+from dds.storage.homes.key_backup import COVERED_FILE, IDENTITY, KEY_NAME, covered_keys, key_files
 from dds.storage.homes.keyfile import create_key, load_key
 
 SAVED_FILE: Final = "saved-keys"
@@ -45,6 +45,13 @@ def unsaved_keys(home: Home) -> list[FurtherKey]:
     saved = _saved(home)
     keys = (FurtherKey(path.relative_to(home.root).as_posix(), load_key(path).seed) for path in key_files(home.root))
     return [each for each in keys if not each.name.startswith((IDENTITY, "wallets/gift-")) and _mark(home, each) not in saved]
+
+
+def uncovered_keys(home: Home) -> list[FurtherKey]:
+    """The unsaved keys that the backup file does not hold either, so that they would be lost with this machine."""
+    with disk_errors(f"reading {home.root / COVERED_FILE}"):
+        covered = covered_keys(home)
+    return [each for each in unsaved_keys(home) if SigningKey(each.seed).public.hex().encode() not in covered]
 
 
 def note_saved(home: Home, keys: Iterable[FurtherKey]) -> None:

@@ -103,6 +103,10 @@ CONNECT_HINT: Final = (
 HOME_VARIABLE: Final = "DDS_HOME"
 WORKING_KEY_NAME: Final = "working-key.json"
 EXPECTED_NAME: Final = "key-expected"
+RESTORE_UNFINISHED: Final = b"restore\n"  # in that file, which is otherwise empty
+FINISH_RESTORE: Final = (
+    "get an invitation from any member, run 'dds network join INVITATION', and then repeat: dds key restore FILE"
+)
 PORTS_NAME: Final = "ports.json"
 PRIVATE_DIRECTORY_MODE: Final = 0o700
 UNATTENDED_LIMIT: Final = 5 * TOKEN  # base units in 30 days: a month's rent for 5 TiB of fragments, at the starting price
@@ -434,6 +438,8 @@ class Home:
         """
         from dds.storage.homes.keyfile import load_or_create_key
 
+        if self.is_restore_unfinished():
+            raise ConfigError("the restore is unfinished: this home has no key yet to find your data with", hint=FINISH_RESTORE)
         if not self.identity_file.exists() and (self.root / EXPECTED_NAME).exists():
             raise ConfigError(
                 f"{self.root} was connected from a key backup, but has no key yet",
@@ -445,8 +451,17 @@ class Home:
         """Keep commands from making up an identity while this home waits for one from a key backup. Raises ConfigError."""
         if not is_expected:
             (self.root / EXPECTED_NAME).unlink(missing_ok=True)
-        elif not self.identity_file.exists():
+        elif not (self.identity_file.exists() or self.is_restore_unfinished()):
             write_atomic(self.root / EXPECTED_NAME, b"")
+
+    def note_unfinished_restore(self) -> None:
+        """As `expect_identity`, but joining a network makes up none either. Raises ConfigError."""
+        if not self.identity_file.exists():
+            write_atomic(self.root / EXPECTED_NAME, RESTORE_UNFINISHED)
+
+    def is_restore_unfinished(self) -> bool:
+        note = self.root / EXPECTED_NAME
+        return not self.identity_file.exists() and note.exists() and note.stat().st_size > 0
 
     def _has_put(self) -> bool:
         """Called only in the rare case that the key is missing."""

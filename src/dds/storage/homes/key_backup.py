@@ -182,7 +182,7 @@ def keys_without_backup(home: Home) -> list[str]:
     names = {path.relative_to(home.root).as_posix(): path for path in key_files(home.root)}
     keys = {name: path for name, path in names.items() if not name.startswith("wallets/gift-")}
     with disk_errors(f"reading {home.root / COVERED_FILE}"):
-        if covered := _covered(home):
+        if covered := covered_keys(home):
             return [name for name, path in keys.items() if load_key(path).public.hex().encode() not in covered]
         if not home.is_backed_up():
             return list(keys)
@@ -191,7 +191,8 @@ def keys_without_backup(home: Home) -> list[str]:
         return [name for name, path in keys.items() if name != IDENTITY and path.stat().st_mtime_ns > backed_up_ns]
 
 
-def _covered(home: Home) -> set[bytes]:
+def covered_keys(home: Home) -> set[bytes]:
+    """The public keys, in hex, that this home has written to a backup or read from one. Raises OSError."""
     path = home.root / COVERED_FILE
     return set(path.read_bytes().split()) if path.exists() else set()
 
@@ -199,7 +200,7 @@ def _covered(home: Home) -> set[bytes]:
 def _note_covered(home: Home, publics: Sequence[bytes]) -> None:
     """Only advice depends on it, so a failure is ignored."""
     with suppress(OSError, DDSError):
-        covered = _covered(home) | {each.hex().encode() for each in publics}
+        covered = covered_keys(home) | {each.hex().encode() for each in publics}
         write_atomic(home.root / COVERED_FILE, b"\n".join(sorted(covered)))
 
 

@@ -80,7 +80,7 @@ def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     """Run all checks, cheap ones first, skipping those that depend on a failed one."""
     from dds.apps.cli.admin.doctor_node import examine_node
     from dds.apps.cli.admin.doctor_releases import examine_releases
-    from dds.client._checks.identity import examine_identity
+    from dds.client._checks.identity import examine_identity, has_tokens
     from dds.client._checks.safeguards import check_safeguards
     from dds.storage.homes.home import NodeHome
     from dds.storage.homes.server_config import server_file
@@ -104,7 +104,7 @@ def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     if not any(each.grade == "fail" for each in identity):  # its heir pays now, so everything would seem to expire
         yield from examine_releases(home)  # first, because it may change the terms
         yield from check_contents(home)
-        yield from check_safeguards(home, identity)
+        yield from check_safeguards(home, identity, has_tokens=run_async(has_tokens(home)))
     yield from check_node(session, home)
     yield from check_network(home)
     if sites or any(server_file(home, each).exists() for each in ("gateway", "s3")):

@@ -182,11 +182,14 @@ def _with_working_key(session: Session, home: Home, opened: Backup, name: str, r
     try:
         return run_async(with_working_key(home, opened, name, replaces=replaces), verbose=session.verbose)
     except UnavailableError as error:
+        if not home.node.config_file.exists():  # a node that is set up must be able to start without the identity
+            home.note_unfinished_restore()
         others = {path: seed for path, seed in opened.seeds.items() if path != IDENTITY}
         if name or all(path.startswith("wallets/") for path in others):
             raise
         # They may be the keys of the very ledger and nodes that do not answer.
-        _warn(session, f"{IDENTITY} is not restored: {error.message}; {error.hint}")
+        _warn(session, f"the restore is unfinished, because {IDENTITY} is not restored: {error.message}")
+        dataclasses.replace(session, json=False).say(f"hint: {error.hint}")
         return dataclasses.replace(opened, seeds=others)
 
 

@@ -185,7 +185,8 @@ def join(
     if not node and (stray := session.given & {"advertise", "archive", "port", "capacity", "operator", "node_name"}):
         raise InputError(f"--{min(stray).replace('_', '-')} requires --node", hint="add --node")
     invitation, home = _read(words), session.open_home(create=True)
-    home.expect_identity(False)
+    if not (is_restoring := home.is_restore_unfinished()):
+        home.expect_identity(False)
     known, daemon = home.client_config() if home.config_file.exists() else ClientConfig(invitation.network), existing_node(home)
     run_async(require_same_network(known, invitation))
     if daemon is not None:
@@ -193,13 +194,16 @@ def join(
     known = replace(known, region=label("--region", region or known.region))
     is_guided = not yes and is_at_terminal(session)
     options = NodeOptions(advertise, port, capacity, region, operator, archive, node_name, is_guided)
-    planned = plan_node(session, home, invitation.network, options) if node else None
+    planned = plan_node(session, home, invitation.network, options) if node and not is_restoring else None
     found, own = run_async(survey(invitation), verbose=session.verbose), node_key(home).public if daemon else b""
     write_client_config(home.config_file, merged(known, found, own))
     remember_hosts(home.client_config(), found)
     if daemon is not None and planned is None:
         remember_hosts(merged(daemon, found, own), found)
         update_node(session, home, merged(daemon, found, own))
+    if is_restoring:
+        _lead_back_to_restore(session, home, invitation, wants_node=node)
+        return
     data = {"network": invitation.network, "account": home.identity().public, **_tokens(session, home, found, is_needed=node)}
     is_proposed = takes_proposal(home, options)
     data["node"] = planned and run_node(session, home, planned, yes=yes, is_proposed=is_proposed, is_guided=is_guided)
@@ -207,6 +211,21 @@ def join(
     session.result(data, f"joined {invitation.network}" + (f" with {kind} node" if node else ""))
     if is_guided:
         offer_safeguards(session)
+
+
+def _lead_back_to_restore(session: Session, home: Home, invitation: Invitation, *, wants_node: bool) -> None:
+    """A new identity would get the gift and the stake, show an empty list, and stand in the way of the restored one."""
+    from dds.storage.homes.home import EXPECTED_NAME
+
+    finish = f"finish the restore with: {command_hint('key restore FILE', session)}"
+    if wants_node:
+        raise InputError("this home has joined, but a node needs your identity", hint=f"{finish}; then repeat this command")
+    data = {"network": invitation.network, "account": None, "gift": 0, "balance": None, "node": None}
+    session.result(data, f"joined {invitation.network}")
+    session.say(f"next: {finish}")
+    if invitation.gift:
+        session.say("to claim the invitation's gift, join again afterwards")
+    session.say(f"to start with a new identity instead, delete {home.root / EXPECTED_NAME} and join again")
 
 
 def gateways(

@@ -57,6 +57,7 @@ from dds.storage.homes.home import (
 )
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.storage.homes.node_roles import with_roles
+from dds.storage.homes.working_key import working_key_of
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
 from dds.wire.dialback import OBSERVERS_MAX, AddressSeen, SelfTestRequest
@@ -276,7 +277,8 @@ def run_node(
         data["reach"] = reach.health
     if not is_guided:
         session.say(f"next: start it at boot: {command_hint('service install', session)}")
-        session.say(f"next: back up its keys and your tokens: {command_hint('key backup FILE', session)}")
+        if working_key_of(home) is None:  # the root's backup covers a working key's home
+            session.say(f"next: back up its keys and your tokens: {command_hint('key backup FILE', session)}")
     return data
 
 

@@ -126,12 +126,12 @@ class KeyBackup:
             "",
             "A key backup that is lost with this machine saves nothing. Two things only you can do:",
             f"  1. Copy {note.file} to another machine or a USB stick, or mail it to yourself.",
-            *([f"     Keep {ledger.root / 'ledger.toml'} with it."] if ledger.exists else []),
             f"  2. Write down its passphrase: {note.passphrase}" if note.passphrase else "  2. Keep its passphrase elsewhere.",
             "If this machine is lost, install DDS on another one, bring the file there, and run:",
             *(["  dds network join INVITATION --yes   # an invitation from any member"] if ledger.exists else []),
             f"  dds key restore {shlex.quote(note.file.name)}" + " --replace" * ledger.exists,
             "  dds get --all restored",
+            *(["The nodes keep copies of the ledger. 'dds status' then tells you how to rebuild it."] if ledger.exists else []),
         ]
         for line in lines:
             self.session.say(line)

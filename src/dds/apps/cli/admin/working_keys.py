@@ -210,7 +210,7 @@ class _Asking:
         self.show(plan)
         for problem in plan.problems:
             self.session.say(printable(f"warning: {problem}"))
-        self.session.say(f"new heads, logs and indexes cost up to {short_tokens(plan.cost, up=True)}")
+        self.session.say(f"moving your records on the network to the new key costs up to {short_tokens(plan.cost, up=True)}")
         if not self.yes and (self.session.json or not sys.stdin.isatty()):
             raise InputError("this command moves tokens and needs confirmation", hint="pass --yes to confirm")
         return self.yes or ask_yes(self.question, abort=not self.is_frozen, default=self.default)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -25,7 +26,7 @@ def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
         return False
     from dds.client.keys.further_keys import read_keys, save_keys
     from dds.ledger_client.client import open_ledger
-    from dds.storage.homes.further_keys import note_saved, place_keys, unsaved_keys
+    from dds.storage.homes.further_keys import note_saved, place_keys, uncovered_keys, unsaved_keys
 
     async def work() -> None:
         config = home.client_config()
@@ -42,9 +43,16 @@ def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
         if root is not None or unsaved_keys(home):
             run_async(work())
     except DDSError as error:
-        what, command = ("restored", "key restore FILE") if root else ("covered by your backup", "wallet show")
-        text = f"warning: wallet and node keys are not {what} yet: {error.message}; to try again, run: dds {command}"
-        replace(session, json=False).say(text)
+        if root is not None:
+            what = "wallet and node keys that are newer than the backup, if you have any, cannot be fetched from the ledger"
+            command = "key restore FILE"
+        else:
+            with suppress(DDSError):
+                if not uncovered_keys(home):
+                    return True
+            what = "wallet and node keys are not covered by your backup yet"
+            command = "wallet show"
+        replace(session, json=False).say(f"warning: {what}: {error.message}; to try again, run: dds {command}")
         return False
     return True
 

@@ -228,13 +228,22 @@ def _advise(session: Session, found: HomeList, damaged: Sequence[Path]) -> None:
         session.say(
             f"healthy {row.live}/{row.fragments}: {row.live} of {row.fragments} fragments are reachable, which is enough"
         )
+    if row := next((row for row in found.contents if row.health == "at-risk"), None):
+        reachable = f"{row.live} of {row.fragments} fragments are reachable"
+        session.say(f"at risk {row.live}/{row.fragments}: {reachable}; it can be read, but little or no redundancy is left")
+    if row := next((row for row in found.contents if row.health == "lost" and row.live is not None), None):
+        reachable = f"{row.live} of {row.fragments} fragments are reachable"
+        session.say(f"LOST {row.live}/{row.fragments}: {reachable}; it cannot be read unless more holders come back")
     if any(row.class_name == "log" and row.live != row.fragments for row in found.contents):
         session.say("objects of class log show the health of posts.log; 'dds stat NAME' counts their own copies")
     if damaged:
         session.say(f"warning: the catalog was damaged and rebuilt, so this list may be incomplete. {LOSS_ADVICE}")
         session.say(f"to end this warning afterwards, move {damaged[-1]} out of the home")
     if any(row.health in ("at-risk", "no-manifest") for row in found.contents):
-        session.say(f"to rebuild the missing fragments, run: {command_hint('repair --all', session)}")
+        when = " once the ledger answers again" * (
+            found.rent_month is None and any(row.term != "none" for row in found.contents)
+        )
+        session.say(f"to rebuild the missing fragments{when}, run: {command_hint('repair --all', session)}")
     if found.live_bytes is not None and found.paid_bytes and _is_wasteful(found.live_bytes, found.paid_bytes):
         session.say(f"to see what repacking would save, run: {command_hint('compact --dry-run', session)}")
     for note in found.notes:

@@ -15,10 +15,12 @@ from dds.apps.cli.common.session import Session, command, printable, progress_on
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.apps.cli.content.repair_views import show_reasons, show_status
 from dds.primitives.errors import InputError
-from dds.primitives.text import counted
+from dds.primitives.text import and_more, counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from dds.client.maintenance.repair.results import RepairedContent, RepairResult
     from dds.client.session import ClientSession
 
@@ -75,10 +77,25 @@ def repair(
             return await client.repair(chosen, progress=report, consent=read_prompt(session, yes=yes))
 
     result = with_client(session, work)
-    session.result(result, [line for row in result.contents for line in lines(row)])
+    session.result(result, _report(result.contents))
     session.say(summary(result))
     if any(row.state not in ("whole", "repaired") for row in result.contents):
         raise typer.Exit(exits.UNAVAILABLE)
+
+
+def _report(rows: Sequence[RepairedContent]) -> list[str]:
+    """Objects that one problem has kept from being checked share a line, and each hint is given once."""
+    from dataclasses import replace
+
+    groups: dict[object, list[RepairedContent]] = {}
+    for number, row in enumerate(rows):
+        groups.setdefault((row.problem, row.hint) if row.state == "unknown" else number, []).append(row)
+    last_with = {group[0].hint: key for key, group in groups.items()}
+    said = []
+    for key, (row, *others) in groups.items():
+        name = and_more(row.name, 1 + len(others))
+        said += lines(replace(row, name=name, hint=row.hint if last_with[row.hint] == key else None))
+    return said
 
 
 def lines(row: RepairedContent) -> list[str]:
