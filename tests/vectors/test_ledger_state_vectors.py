@@ -10,9 +10,9 @@ from dds.ledger.tree import BucketTree, verify_proof
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.wire.codec import decode, encode
-from dds.wire.ledger import AddReceipts, Loss, LossFound, Redraw, ReportLoss
+from dds.wire.ledger import AddReceipts, Loss, LossFound, NameNode, Redraw, ReportLoss
 from dds.wire.ledger_api import Head, Proof, open_head, sign_head
-from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_committee import Ledger, small_params
 from tests.support.ledger.ledger_storage import Storage
 
 ENTRIES = {b"a": b"1", b"ab": b"", b"\x00" * 128: b"\xff" * 300}
@@ -76,3 +76,12 @@ def test_a_ledger_that_keeps_older_rules_comes_to_the_root_that_older_releases_m
     tree = BucketTree()
     tree.update(history_under(rules).base)
     assert tree.root.hex() == ROOT_UNDER[rules]
+
+
+def test_a_nodes_name_is_sent_and_kept_as_it_was() -> None:
+    """The recorded blocks of rules 11 name no node."""
+    ledger = Ledger(rules=11)
+    assert encode(NameNode(1, "attic")).hex() == "931c01a56174746963"
+    assert ledger.send(ledger.nodes[1], NameNode(1, "attic")).ok
+    ledger.commit()
+    assert ledger.base[b"A" + ledger.nodes[1].public].hex() == "91a56174746963"

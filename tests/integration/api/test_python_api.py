@@ -247,7 +247,8 @@ def test_the_package_exports_what_its_clients_return_and_raise() -> None:
     for name in set(dds.__all__) - {"__version__"}:
         assert getattr(dds, name).__name__ == name
     own = {name: each for name, each in vars(results).items() if isinstance(each, type) and each.__module__ == results.__name__}
-    assert own == {name: getattr(dds, name) for name in own}
+    public = {name: each for name, each in own.items() if not name.startswith("_")}
+    assert public == {name: getattr(dds, name) for name in public}
     assert {name for name in dir(Client) if name[0] != "_"} <= set(vars(dds.SyncClient))
 
 
