@@ -19,7 +19,7 @@ from typing import BinaryIO, Final, NamedTuple, NoReturn
 
 from dds.harness.sim.branches import reached
 from dds.harness.sim.tester.run import Options, Report, play
-from dds.harness.sim.virtual.system import load_product
+from dds.harness.sim.virtual.system import hide_place, load_product
 from dds.transport.open_files import need_open_files
 
 CPU_S_MAX: Final = 600  # per round of steps; beyond this a run counts as spinning
@@ -66,6 +66,7 @@ def _play(seed: int, root: Path, options: Options, pipe: int) -> NoReturn:
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX, CPU_S_MAX)
         try:
+            hide_place(root)
             report = play(seed, root, options)
         except BaseException:
             report = Report(seed, "the tester failed", (traceback.format_exc(),), Counter())

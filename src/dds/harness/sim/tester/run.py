@@ -120,7 +120,6 @@ def play(seed: int, root: Path, options: Options) -> Report:
     scheduler, random = Scheduler(seed, history.fail), Random(seed)  # noqa: S311 - it must repeat
     kernel = scheduler.current = Process(scheduler, Machine("tester", "", "", root), "tester")
     network = Network(scheduler, kernel, random.choice(DISTANCES_S))
-    system.hide_place(root)
     system.install(scheduler, network, seed)
     if options.is_sampled:
         know_only_samples()
