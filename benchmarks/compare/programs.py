@@ -14,6 +14,7 @@ from typing import IO, Final
 
 from benchmarks.compare import usage
 from benchmarks.compare.results import Failed
+from dds.runtime.pidfds import open_pidfd
 
 TOOLS: Final = Path(__file__).resolve().parents[2] / ".tools"
 COMMAND_TIMEOUT_S: Final = 600.0
@@ -36,7 +37,7 @@ class Programs:
         """Run a command and return its output."""
         with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as errors, ExitStack() as stack:
             process = self._spawn(stack, argv, out, errors)
-            ended = os.pidfd_open(process.pid)
+            ended = open_pidfd(process.pid)
             stack.callback(os.close, ended)
             deadline = time.monotonic() + self.timeout_s
             while not select.select([ended], [], [], MEMORY_POLL_S)[0]:

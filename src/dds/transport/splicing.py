@@ -24,6 +24,7 @@ from dds.wire.relay import TICKET_BYTES, TICKET_MARK
 
 PIECE_BYTES: Final = 64 * KIB
 UNSENT_BYTES_MAX: Final = 128 * KIB  # in the kernel; with more, a sender would take the relay's speed for the receiver's
+TCP_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 25)  # Linux's number; conda-forge's Python lacks the name
 IDLE_S: Final = 120.0  # without a byte in either direction; a server closes an idle connection sooner
 _HEADER_BYTES: Final = 5  # of a TLS record: type, version, length
 _HANDSHAKE: Final = b"\x16"
@@ -88,7 +89,7 @@ async def splice(caller: socket.socket, callee: socket.socket, meter: Meter) -> 
 
     async def copy(source: socket.socket, sink: socket.socket) -> None:
         sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
+        sink.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, UNSENT_BYTES_MAX)
         while piece := await loop.sock_recv(source, PIECE_BYTES):
             await meter(len(piece))
             await loop.sock_sendall(sink, piece)

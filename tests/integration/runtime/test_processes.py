@@ -15,6 +15,7 @@ import pytest
 from dds.engines import comet_net
 from dds.runtime import processes
 from dds.runtime.ready import READY_BYTE
+from tests.e2e.devnet_cli import wait_until
 from tests.support.patience import HANG_S
 
 SLEEPER = "import sys, time; print(flush=True); time.sleep(120)"
@@ -123,7 +124,7 @@ def test_a_detached_process_has_no_terminal_no_input_and_a_session_of_its_own(tm
         "sleeper", tmp_path, console=tmp_path / "console.log", environment={"PYTHONPATH": str(tmp_path)}
     )
     try:
-        assert os.getsid(pid) == pid
+        wait_until(lambda: os.getsid(pid) == pid)  # where posix_spawn has no setsid, the child calls it
         assert os.readlink(f"/proc/{pid}/fd/0") == "/dev/null"
         assert os.readlink(f"/proc/{pid}/fd/1") == str(tmp_path / "console.log")
     finally:

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
 from collections.abc import Callable
 from pathlib import Path
 from threading import Thread
@@ -77,7 +78,8 @@ def _socket() -> int:
 
 def _file_read_halfway() -> int:
     """As a shell leaves it behind: `(read line; dds cid /dev/stdin) < file`."""
-    descriptor = os.memfd_create("file")
+    with tempfile.TemporaryFile() as file:
+        descriptor = os.dup(file.fileno())
     os.write(descriptor, b"line\nhello world")
     os.lseek(descriptor, 5, os.SEEK_SET)
     return descriptor
