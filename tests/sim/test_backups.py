@@ -85,7 +85,8 @@ async def options_are_repeated_in_any_home_and_only_the_backups_own_versions_go(
     assert "dds key backup" in third["notes"][-1] and "dds key backup" not in str(first["notes"])
     assert "scratch.tmp" not in await it.read(third["link"])
     await world.leap(20 * DAY_S)
-    assert len(await it.read(first["link"])) == 9, "it has another name"
+    listed = {row["content"]: row["name"] for row in (await it.dds(other, "list", "--no-health"))["contents"]}
+    assert listed[first["content"]] == "wedding" and len(await it.read(first["link"])) == 9
     planned = await it.backup("--dry-run", home=other, folder=copy)
     assert [each["content"] for each in planned["removed"]] == [second["content"]] and len(it.kept(other)) == 3
     unchanged = await it.backup(home=other, folder=copy)

@@ -88,9 +88,21 @@ async def freshness(world):
     await host.daemon.call(fates.ask(held))
     await world.pass_epochs(2)  # until the reservations are closed
     await asyncio.sleep(COPIED_S)
+    with_unassigned = [*held, HoldKey(bytes(32), bytes(32), 0)]
+
+    async def entries(holds):
+        found = (await host.daemon.call(fates.ask(holds, may_lag=True))).entries
+        return [found[each.segment] for each in held]
+
+    before = await entries(held)
+    await it.dds(it.home, "renew", it.photo, "--term", "1y", "--yes")
+    assert await entries(held) == before
+    assert await entries(with_unassigned) != before
+
+    await asyncio.sleep(COPIED_S)
     world.power_off(world.ledger)
-    assert (await host.daemon.call(fates.ask(held, may_lag=True))).entries[held[0].segment] is not None
-    for holds, may_lag in (held, False), ([*held, HoldKey(bytes(32), bytes(32), 0)], True):  # the last is not assigned
+    assert None not in await entries(held)
+    for holds, may_lag in (held, False), (with_unassigned, True):
         with pytest.raises(DDSError):
             await host.daemon.call(fates.ask(holds, may_lag=may_lag))
     await asyncio.sleep(LAG_MS_MAX / 1000)

@@ -7,7 +7,8 @@ on, it also knows exactly what must be listed at its end.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from dds.harness.sim.tester.history import Violation
@@ -24,11 +25,12 @@ from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.protocol.fingerprints import HOOKED_BYTES_MIN
-from dds.wire.ledger import AnyBody, PinSegments, RegisterSegments
+from dds.wire.ledger import AnyBody, Pay, PinSegments, RegisterSegments
 
 LONG_TERMS: Final = ("3y", "4y")  # longer than any of `Users.term`
 STALL_S: Final = 20.0  # longer than a removal takes
 STALLED: Final = (RegisterSegments, PinSegments, PinSegments, PinSegments)
+CONFLICT_CHANCE: Final = 3 / 4
 
 
 class Stories(Objects):
@@ -40,9 +42,11 @@ class Stories(Objects):
 
         async def stalling(ledger: LedgerClient, key: SigningKey, bodies: Sequence[AnyBody], **named: Any) -> Any:
             process = self._world.scheduler.current
-            for body in bodies:
-                if (stalled := self._stalls.pop((process.machine, type(body)), None)) is not None:
-                    self._world.history.note(f"  {process.name} stalls before {type(body).__name__}")
+            sent = [body.purchase if isinstance(body, Pay) else body for body in bodies]
+            for kind in (RegisterSegments, PinSegments):
+                is_sent = any(isinstance(each, kind) for each in sent)  # also their subclasses for drafts
+                if is_sent and (stalled := self._stalls.pop((process.machine, kind), None)) is not None:
+                    self._world.history.note(f"  {process.name} stalls before {kind.__name__}")
                     resolve(stalled)
                     await asyncio.sleep(STALL_S)
             return await submit_many(ledger, key, bodies, **named)
@@ -69,14 +73,8 @@ class Stories(Objects):
 
     async def _overtake(self, user: User, removing: Host, putting: Host) -> None:
         old = await self._put(user, removing, self._new_tree(HOOKED_BYTES_MIN), "--term", term := self._users.term())
-        stall = putting.machine, self._random.choice(STALLED)
-        stalled = self._stalls[stall] = self._world.kernel.create_future()
-        with self._world.stepping():
-            put = asyncio.create_task(self._put(user, putting, self._grown(old.files), "--term", term))
-            await asyncio.wait([put, stalled], return_when=asyncio.FIRST_COMPLETED)
-            self._stalls.pop(stall, None)
+        async with self._stalled_put(self._random.choice(STALLED), user, putting, self._grown(old.files), "--term", term):
             await self._drop(user, removing, old)
-            await put
 
     async def trim(self) -> None:
         """Keep only a part of an object, and repack it."""
@@ -99,8 +97,15 @@ class Stories(Objects):
     async def _replace(self, user: User, first: Host, second: Host) -> None:
         """The first copy shares a segment, so that the second differs from it."""
         base = await self._put(user, first, self._new_tree(), "--term", term := self._long_term())
-        await self._put(user, first, files := self._grown(base.files), "--term", term)
-        await self._put(user, second, files, "--dedup", "off", "--term", self._users.term())
+        files = self._grown(base.files)
+        puts = [(first, ("--term", term)), (second, ("--dedup", "off", "--term", self._users.term()))]
+        if self._is_conflict(first, second):
+            (slow, slow_options), (fast, fast_options) = self._random.sample(puts, 2)
+            async with self._stalled_put(RegisterSegments, user, slow, files, *slow_options):
+                await self._put(user, fast, files, *fast_options)
+        else:
+            for home, options in puts:
+                await self._put(user, home, files, *options)
 
     # -- two roles of one object --------------------------------------------------------------------------------------------
 
@@ -114,8 +119,13 @@ class Stories(Objects):
 
     async def _retire_version(self, user: User, publishing: Host, putting: Host) -> None:
         calm = self._users.calm()
-        site = await self._new_site(user, publishing)
-        await self._put(user, putting, site.tried[0], "--term", self._users.term())
+        files = self._new_tree()
+        if self._is_conflict(publishing, putting):
+            async with self._stalled_put(RegisterSegments, user, putting, files, "--term", self._users.term()):
+                site = await self._new_site(user, publishing, files)
+        else:
+            site = await self._new_site(user, publishing, files)
+            await self._put(user, putting, files, "--term", self._users.term())
         for _ in range(2):
             await self._sites.publish_files(site, publishing, self._new_tree(), self._users.term(), keep=1)
         if (rows := await self._rows(user, publishing, calm)) is not None and [*site.versions][1] in rows:
@@ -163,10 +173,26 @@ class Stories(Objects):
         first, second = self._random.sample(user.homes, 2)
         return user, first, second
 
-    async def _new_site(self, user: User, home: Host) -> Site:
+    @asynccontextmanager
+    async def _stalled_put(self, body: type, user: User, home: Host, files: Files, *options: object) -> AsyncIterator[None]:
+        """The block runs while the put waits to submit a transaction of this type."""
+        stall = home.machine, body
+        stalled = self._stalls[stall] = self._world.kernel.create_future()
+        with self._world.stepping():
+            put = asyncio.create_task(self._put(user, home, files, *options))
+            await asyncio.wait([put, stalled], return_when=asyncio.FIRST_COMPLETED)
+            self._stalls.pop(stall, None)
+            yield
+            await put
+
+    def _is_conflict(self, first: Host, second: Host) -> bool:
+        """Whether one home's put stalls while the other works. Otherwise it reads the other's changes before it begins."""
+        return second is not first and self._random.random() < CONFLICT_CHANCE
+
+    async def _new_site(self, user: User, home: Host, files: Files | None = None) -> Site:
         name = f"site-{len(user.promises.sites)}"
         site = user.promises.sites[name] = Site(name=name)
-        await self._sites.publish_files(site, home, self._new_tree(), self._long_term())
+        await self._sites.publish_files(site, home, files or self._new_tree(), self._long_term())
         return site
 
     async def _drop(self, user: User, home: Host, stored: Object) -> None:
