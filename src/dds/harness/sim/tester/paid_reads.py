@@ -22,7 +22,8 @@ FREE_BYTES: Final = 64 * KIB  # of each node; stands for a gibibyte
 DEBT_BYTES: Final = 32 * KIB
 FILE_BYTES: Final = 500 * KIB
 ARCHIVE_BYTES: Final = (3 * MIB, 12 * MIB)  # too small to be quoted in advance, and large enough
-ROUND_TRIPS_MAX: Final = 20  # before a kill
+ROUND_TRIPS_MAX: Final = (20, 200, 200)  # before a kill: while the download begins, or at any time
+KILLS: Final = (0, 0, 1, 8)  # of the reader; each may leave a debt at only one node, and the download needs just some nodes
 
 
 async def lower_allowance(world: World) -> None:
@@ -52,11 +53,11 @@ async def paid_read(users: Users) -> None:
     words = stored.results[0]["content"], "--out", f"{out}/", "--force"
 
     def moment_s() -> float:
-        return random.uniform(0, 2 * ROUND_TRIPS_MAX * world.network.distance_s)
+        return random.uniform(0, 2 * random.choice(ROUND_TRIPS_MAX) * world.network.distance_s)
 
     if random.random() < 1 / 2:
         await world.dds(reader, "get", *words)  # which must pay nothing
-    if random.random() < 1 / 2:
+    for _ in range(random.choice(KILLS)):
         await world.dds(reader, "get", *words, "--yes", kill_after_s=moment_s())
     reading = asyncio.create_task(world.dds(reader, "get", *words, "--yes"))
     if random.random() < 1 / 2:
