@@ -99,6 +99,7 @@ async def following_the_steps_makes_a_home_safe(world):
 
     await it.dds("wallet new", "--wallet", "savings")
     assert steps(await it.status()) == await it.safeguards() == ["old-key-backup"]
+    assert "your keys are" in status["data"]["text"] and "your keys are" not in (await it.status())["data"]["text"]
     await it.dds("key protect", *it.users.backup_options(it.user), "--yes")
     assert (await it.status())["next"] == []
     assert "Nothing needs your attention" in await it.screen()

@@ -175,7 +175,8 @@ def _data(found: Findings) -> Answer:
         return Answer("unknown", f"Unknown: {'; '.join(doubts)}. This does not mean that anything is lost.", facts)
     despite = ", although some holders are down" if records.count("silent") else ""
     safe = "Safe for now" if any(each.grade != "ok" for each in found.named("renewal", "money")) else "Safe"
-    return Answer("safe", f"{safe}: {whole} can be read{despite}, and your keys are backed up.", facts)
+    keys = "the key to your data is" if found.named(OLD_KEY_BACKUP) else "your keys are"
+    return Answer("safe", f"{safe}: {whole} can be read{despite}, and {keys} backed up.", facts)
 
 
 def _risks(found: Findings) -> list[str]:
