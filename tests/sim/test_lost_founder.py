@@ -38,6 +38,9 @@ async def the_backup_knows_only_the_lost_machine(world):
     for host in lost, world.ledger:
         world.power_off(host)
 
+    revoke = f"dds key revoke main --unused --yes --backup {file} {' '.join(map(str, passphrase))}"
+    assert "dds network join INVITATION" in await Laptop(it, "borrowed").type(revoke, status=exits.UNAVAILABLE)
+
     new = Laptop(it, "new")
     restore = f"dds key restore {file} {' '.join(map(str, passphrase))}"
     shown = await new.type(restore)

@@ -13,7 +13,7 @@ from dds.client.discovery.resolver import Resolver
 from dds.client.keys.journal import is_unfinished
 from dds.client.keys.key_list import DEFAULT_NAME, KeyList, ask_holders, find_keys
 from dds.client.keys.registration import ROOT_HEIR, unfinished
-from dds.client.keys.ring import Ring, generation_of, open_as_root, read_ring, salt_of
+from dds.client.keys.ring import CUT_OFF_HINT, Ring, generation_of, open_as_root, read_ring, salt_of
 from dds.client.keys.site_labels import recover_addresses
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.revoked import FORGOTTEN
@@ -30,10 +30,6 @@ from dds.wire.catalog import CONTENT_KEY, open_root
 
 MANIFESTS_SAMPLED: Final = 4  # objects of the root's catalog
 ASK_HINT: Final = "name its working key with --name NAME, or pass --root if you have never run 'dds key protect'"
-CUT_OFF_HINT: Final = (
-    "the nodes that the backup names may be gone: get an invitation from any member, run 'dds network join INVITATION', and "
-    "repeat this command"
-)
 
 told = logging.getLogger(TOLD)
 
@@ -44,20 +40,17 @@ async def key_to_restore(home: Home, root: SigningKey, name: str) -> WorkingKey 
     Raises:
         UnavailableError: that cannot be told. NotFoundError: there is no such key. InputError: its succession is unfinished.
     """
-    network = None
     try:
         async with open_as_root(home, root) as network:
             return await _choose(network, name)
     except UnavailableError as error:
-        is_cut_off = network is None or not network.answered
-        if name and is_cut_off:
-            raise UnavailableError(error.message, hint=CUT_OFF_HINT) from None
         if name:
             raise
         if not home.client_config().ledger:  # such a network has no working keys
             return None
         message = f"cannot tell which key this identity uses: {error.message}"
-        raise UnavailableError(message, hint=f"{CUT_OFF_HINT if is_cut_off else 'try again later'}; or {ASK_HINT}") from None
+        first = CUT_OFF_HINT if error.hint == CUT_OFF_HINT else "try again later"
+        raise UnavailableError(message, hint=f"{first}; or {ASK_HINT}") from None
 
 
 async def _choose(network: Network, name: str) -> WorkingKey | None:

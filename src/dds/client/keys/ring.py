@@ -16,7 +16,7 @@ from dds.ledger.key_records import WorkingKey
 from dds.ledger.records import ACCOUNTS, KEY_RINGS, UPGRADE, WORKING_KEYS
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import InputError, NotFoundError
+from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import ClientConfig, Home
@@ -25,6 +25,10 @@ from dds.storage.homes.working_key import KeyInfo, derive_working_key
 from dds.wire.site_history import SALT_BYTES
 
 _NAME: Final = re.compile(r"[a-z0-9][a-z0-9._-]{0,62}")
+CUT_OFF_HINT: Final = (
+    "the nodes that the backup names may be gone: get an invitation from any member, run 'dds network join INVITATION', and "
+    "repeat this command"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,8 +123,15 @@ def secret_of(root: SigningKey, name: str, salt: bytes, config: ClientConfig) ->
 async def open_as_root(home: Home, root: SigningKey) -> AsyncIterator[Network]:
     """Connect to the home's network with a key that is in no file."""
     known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
-    async with open_network(root, replace(home.client_config(), iroh=False), remembered=known) as network:
-        yield network
+    network = None
+    try:
+        async with open_network(root, replace(home.client_config(), iroh=False), remembered=known) as network:
+            yield network
+    except UnavailableError as error:
+        is_from_backup = not home.identity_file.exists()  # and so are its addresses
+        if is_from_backup and (network is None or not network.answered):
+            error.hint = CUT_OFF_HINT
+        raise
 
 
 @asynccontextmanager
