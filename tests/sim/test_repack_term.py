@@ -8,6 +8,7 @@ import pytest
 from dds.client.maintenance.compaction.compaction import Compaction
 from dds.client.maintenance.compaction.usage import plan_jobs
 from dds.client.objects.renewal import keep_until
+from dds.client.write.publishing import Publishing
 from dds.harness.sim.tester.world import DAY_S
 from dds.ledger_client.spending import separately
 from dds.primitives.amounts import YEAR_MS
@@ -15,6 +16,8 @@ from tests.sim.test_carrying_over import begin
 from tests.sim.test_names import PHOTO
 from tests.sim.test_own_terms import balance, days, fund
 from tests.support.virtual_time import play
+
+DRAFT = {"b": PHOTO, "c": Random(3).randbytes(300_000)}
 
 
 async def trimmed_album(world):
@@ -79,3 +82,51 @@ async def the_album_is_renewed_during_the_copy(world):
 
 def test_a_renewal_stops_a_shorter_repack(tmp_path):
     play(the_album_is_renewed_during_the_copy, tmp_path)
+
+
+async def album_with_expired_draft(world, away_days):
+    it, me, old, new = await trimmed_album(world)
+    await it.dds(it.home, "renew", new["content"], "--term", "5y", "--yes")
+    draft = await it.dds(it.home, "put", it.users.write(DRAFT, "draft"), "--term", "10d", "--yes")
+    await world.leap(away_days * DAY_S)
+    return it, me, old, new, draft
+
+
+async def an_expired_draft_shares_the_erased_segment(world, away_days, is_restored):
+    it, me, old, new, draft = await album_with_expired_draft(world, away_days)
+    home = await it.users.restore(it.users.all[0]) if is_restored else it.home
+
+    repack = (await me.rm(old["content"], "--erase", home=home))["compaction"]
+    assert (repack["segments_before"], repack["problems"], repack["unpurged"]) == (1, [], 0)
+
+    await world.leap(15 * DAY_S)  # the notice period
+    assert await me.get(f"{new['content']}/b", home) == PHOTO
+    if away_days < 60:  # nodes still have the rest of it
+        await it.dds(home, "renew", draft["content"], "--term", "1y", "--yes")
+        assert {name: await me.get(f"{draft['content']}/{name}", home) for name in DRAFT} == DRAFT
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+@pytest.mark.parametrize("away_days", [40, 200])
+def test_an_expired_object_does_not_hold_up_an_erasure(away_days, is_restored, tmp_path):
+    play(an_expired_draft_shares_the_erased_segment, tmp_path, away_days, is_restored)
+
+
+async def the_manifest_of_the_expired_draft_is_gone(world):
+    publish = Publishing.publish
+
+    def in_sections(self, built):
+        self.inline_body_bytes_max = 1
+        return publish(self, built)
+
+    with patch.object(Publishing, "publish", in_sections):  # as for a large object; they expire with it
+        it, me, old, _, draft = await album_with_expired_draft(world, 200)
+    (staying,) = (await me.rm(old["content"], "--erase"))["staying"]
+    assert f"({draft['content']}) shares it and has expired; renew or remove" in staying
+
+    await me.rm(draft["content"])
+    assert not (await it.dds(it.home, "compact", "--purge", "--yes"))["unpurged"]
+
+
+def test_an_erasure_names_the_expired_object_that_it_cannot_move(tmp_path):
+    play(the_manifest_of_the_expired_draft_is_gone, tmp_path)

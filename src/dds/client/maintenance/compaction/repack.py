@@ -216,7 +216,16 @@ class Repacking:
             with blocks_of(self.network, manifest) as blocks:
                 return {block async for block in check.missing(blocks)}
 
+        async def is_readable(manifest: Manifest) -> bool:
+            try:
+                await missing(manifest)
+            except DDSError:
+                return False
+            return True
+
         for old, switch in zip(before, switches, strict=True):
+            if old.content in self.job.expired and not await is_readable(old):
+                continue  # its blocks are still copied, but it must not hold up the others' repack for ever
             lost = await missing(open_manifest(switch.manifest, self.network.name))
             if lost and old.content in partials:
                 lost -= await missing(old)

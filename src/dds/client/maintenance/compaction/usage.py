@@ -26,7 +26,7 @@ from dds.ledger import rent
 from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import ASN, storage_role
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
@@ -65,6 +65,7 @@ class Survey:
     meta: set[SegmentID] = field(default_factory=set)  # segments of manifest sections, replaced with their manifests
     ends: dict[CID, int] = field(default_factory=dict)  # from `needed_ends`
     backups: dict[CID, bytes] = field(default_factory=dict, kw_only=True)  # the history of each version of a backup
+    expired: set[CID] = field(default_factory=set, kw_only=True)  # objects with a segment that the ledger has closed
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,6 +78,7 @@ class Job:
     cost_max: int  # base units
     form: Form | None = None  # None: the contract's own class
     payers: tuple[tuple[str, int], ...] = ()  # contract names and their terms in epochs; the first stores the segment
+    expired: frozenset[CID] = field(default=frozenset(), kw_only=True)  # of `contents`, as in `Survey`
 
 
 async def bodies_of(network: Network, manifest: Manifest) -> list[Body]:
@@ -99,6 +101,8 @@ async def survey(
         for segment in found.needs[note.cid]:
             if only is None or segment in only:
                 result.users.setdefault(segment, []).append(note)
+        if found.books is not None and not all(map(found.books.segments.get, found.needs[note.cid])):
+            result.expired.add(note.cid)
     bits: dict[SegmentID, int] = {}
     read: set[CID] = set()
     large: list[Manifest] = []
@@ -183,6 +187,8 @@ def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str
         return why
     if any(map(is_anchor, users)):
         return "it keeps a site's address or a log"
+    if unread := [note for note in users if note.cid in seen.expired and note.cid not in seen.manifest_bytes]:
+        return f"{unread[0].name} ({cid_text(unread[0].cid)}) shares it and has expired; renew or remove that, and purge again"
     if entry is None or live is None or live.root != entry.segment_root:
         return "this home lacks its index or a manifest; run 'dds catalog sync' and 'dds repair', and purge again"
     size = stored_bytes(stripe_shapes(form_of(books, entry, live.class_name).geometry, live.size_bytes))
@@ -288,7 +294,8 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
                 needed = max(each.epochs_needed for each in repack.sources)
                 payers = payers_of(books, form, [each.segment_id for each in repack.sources], needed)
                 cost_max = sum(_cost_max(replace(repack, epochs=epochs), terms, sizes) for _, epochs in payers)
-                jobs.append(Job(repack, form.contracts[0], contents, cost_max, form, payers))
+                expired = frozenset(note.cid for note in users if note.cid in seen.expired)
+                jobs.append(Job(repack, form.contracts[0], contents, cost_max, form, payers, expired=expired))
     return jobs
 
 
