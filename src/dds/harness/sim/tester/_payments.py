@@ -182,10 +182,14 @@ class Payments:
         """Return the segments of data that the user pays for, although no stored or listed object needs them."""
         stored = {each.content for each in user.promises.objects.values() if each.content and any(each.is_stored.allowed())}
         paid = {name for name, each in books.segments.items() if each.room is None and any(books.sponsors(name, user.account))}
+        now_ms = self._world.now_ms()
+        lapsed = {each.content for each in user.promises.objects.values() if each.until_ms and not each.is_promised(now_ms)}
         needed, undecided = set[bytes](), list[list[set[bytes]]]()
         for content in sorted(stored.union(listed)):
             manifests = self._manifests(content)
             own = [segments_of(each) for each in manifests if id_text(each.publisher) == user.account]
+            if own and content in lapsed:  # it keeps what is left of its latest copy, even if an older one is complete
+                needed |= own[0]
             if len(copies := [each for each in own if each <= paid]) > 1 and user.promises.clock_error_ms:
                 undecided.append(copies)  # their dates do not tell which is the latest
                 continue

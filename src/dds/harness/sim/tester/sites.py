@@ -51,7 +51,7 @@ class Sites:
             if site.shows.allowed() == [files]:
                 site.extend(result["stored"]["payment"]["until_ms"])
             else:  # another publication may win, which did not know of this one
-                site.extend(began_ms + parse_duration_ms(self._users.terms[0]))
+                site.extend(began_ms + min(map(parse_duration_ms, (term, self._users.terms[0]))))
 
     async def roll_back(self) -> None:
         """Roll a site back. Only the answer tells which version returns."""
