@@ -4,6 +4,7 @@ import shutil
 from dataclasses import replace
 
 from dds.apps.cli.common import exits
+from dds.harness.sim.tester.world import DAY_S
 from dds.storage.homes.home import private_directory, write_client_config
 from dds.storage.homes.key_backup import key_files
 from dds.storage.homes.known_nodes import save_known_nodes
@@ -121,3 +122,26 @@ def test_a_repair_is_advised_only_with_what_it_waits_for(tmp_path):
 
 def test_tokens_need_a_key_backup(tmp_path):
     play(a_home_has_only_tokens, tmp_path)
+
+
+async def a_blogger_has_lost_the_ledger_and_a_node(world):
+    it = await Member().begin(world, nodes=3)
+    await it.dds("key protect", "--name", "laptop", *it.users.backup_options(it.user), "--yes")
+    await it.dds("publish", it.users.write({"index.html": b"expired"}, "site"), "--name", "blog", "--term", "10d", "--yes")
+    kept = await it.dds("put", it.users.write({"notes.txt": b"hello"}, "notes"), "--term", "1y", "--yes")
+    await world.leap(100 * DAY_S)  # nodes have deleted the address
+    await world.pass_epochs(2)
+    for host in world.nodes[2], world.ledger, it.home:
+        world.power_off(host)
+
+    new = world.new_host("new")
+    _, file, *passphrase = it.users.backup_options(it.user)
+    assert (await world.dds(new, "key restore", file, *passphrase, "--name", "laptop")).ok
+    listed = await world.dds(new, "list")
+    assert listed.ok and kept["content"] in [row["content"] for row in listed.results[0]["contents"]]
+    await world.dds(new, "get", "--all", out := it.users.write({}, "out"))
+    assert [each.read_bytes() for each in out.rglob("notes.txt")] == [b"hello"]
+
+
+def test_a_site_whose_address_cannot_be_found_does_not_hide_other_content(tmp_path):
+    play(a_blogger_has_lost_the_ledger_and_a_node, tmp_path)

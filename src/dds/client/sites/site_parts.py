@@ -12,7 +12,7 @@ from dds.client.sites.reading import site_named
 from dds.client.sites.site_head import site_address
 from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, RemoteError, UnavailableError
 from dds.protocol._references import Role, reference_of
 
 
@@ -24,15 +24,21 @@ class SitePart:
     version: int | None = None
 
 
-async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePart]:
+async def site_parts(client: ClientSession, *, ask: bool = True, to_list: bool = False) -> list[SitePart]:
     """Return the parts of every site that this home knows. Without `ask`, or if a site's holders are unreachable, the versions
-    last seen are used; in the second case none counts as old.
+    last seen are used; in the second case none counts as old. `to_list`: a site whose address cannot be found now is
+    described from the catalog alone.
     """
     parts: list[SitePart] = []
     for name in await site_names(client):
         try:
             parts.append(SitePart((await site_address(client, name)).anchor.content, name, "address"))
         except InputError:  # a file that is only named like an address
+            continue
+        except (RemoteError, UnavailableError):
+            if not to_list:
+                raise
+            parts += await asyncio.to_thread(_listed_parts, client, name)
             continue
         state = await site_named(client, name, ask=ask)
         site = state.value
@@ -43,6 +49,11 @@ async def site_parts(client: ClientSession, *, ask: bool = True) -> list[SitePar
         stored = await asyncio.to_thread(client.catalog.referred, Role.VERSION, name)
         parts += [SitePart(note.cid, name, other) for note in stored if note.cid not in numbers]
     return parts
+
+
+def _listed_parts(client: ClientSession, name: str) -> list[SitePart]:
+    addresses = [SitePart(note.cid, name, "address") for note in client.catalog.referred(Role.ADDRESS, name)]
+    return addresses + [SitePart(note.cid, name, "unknown") for note in client.catalog.referred(Role.VERSION, name)]
 
 
 async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:

@@ -107,7 +107,7 @@ def list_contents(
         listing = await streamed_list(client, health=health) if selection == EVERYTHING and not summed else None
         found = listing.summary if listing else await client.contents(selection, health=health, summed=summed)
         outdated = await outdated_sites(client) if health else []
-        parts = await site_parts(client, ask=health)
+        parts = await site_parts(client, ask=health, to_list=True)
         if listing:
             is_streamed = True
             found = await (_stream_json(listing) if session.json else _stream_table(listing, parts))
