@@ -24,6 +24,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.keyfile import load_or_create_key
+from dds.wire.ledger import Loss, ReportLoss
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_own_terms import days
@@ -210,3 +211,25 @@ async def each_holder_gets_another_forgery(world):
 
 def test_one_publisher_cannot_use_up_a_readers_attempts(tmp_path):
     play(each_holder_gets_another_forgery, tmp_path)
+
+
+async def a_lost_share_is_not_repaired_yet(world):
+    it, _ = await begin(world, 3)
+    stored = await put_folder(it, {"a": data(1, 300_000)}, "tree", "--segment")
+    (manifest,) = await served(it, stored)
+    backup = await back_up(it)
+    (row,) = manifest.body.segments
+    key = load_or_create_key(world.nodes[2].home.node.key_file)
+    it.faults.blame([world.nodes[2]])
+
+    async def report(client):
+        await client.ledger().submit(key, ReportLoss((Loss(row.segment_id, row.holders.index(key.public)),)))
+        return len(await registered_holders(client.network, row.segment_id))
+
+    assert await with_client(world, it.home, report) == 2
+    await it.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")
+    assert await days(it, stored)
+
+
+def test_a_share_without_a_holder_does_not_hold_up_a_succession(tmp_path):
+    play(a_lost_share_is_not_repaired_yet, tmp_path)

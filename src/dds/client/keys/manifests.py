@@ -279,7 +279,9 @@ class _Page:
             m = min(each.n - each.k for each in self.needs[cid].values())
             lacking = [self._silences[node] > 0 for node in self._holders(self.manifests[cid]) if node not in keepers]
             # The keepers pass it on when silent holders return. One that refuses has lost its share, and waiting cannot help.
-            absent = min(sum(lacking), m // 2) + lacking.count(False)
+            # A share without a holder is not waited for either: its repair may have no node to go to.
+            vacant = max(0, m + 1 - len(keepers) - len(lacking))
+            absent = min(sum(lacking), m // 2) + lacking.count(False) + vacant
             if self.succession.gives_up or are_enough(keepers, m, absent=absent):
                 kept[cid] = keepers[: m + 1]
         return kept
