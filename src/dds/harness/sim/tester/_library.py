@@ -21,6 +21,7 @@ ANY_COST: Final = "100"  # tokens; for calls that have no quote of their own
 FLAGS: Final[dict[str, dict[str, bool]]] = {
     "--yes": {},
     "--append-log": {"segment": False},
+    "--allow-empty": {"allow_empty": True},
     **{f"--{name}": {name: True} for name in ("private", "sealed", "purge", "erase")},
 }
 VALUES: Final = ("--term", "--dedup", "--chunker", "--name", "--keep")
@@ -57,7 +58,8 @@ class Library:
 
     async def _put(self, client: Client, path: Path, **options: Any) -> object:
         source = path.read_bytes() if path.is_file() else path
-        self.on_quote(cost := (await client.quote(source, **options)).cost)
+        quoted = {name: value for name, value in options.items() if name != "allow_empty"}
+        self.on_quote(cost := (await client.quote(source, **quoted)).cost)
         return _stored(await client.put(source, name=path.name if path.is_file() else "", max_cost=cost, **options))
 
 

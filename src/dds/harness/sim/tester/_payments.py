@@ -203,16 +203,17 @@ class Payments:
     async def _audit(self, user: User) -> None:
         self._world.history.note(f"the payments of {user.name} are audited")
         for pause_s in (*PAUSES_S, None):
-            if pause_s is None and (user.has_leftovers or not user.is_tidy) and not await self._repair(user):
+            is_repaired = pause_s is None and (user.has_leftovers or not user.is_tidy)
+            if is_repaired and not await self._repair(user):
                 return
-            if not (problem := await self._surplus(user)):
+            if not (problem := await self._surplus(user, is_repaired)):
                 return
             if pause_s is None:
                 raise Violation(problem + ("" if user.is_tidy else ", after a repair of the catalog"))
             self._world.history.note(f"  {problem}")
             await self._world.leap(pause_s)
 
-    async def _surplus(self, user: User) -> str:
+    async def _surplus(self, user: User, is_repaired: bool) -> str:
         listed = set[str]()
         for home in user.homes:
             if not (answer := await self._world.dds(home, "list", "--no-health")).ok:
@@ -221,12 +222,25 @@ class Payments:
             if problem := next(self._mislisted(user, home, rows), ""):
                 return problem
             listed |= {*rows, *_catalog_packs(home)}
-            if not (orphans := self._unexplained(user, self.books(), listed)):
+            adopted = self._copies_of_others(user, home, rows) if is_repaired else set()
+            if not (orphans := [each for each in self._unexplained(user, self.books(), listed) if each not in adopted]):
                 self._world.history.counts["payments audited"] += 1
                 return ""
         if user.is_split:  # such a home keeps paying when it is unsure
             return ""
         return f"{user.name} pays for a segment that nothing listed needs (from {self._world.history.payers.get(orphans[0])})"
+
+    def _copies_of_others(self, user: User, home: Host, contents: Iterable[str]) -> set[bytes]:
+        """A repair may list an object with a longer paid copy whose manifest another key has signed, such as a former one."""
+        with Catalog(home.home.catalog_file) as catalog:
+            needs = catalog.terms.needs([*map(parse_cid, contents)])
+        return {
+            segment
+            for content, listed in needs.items()
+            for manifest in self._manifests(cid_text(content))
+            if id_text(manifest.publisher) != user.account and segments_of(manifest) == listed.keys()
+            for segment in listed
+        }
 
     def _mislisted(self, user: User, home: Host, rows: dict[str, Any]) -> Iterator[str]:
         """A listing counts stripes and dependencies, which `_unpaid` does not."""

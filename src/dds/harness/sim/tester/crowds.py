@@ -31,7 +31,7 @@ class Crowds:
         home = user.homes[0]
         await self._post(home)
         home.home.policy_file.write_text(POLICY)
-        await self._users.dds(home, "tier auto", "--budget", self._random.choice(BUDGETS), "--yes")
+        budget = await self._users.dds(home, "tier auto", "--budget", self._random.choice(BUDGETS), "--yes")
         needed = 2 * (max(2, self._users.losses_survived) + 2)
         if is_small := len(world.nodes) < needed:
             while len(world.nodes) < needed:
@@ -43,7 +43,7 @@ class Crowds:
         for each in [each for each in user.promises.objects.values() if each.content][-OBJECTS_MAX:] * READS:
             await world.dds(crowd, "get", each.link, "--out", self._users.write({}, "read"))
         if is_small:  # a daemon would upgrade the objects instead, which takes the new nodes
-            await self._users.dds(home, "tier auto", "--yes")
+            await self._users.dds(home, "tier auto", "--yes", is_valid=budget.ok)
         else:
             await self._objects.start_daemon(home)
         await self._moves()

@@ -110,6 +110,8 @@ class Objects:
     async def _put(self, user: User, home: Host, files: Files, *options: object) -> Object:
         path = self._users.write(files, "file")
         stored, write = self._begin(user, path, files)
+        if not any(files.values()):  # its name may have had data
+            options = (*options, "--allow-empty")
         answer = await self._users.dds(home, "put", path, *options, *self._users.disguise(path), "--yes")
         if answer.ok:
             self._stored(user, stored, write, home, answer)

@@ -222,7 +222,8 @@ class Quotes:
     def _check(self, command: str, program: Program, answer: Answer) -> None:
         if command in ("key protect", "key revoke", "key add"):  # they have no quote, but report all that they have spent
             spent = sum(each.pop(program.process, Bill()).costs.total() for each in (self._catalogs, self._commands))
-            if answer.ok and spent > (reported := answer.results[0].get("cost", 0)):
+            noted = sum(map(parse_tokens, CATALOG_COST.findall(answer.stderr)))  # of the old key's last synchronization
+            if answer.ok and spent > (reported := answer.results[0].get("cost", 0) + noted):
                 self._world.history.fail(f"{program.process.name} spent {spent}, and reports {reported}")
         self._check_catalog(command, program, answer)
         bill = self._commands.pop(program.process, Bill())
