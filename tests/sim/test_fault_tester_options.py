@@ -20,7 +20,7 @@ ANYWHERE = {
 LEFT_OUT = {
     "it chooses who signs; test_stolen_account.py runs it": {"wallet notice": "--backup --passphrase-file"},
     "it selects versions, which the tester names by their ContentIDs; test_versions.py runs it": {"rm": "--at --all-versions"},
-    "the tester draws it for a backup, which is a put; test_histories.py runs it": {"put": "--name --allow-empty"},
+    "the tester draws it for a backup, which is a put; test_histories.py runs it": {"put": "--name"},
     "it changes only what is shown": {
         "endow": "--show",
         "fund propose": "--for",

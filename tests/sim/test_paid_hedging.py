@@ -13,8 +13,9 @@ SIZE_BYTES = 40 * MIB
 
 async def distant_download(world, nodes):
     paid_reads.ARCHIVE_BYTES = (SIZE_BYTES,)
+    paid_reads.KILLS = (0,)
     it = await village(world, nodes, with_content=False)
-    it.users.random.random = lambda: 0.99  # nothing is killed
+    it.users.random.random = lambda: 0.99  # no node is killed
     world.network.distance_s = 0.25
     answers = []
     world.on_answer.append(lambda command, program, answer: answers.append(answer))
