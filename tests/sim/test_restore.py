@@ -431,6 +431,34 @@ def test_a_repeated_restore_fails_until_the_object_is_readable(tmp_path):
     play(a_manifest_is_refused_during_a_restore, tmp_path)
 
 
+async def holders_are_down_during_a_restore(world):
+    it, me = await begin(world, 3)
+    photo = await me.put("photo", data(1, 300_000), "--term", "1y", "--segment")
+    await me.rm("photo", "--erase")
+    first, second, third = world.nodes
+    it.faults.blame_all()
+    world.power_off(second)
+    world.power_off(third)
+    assert not (await world.dds(it.home, "restore", "photo", "--erased", "--yes")).ok
+    world.start(second)
+    await asyncio.sleep(120)
+    await it.dds(it.home, "restore", "photo", "--erased", "--yes")
+
+    # The third holder has missed the new manifest, and must get it from the others.
+    world.start(third)
+    await wait_days(world, 20)
+    await asyncio.sleep(3600)
+    world.power_off(first)
+    world.power_off(second)
+    world.connect(reader := world.new_host("reader"))
+    await it.dds(reader, "get", photo["content"], "-o", out := it.users.write({}, "out"))
+    assert out.read_bytes() == data(1, 300_000)
+
+
+def test_restoring_an_erased_object_needs_two_of_three_holders(tmp_path):
+    play(holders_are_down_during_a_restore, tmp_path)
+
+
 async def a_restore_is_killed(world):
     it, me = await begin(world)
     stored = await me.put("photo", data(1), "--term", "1y")

@@ -44,7 +44,9 @@ async def publish_again(network: Network, catalog: Catalog, note: ContentNote) -
     named = [node for row in (*best.body.segments, *best.meta.segments)[:1] for node in row.holders]
     nodes = await _holders(network, named_segments(best), [*nodes, *named])
     keepers = await spread_manifest(network, raw, nodes)
-    require_enough(keepers, min((need.n - need.k for need in needs.values()), default=0), "its manifest")
+    m = min((need.n - need.k for need in needs.values()), default=0)
+    # A majority is enough: a restore releases nothing, and the keepers pass it on when the others return.
+    require_enough(keepers, m, "its manifest", absent=m // 2)
     await asyncio.to_thread(catalog.care.note_manifest, note.cid, raw)
     await asyncio.to_thread(catalog.note_keepers, note.cid, keepers)
     await network.announce(note.cid, keepers)
