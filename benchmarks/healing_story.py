@@ -79,19 +79,23 @@ class Story:
             await asyncio.sleep(READER_REST_S)
 
     async def happen(self) -> None:
-        await self.leave_in_an_outage()
+        unmoved = await self.leave_in_an_outage()
         crash_points.doom(self.dooms)
-        for name in await self.holders():
+        # A former holder may be drawn again for a share that it still has. That repair reads and stages nothing, so the
+        # first loss, which must reach every phase, is of a share that has never moved.
+        for name in sorted(await self.holders(), key=lambda name: name != unmoved):
             await self.kill([name])
             await self.until(f"{name} is dead and replaced", lambda: self.is_whole_without(self.off))
         await self.until("the DHT names every new holder, for its fragment and for the manifest", self.is_announced)
         self.is_over = True
 
-    async def leave_in_an_outage(self) -> None:
+    async def leave_in_an_outage(self) -> str:
+        """Return a holder that has neither left nor been off."""
         first, *others = await self.holders()
         operators = {each.name: each.operator for each in self.members[WITNESSES:]}
         leaving = [name for name in operators if operators[name] == operators[first]]
-        out = [name for name in others if name not in leaving][:1]
+        staying = [name for name in others if name not in leaving]
+        out = staying[:1]
         crash_points.doom(self.dooms, first)
         await self.kill(out)
         for name in leaving:
@@ -114,6 +118,7 @@ class Story:
             self.say(f"  a repairer finished the handover before these phases: {', '.join(self.unreached)}")
         for name in leaving:  # the rest of the story needs their space
             LeavingFiles(self.devnet.node_home(name).root).cancel()
+        return staying[1]
 
     async def kill(self, names: list[str]) -> None:
         self.off.update(names)
