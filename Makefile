@@ -66,26 +66,26 @@ $(VENV)/.tests: $(CREATED) requirements/dev.txt
 venv: $(STAMP) ## set up .venv from the hash-locked requirements
 
 demo: $(RUNTIME) ## a local network of 28 nodes stores DIR, loses six, heals itself, loses six others, gives every byte back
-	$(BIN)/python -m dds.harness.demo $(if $(DIR),--dir "$(DIR)")
+	$(BIN)/python -m harness.demo $(if $(DIR),--dir "$(DIR)")
 
 lab: $(STAMP) ## scenarios on separate hosts with NAT, slow links and power cuts; needs root (make lab STORY=outage)
 	$(BIN)/python -m lab $(STORY)
 
 outages: $(RUNTIME) ## every region, then every operator of a network of 42 nodes is killed in turn, and 200 objects are read
-	$(BIN)/python -m dds.harness.outages
+	$(BIN)/python -m harness.outages
 
 soak: $(RUNTIME) ## real nodes are killed, paused, filled and damaged for MINUTES=10, by SEED=1, while contents are put, read and repaired
-	$(BIN)/python -m dds.harness.soak --minutes $(MINUTES) --seed $(SEED) $(ARGS)
+	$(BIN)/python -m harness.soak --minutes $(MINUTES) --seed $(SEED) $(ARGS)
 
 decade: $(RUNTIME) ## simulate YEARS=10 unattended years with default parameters, by SEED=1 (ARGS="--plot FILE.svg")
-	$(BIN)/python -m dds.harness.decade --years $(YEARS) --seed $(SEED) $(ARGS)
+	$(BIN)/python -m harness.decade --years $(YEARS) --seed $(SEED) $(ARGS)
 
 lint: $(STAMP) ## ruff on everything, mypy --strict and import layers on the source
 	@$(MAKE) --no-print-directory -j 3 lint-style lint-types lint-layers
 
 lint-style:
-	$(BIN)/ruff check setup.py src tests benchmarks lab release
-	$(BIN)/ruff format --check setup.py src tests benchmarks lab release
+	$(BIN)/ruff check setup.py src harness tests benchmarks lab release
+	$(BIN)/ruff format --check setup.py src harness tests benchmarks lab release
 
 lint-types:
 	$(BIN)/mypy
@@ -265,10 +265,10 @@ abci-proto: ## generate the ABCI messages anew from abci.proto (needs grpcio-too
 	$(PYTHON) -m grpc_tools.protoc -Isrc --python_out=src --pyi_out=src src/dds/engines/abci.proto
 
 sim: $(STAMP) ## the fault tester: SEED=7 replays one run with its history, RUNS=1000 plays that many from SEED on
-	$(BIN)/python -m dds.harness.simulate --seed $(SEED) --runs $(or $(RUNS),1) $(ARGS)
+	$(BIN)/python -m harness.simulate --seed $(SEED) --runs $(or $(RUNS),1) $(ARGS)
 
 reach: $(STAMP) ## which branches that delete, release or pay RUNS=200 seeds from SEED on reach; continues in build/reach
-	PYTHONHASHSEED=0 $(BIN)/python -m dds.harness.reach --seed $(SEED) --runs $(or $(RUNS),200) $(ARGS)
+	PYTHONHASHSEED=0 $(BIN)/python -m harness.reach --seed $(SEED) --runs $(or $(RUNS),200) $(ARGS)
 
 reference: $(RUNTIME) ## generate docs/manual/commands.md from the program's help texts
 	page=$$($(BIN)/python -m dds.apps.cli.reference) && printf '%s\n' "$$page" > docs/manual/commands.md

@@ -10,10 +10,10 @@ from __future__ import annotations
 import sys
 from typing import Final
 
-from dds.harness.sim.decade.decade import play
-from dds.harness.sim.decade.scenario import DAY_EPOCHS, Scenario
 from dds.ledger.params import EPOCHS_PER_YEAR
-from dds.protocol._deaths import LINK_BYTES_PER_S, losses_per_year
+from dds.protocol.deaths import LINK_BYTES_PER_S, losses_per_year
+from harness.sim.decade.decade import play
+from harness.sim.decade.scenario import DAY_EPOCHS, Scenario
 
 LIFE_DAYS: Final = {7: 20, 10: 25, 20: 25}  # by the number of nodes
 YEARS: Final = 0.25

@@ -20,7 +20,6 @@ from io import BytesIO
 from pathlib import Path
 from unittest.mock import patch
 
-from dds.storage.node_state.leaving_notes import LeavingFiles
 from msgspec.structs import replace
 
 from dds.client.results import PutOptions
@@ -29,7 +28,6 @@ from dds.devnet import crash_points
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
 from dds.devnet.shape import Shape
-from dds.harness.soak.__main__ import keep_logs
 from dds.ledger.params import devnet_params
 from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
 from dds.primitives.cid import CID
@@ -37,6 +35,8 @@ from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.units import MIB
 from dds.runtime.tasks import gather_all
 from dds.storage.homes.home import Home, write_client_config
+from dds.storage.node_state.exit_state import ExitFiles
+from harness.soak.__main__ import keep_logs
 
 WITNESSES, STORING, WIDTH = 4, 8, 4  # witnesses store nothing, so that every holder may die
 WAITED_EPOCHS_MAX = 80
@@ -99,7 +99,7 @@ class Story:
         crash_points.doom(self.dooms, first)
         await self.kill(out)
         for name in leaving:
-            LeavingFiles(self.devnet.node_home(name).root).wish()
+            ExitFiles(self.devnet.node_home(name).root).wish()
 
         async def has_left() -> bool:
             keys = [(NODES, number_key(number)) for number, each in enumerate(self.members) if each.name in leaving]
@@ -117,7 +117,7 @@ class Story:
         if self.unreached:
             self.say(f"  a repairer finished the handover before these phases: {', '.join(self.unreached)}")
         for name in leaving:  # the rest of the story needs their space
-            LeavingFiles(self.devnet.node_home(name).root).cancel()
+            ExitFiles(self.devnet.node_home(name).root).cancel()
         return staying[1]
 
     async def kill(self, names: list[str]) -> None:

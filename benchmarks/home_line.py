@@ -29,21 +29,21 @@ from typing import Any, Final, NamedTuple
 from dds.client.read import dag_host, get, write_behind
 from dds.client.read.fetcher import Fetcher
 from dds.client.transfer.share import ShareUpload
-from dds.client.write import _ciphertext, lookahead, private
+from dds.client.write import ciphertext, lookahead, private
 from dds.content import chunking
 from dds.content.reader import Window
 from dds.erasure.segment_builder import SegmentBuilder
-from dds.harness.sim.tester import run
-from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.users import require
-from dds.harness.sim.tester.world import DAY_S, HOUR_S, Host, Program, World
-from dds.harness.sim.virtual.network import Connection
-from dds.harness.sim.virtual.system import load_product, patch
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import id_text
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
 from dds.transport.open_files import need_open_files
+from harness.sim.tester import run
+from harness.sim.tester.history import Violation
+from harness.sim.tester.users import require
+from harness.sim.tester.world import DAY_S, HOUR_S, Host, Program, World
+from harness.sim.virtual.network import Connection
+from harness.sim.virtual.system import load_product, patch
 
 NODES: Final = 7
 PHOTO_BYTES: Final = 35_000  # about one for each segment
@@ -218,7 +218,7 @@ def _shrink_segments() -> None:
     batches = "BATCH_BYTES", "BULK_BATCH_BYTES", "BULK_STRIPE_BYTES_MAX"
     patch(dag_host, **{name: getattr(dag_host, name) // WINDOW_SCALE for name in batches})
     patch(write_behind, GROUP_BYTES=write_behind.GROUP_BYTES // WINDOW_SCALE)
-    for module in (chunking, _ciphertext, private):
+    for module in (chunking, ciphertext, private):
         patch(module, **{name: size // CHUNK_SCALE for name, size in vars(module).items() if name.startswith("FASTCDC_BYTES")})
 
 

@@ -31,12 +31,12 @@ EPOCHS: Final = 4
 
 def record(root: Path, nodes: int) -> None:
     """Takes over the process."""
-    from dds.harness.sim.tester import run, world
-    from dds.harness.sim.tester.users import Users, require
-    from dds.harness.sim.virtual.network import Connection
-    from dds.harness.sim.virtual.system import load_product, patch
     from dds.ledger.rules.upgrade import NEWEST
     from dds.transport.open_files import need_open_files
+    from harness.sim.tester import run, world
+    from harness.sim.tester.users import Users, require
+    from harness.sim.virtual.network import Connection
+    from harness.sim.virtual.system import load_product, patch
 
     async def story(played: run.Run) -> None:
         network = played._world

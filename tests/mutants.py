@@ -41,7 +41,8 @@ import psutil
 import pytest
 
 HERE: Final = Path(__file__).resolve().parent
-PACKAGE: Final = HERE.parent / "src" / "dds"
+ROOT: Final = HERE.parent
+PACKAGE: Final = ROOT / "src" / "dds"
 LIST: Final = HERE / "mutants.toml"
 TIMEOUT_S: Final = 120  # of one run of pytest
 MUTANT_S_MAX: Final = 1800  # of all that is run for one mutant
@@ -217,9 +218,11 @@ def kill_tree(pid: int) -> None:
 
 
 def run_tester(root: Path, arguments: str, deadline: float) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "dds.harness.simulate", "--stop", "--jobs", "1", *arguments.split()]
+    command = [sys.executable, "-m", "harness.simulate", "--stop", "--jobs", "1", *arguments.split()]
     environment = {**os.environ, "PYTHONPATH": str(root), "PYTHONHASHSEED": "0"}  # or it would start twice
-    with subprocess.Popen(command, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as process:
+    with subprocess.Popen(
+        command, cwd=ROOT, env=environment, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True
+    ) as process:
         try:
             out, errors = process.communicate(timeout=deadline - monotonic())
         except subprocess.TimeoutExpired:

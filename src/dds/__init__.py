@@ -7,13 +7,10 @@ The clients, their result types and the errors are imported on first use, so `im
 
 from __future__ import annotations
 
-import sys
 from importlib import import_module
 
 TYPE_CHECKING = False  # true for type checkers; importing `typing` would take longer than all the rest
 if TYPE_CHECKING:
-    from importlib.machinery import ModuleSpec
-
     from dds.api.backups import BackedUp
     from dds.api.client import Client
     from dds.api.everything import GetAllResult, get_all
@@ -94,17 +91,3 @@ def __getattr__(name: str) -> object:
 
 def __dir__() -> list[str]:
     return sorted({*globals(), *__all__})
-
-
-class _MovedModules:
-    """The import finder of last resort: it resolves the old names of moved modules (moved.py)."""
-
-    @staticmethod
-    def find_spec(name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if not name.startswith("dds.") or name == "dds.moved":
-            return None
-        spec: ModuleSpec | None = import_module("dds.moved").spec_of(name)
-        return spec
-
-
-sys.meta_path.append(_MovedModules())

@@ -18,10 +18,10 @@ import msgspec
 import pytest
 from playwright.async_api import Browser, Page, Route, async_playwright, expect
 
-from dds.client._own_node import HISTORY_FILE, load_history
+from dds.client.own_node import HISTORY_FILE, load_history
 from dds.devnet.guard import guard
 from dds.primitives.money import short_tokens
-from dds.protocol._node_history import DAY_MS
+from dds.protocol.node_history import DAY_MS
 from dds.runtime.ports import free_ports
 from dds.storage.homes.home import NodeHome
 from tests.e2e import typist

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.common.session import plain
-from dds.client._checks import network as network_checks
+from dds.client.checks import network as network_checks
 from dds.client.results import ContentStat, HomeStat, PutResult
 from dds.client.session import open_client
 from dds.devnet.guard import guard

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from dds.harness.outages import bytes_of, put_all, read_all
 from dds.primitives.cid import cid_text
 from dds.storage.homes.home import Home
+from harness.outages import bytes_of, put_all, read_all
 from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, same_file, sizes, wait_until, write_random
 from tests.support.network.slow_nodes import wait_for_slow_nodes
 from tests.support.patience import HANG_S

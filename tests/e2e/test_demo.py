@@ -11,8 +11,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from dds.harness.demo.__main__ import compare
-from dds.harness.demo.stage import ClaimFailed
+from harness.demo.__main__ import compare
+from harness.demo.stage import ClaimFailed
 from tests.e2e.devnet_cli import wait_until, write_random
 from tests.support.patience import HANG_S
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 def demo(directory: Path, temporary: Path) -> Iterator[subprocess.Popen[str]]:
     """The demonstration, with its temporary files in a place of our own."""
     temporary.mkdir()
-    command = [sys.executable, "-m", "dds.harness.demo", "--dir", str(directory)]
+    command = [sys.executable, "-m", "harness.demo", "--dir", str(directory)]
     environment = {**os.environ, "TMPDIR": str(temporary)}
     before = signal.signal(signal.SIGINT, signal.SIG_IGN)  # as a shell does for what a script starts with `&`
     try:

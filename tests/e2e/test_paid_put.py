@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from dds.client.discovery import network
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import open_client
 from dds.client.write import dedup

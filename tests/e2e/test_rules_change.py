@@ -20,13 +20,13 @@ from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import show_site
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
-from dds.harness.soak.s3_client import Bucket, served
 from dds.ledger.records import UPGRADE
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home, load_node_config, write_node_config
+from harness.soak.s3_client import Bucket, served
 from tests.e2e.test_stored_homes import SERVED, unpack
 from tests.homes import filler
 from tests.homes.make import EARLIER_CLOCK, contents

@@ -17,11 +17,11 @@ from dds import Client
 from dds.client.session import open_client
 from dds.client.sites.sites import show_site
 from dds.devnet.guard import guard
-from dds.harness.soak.s3_client import served
 from dds.primitives.cid import cid_text, parse_cid
 from dds.storage.fragments.fsck import fsck
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
+from harness.soak.s3_client import served
 from tests.e2e.test_rules_change import set_clock_back
 from tests.e2e.test_stored_homes import SHARED, unpack
 from tests.homes.make import write

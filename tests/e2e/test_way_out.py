@@ -17,10 +17,10 @@ import pytest
 
 from dds.client.replicated.heads.keys import derive_key
 from dds.devnet.guard import guard
-from dds.harness.soak.s3_client import served
 from dds.primitives.cid import cid_text
 from dds.runtime import processes
 from dds.storage.homes.home import Home
+from harness.soak.s3_client import served
 from tests.e2e.devnet_cli import Program
 from tests.e2e.test_stored_homes import files_of
 from tests.homes.make import write

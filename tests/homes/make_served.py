@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-from dds.client.log.keys import derive_log_key
 
 from dds.client.buckets.store import ROOM_BYTES
-from dds.harness.soak.s3_client import Bucket
+from dds.client.replicated.log.keys import derive_log_key
 from dds.primitives.units import MIB
 from dds.storage.homes.home import Home
+from harness.soak.s3_client import Bucket
 from tests.homes import filler
 from tests.homes.make import contents, pack, write
 from tests.vectors.keystream import keystream

@@ -19,9 +19,9 @@ from dds import Client
 from dds.client.buckets.store import open_store
 from dds.client.session import open_client
 from dds.devnet.guard import guard
-from dds.harness.soak import commands
-from dds.harness.soak.s3_client import served
 from dds.storage.homes.home import Home
+from harness.soak import commands
+from harness.soak.s3_client import served
 from tests.homes.make import PRIVATE, pack, write
 from tests.homes.make_served import DELETED, LOGGED, PACKED
 from tests.support.network.blossom_kit import Person

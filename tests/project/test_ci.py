@@ -63,10 +63,13 @@ def test_recent_changes_are_found_in_whatever_history_there_is(tmp_path):
 @pytest.fixture
 def mutant(tmp_path, monkeypatch):
     """In a small package, whose test and fault tester never end."""
-    (package := tmp_path / "src/dds").joinpath("harness").mkdir(parents=True)
+    (package := tmp_path / "src/dds").mkdir(parents=True)
+    (tmp_path / "harness").mkdir()
+    (tmp_path / "harness/__init__.py").touch()
     (package / "__init__.py").write_text("LIMIT = 1")
-    (endless := package / "harness/simulate.py").write_text("import signal; signal.pause()")
+    (endless := tmp_path / "harness/simulate.py").write_text("import signal; signal.pause()")
     monkeypatch.setattr(mutants, "PACKAGE", package)
+    monkeypatch.setattr(mutants, "ROOT", tmp_path)
     return mutants.Mutant("a limit", "__init__.py", "1", "2", tests=(str(endless),))
 
 

@@ -7,16 +7,16 @@ import pytest
 
 from dds.ledger import outflow
 from dds.wire import ledger as wire
-from tests.support.released_api import ROOT
+from tests.support.repository import ROOT
 
 SOURCE = ROOT / "src/dds"
 FREE_BUT_GUARDED = {"Reserve", "Prepay", "Unsponsor", "ReleaseSegments", "SetContract", "SetRenewing", "CancelContract"}
 GUARDED = {body.__name__ for body in get_args(wire.AnyBody) if body not in outflow._FREE} | FREE_BUT_GUARDED
 CONTRACT_CHANGES = {"OpenContract", "SetContract", "SetRenewing", "CancelContract", "TopUp", "WithdrawEscrow"}
 STAKES = {"Bond", "FundPool", "RegisterNode"}
-NOT_CLIENTS = ("wire/", "ledger/", "harness/", "devnet/")
+NOT_CLIENTS = ("wire/", "ledger/", "devnet/")
 ALLOWED = {
-    "client/payment/_executor.py": GUARDED - {"CancelContract", "TopUp"},
+    "client/payment/executor.py": GUARDED - {"CancelContract", "TopUp"},
     "client/payment/escrowed/": GUARDED - {"Pay", "Prepay"},
     # Commands whose only job is to send it:
     "apps/cli/money/contract.py": CONTRACT_CHANGES,
@@ -25,7 +25,7 @@ ALLOWED = {
     "apps/cli/money/stake.py": STAKES,
     "apps/cli/money/wallet.py": {"Transfer", "Deposit"},
     "apps/cli/nodes/node_join.py": STAKES | {"Transfer"},
-    "apps/cli/ledgers/_fund.py": {"Transfer"},
+    "apps/cli/ledgers/fund.py": {"Transfer"},
     "client/objects/sponsoring.py": {"EndowContent", "SponsorReads"},
     "client/maintenance/tiering/consent.py": {"SetMoveBudget"},
     # Transfers of nothing, which use up a nonce:

@@ -5,11 +5,11 @@ from functools import cache
 
 import pytest
 
-from tests.support.released_api import ROOT
+from tests.support.repository import ROOT
 
 SOURCE = ROOT / "src/dds"
 PUBLISHING = "client/transfer/manifest.py"
-PAYING = ("client/payment/_executor.py", "client/payment/escrowed/")
+PAYING = ("client/payment/executor.py", "client/payment/escrowed/")
 
 
 def calls_in(source):
@@ -29,7 +29,7 @@ def calls_in(source):
 @cache
 def product():
     paths = {path.relative_to(SOURCE).as_posix(): path for path in SOURCE.rglob("*.py")}
-    return {name: calls_in(path.read_text()) for name, path in paths.items() if not name.startswith(("harness/", "ledger/"))}
+    return {name: calls_in(path.read_text()) for name, path in paths.items() if not name.startswith("ledger/")}
 
 
 def callers(*names):
@@ -49,7 +49,7 @@ def test_a_client_sends_manifests_from_one_place():
 def test_whoever_publishes_a_manifest_asks_the_one_rule_whether_enough_nodes_keep_it():
     assert callers("spread_manifest") - callers("are_enough", "require_enough") == {
         "client/maintenance/repair/contents.py",  # adds copies, and nothing depends on their number
-        "client/objects/_withdrawing.py",  # sends withdrawals
+        "client/objects/withdrawing.py",  # sends withdrawals
     }
 
 

@@ -15,10 +15,10 @@ from setup import DEPENDENCIES, dependencies
 
 SOURCE = Path(platforms.__file__).parents[1]
 LINUX_ONLY = (  # paths that start so
-    "platforms/", "harness/", "devnet/", "node/", "ledger_host/", "engines/", "storage/fragments/",
+    "platforms/", "devnet/", "node/", "ledger_host/", "engines/", "storage/fragments/",
     "runtime/daemon_metrics.py", "runtime/pidfds.py", "runtime/processes.py", "runtime/signals.py", "transport/borrowing.py",
     "apps/cli/start.py", "apps/cli/warm.py", "apps/cli/admin/systemd_units.py", "apps/cli/admin/top.py",
-    "apps/cli/ledgers/ledger_host.py", "apps/cli/nodes/node_run.py", "gateway/_workers.py", "runtime/relay.py",
+    "apps/cli/ledgers/ledger_host.py", "apps/cli/nodes/node_run.py", "gateway/workers.py", "runtime/relay.py",
     "runtime/stand_in.py", "runtime/succession.py", "apps/cli/admin/server_setup.py", "runtime/early_reloads.py",
 )  # fmt: skip
 PORTABLE = {  # names that mean the same on every system. `os.open` is not one: on Windows it translates line ends.

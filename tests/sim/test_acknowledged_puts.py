@@ -5,12 +5,12 @@ from random import Random
 import pytest
 
 from dds.client.write import put
-from dds.harness.sim.tester.objects import Objects
-from dds.harness.sim.tester.small_segments import use_small_segments
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.errors import UnavailableError
 from dds.primitives.money import TOKEN
 from dds.storage.trees.source import compute_cid
+from harness.sim.tester.objects import Objects
+from harness.sim.tester.small_segments import use_small_segments
+from harness.sim.tester.world import DAY_S
 from tests.integration.client.test_unattended import set_limit
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

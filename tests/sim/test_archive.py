@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.users import require
-from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
 from dds.storage.homes.home import load_node_config, write_client_config
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.users import require
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

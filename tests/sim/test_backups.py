@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from dds.client.alerts import channels
-from dds.harness.sim.tester.objects import Objects
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.primitives.cid import cid_text
 from dds.primitives.money import format_tokens
 from dds.storage.client_state.catalog import Catalog
+from harness.sim.tester.objects import Objects
+from harness.sim.tester.world import DAY_S, HOUR_S
 from tests.sim.test_carrying_over import say
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

@@ -6,14 +6,14 @@ import re
 import pytest
 
 from dds.client.alerts.notices import read_notices
-from dds.harness.sim.tester.uploads import KEYS
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.ledger import machine
 from dds.ledger.machine import EPOCH_STEPS
 from dds.ledger.records import RENT
 from dds.runtime.dates import iso_text
 from dds.s3.core.dates import iso_date
 from dds.storage.fragments.fragment_store import FragmentStore
+from harness.sim.tester.uploads import KEYS
+from harness.sim.tester.world import DAY_S, HOUR_S
 from tests.integration.client.test_bucket_restore import overwrite_log
 from tests.sim.test_carrying_over import say
 from tests.sim.test_small_networks import village

@@ -9,8 +9,8 @@ import pytest
 
 from dds.apps.cli import main as cli
 from dds.client.sites.endowed_term import match_endowment
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.money import TOKEN, format_tokens
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_everyday_output import DATE
 from tests.sim.test_names import PHOTO, Owner
 from tests.sim.test_own_terms import balance, days, fund, publish, put, row

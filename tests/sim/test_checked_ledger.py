@@ -7,7 +7,6 @@ from contextlib import closing
 from random import Random
 
 from dds.engines.replica import Replica
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.ledger.events import Event
 from dds.ledger.records import SEGMENTS
 from dds.ledger_client import roots
@@ -22,6 +21,7 @@ from dds.storage.node_state.head_file import HeadFile
 from dds.wire.codec import decode
 from dds.wire.ledger import Transfer
 from dds.wire.ledger_hosts import LoggedBlock, LogReply
+from harness.sim.tester.world import DAY_S, HOUR_S
 from tests.sim.test_carrying_over import say
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village

@@ -7,18 +7,18 @@ from unittest.mock import patch
 
 import pytest
 
-from dds.client.maintenance.compaction import _other_homes, repack
+from dds.client.maintenance.compaction import other_homes, repack
 from dds.client.read.dag_check import DagCheck
 from dds.client.undo import watch
 from dds.client.undo.served import ServedCopies
 from dds.client.write import pack_publishing, publishing
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.records import Course
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import TermRecords
 from dds.wire.manifest import Body
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_daily_check import Owner
 from tests.support.virtual_time import play
 
@@ -210,7 +210,7 @@ async def each_command_goes_on_where_the_last_has_stopped(world):
         await asyncio.sleep(watch.COMMAND_READING_S + 1)
         return await first(self, live)
 
-    with patch.object(ServedCopies, "first", slowly), patch.object(_other_homes, "MANIFESTS_AT_ONCE", 1):
+    with patch.object(ServedCopies, "first", slowly), patch.object(other_homes, "MANIFESTS_AT_ONCE", 1):
         with patch.object(Catalog, "refusal", "it is read-only"):
             assert (await it.typed("stat", photos[1])).ok and not read
         for count in 1, 2, 3, 3:

@@ -11,17 +11,17 @@ from dds.client.session import open_client
 from dds.client.stores.catalog import sync
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.undo import daily_check
-from dds.harness.sim.tester._payments import CANCELLED, Payments
-from dds.harness.sim.tester.buckets import Buckets
-from dds.harness.sim.tester.objects import Objects
-from dds.harness.sim.tester.users import Users, require
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.records import SEGMENTS, Course
 from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.storage.homes.keyfile import load_key
 from dds.wire.ledger import Unsponsor
+from harness.sim.tester.buckets import Buckets
+from harness.sim.tester.objects import Objects
+from harness.sim.tester.payments import CANCELLED, Payments
+from harness.sim.tester.users import Users, require
+from harness.sim.tester.world import DAY_S
 from tests.support.virtual_time import play
 
 

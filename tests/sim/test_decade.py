@@ -9,10 +9,10 @@ from xml.etree import ElementTree
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.harness import decade
-from dds.harness.sim.decade import publishers
-from dds.harness.sim.decade.decade import play
-from dds.harness.sim.decade.scenario import EVENTS, Scenario
+from harness import decade
+from harness.sim.decade import publishers
+from harness.sim.decade.decade import play
+from harness.sim.decade.scenario import EVENTS, Scenario
 
 
 def test_a_short_decade_loses_nothing_and_is_plotted(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

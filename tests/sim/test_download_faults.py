@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from dds.harness.sim.download_run import Reader, ReadPlan, ReadReport, holders_of
-from dds.harness.sim.nodes import Fault, Latency, SimNode, break_nodes, network
-from dds.harness.sim.transfers import FAULTS, JITTER, play_read, some_read, some_wants
 from dds.protocol.download import Ready, Stuck
+from harness.sim.download_run import Reader, ReadPlan, ReadReport, holders_of
+from harness.sim.nodes import Fault, Latency, SimNode, break_nodes, network
+from harness.sim.transfers import FAULTS, JITTER, play_read, some_read, some_wants
 
 TRANSFER_S = 0.08  # more than any healthy request below takes
 

@@ -4,12 +4,12 @@ import asyncio
 from random import Random
 
 from dds.client.payment.put_payment import PutPayment
-from dds.harness.sim.tester._erasure import Erasures
-from dds.harness.sim.tester.uploads import KEYS
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import sha256
+from harness.sim.tester.erasure import Erasures
+from harness.sim.tester.uploads import KEYS
+from harness.sim.tester.world import DAY_S, HOUR_S
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

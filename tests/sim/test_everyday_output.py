@@ -8,9 +8,9 @@ from random import Random
 import pytest
 
 from dds.apps.cli import main as cli
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.versions import Rules
 from dds.primitives.money import short_tokens
+from harness.sim.tester.world import DAY_S
 from tests.sim import test_small_networks as small
 from tests.support.virtual_time import play
 

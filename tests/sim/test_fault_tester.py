@@ -11,15 +11,15 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.harness import simulate
-from dds.harness.sim import tester
-from dds.harness.sim.tester._outcomes import check_refusal, rarely_successful
-from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.lines import LINE_FAULTS, drawn_lines
-from dds.harness.sim.tester.oracle import Object, Promises, Register, instant
-from dds.harness.sim.tester.preludes.table import PRELUDES
-from dds.harness.sim.tester.retention import certainly_kept
-from dds.harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, has_backups, is_protected, plan_of, prelude_of
+from harness import simulate
+from harness.sim import tester
+from harness.sim.tester.history import Violation
+from harness.sim.tester.lines import LINE_FAULTS, drawn_lines
+from harness.sim.tester.oracle import Object, Promises, Register, instant
+from harness.sim.tester.outcomes import check_refusal, rarely_successful
+from harness.sim.tester.preludes.table import PRELUDES
+from harness.sim.tester.retention import certainly_kept
+from harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, has_backups, is_protected, plan_of, prelude_of
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -63,7 +63,7 @@ def driven():
 
 def sim(*words, hash_seed="0"):
     """With any other hash seed the tester restarts itself."""
-    command, environment = [sys.executable, "-m", "dds.harness.simulate", *words], os.environ | {"PYTHONHASHSEED": hash_seed}
+    command, environment = [sys.executable, "-m", "harness.simulate", *words], os.environ | {"PYTHONHASHSEED": hash_seed}
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 

@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from dds.harness.sim.tester._dates import DAY_MS, Listing, Shown, harms, harms_of_prices, is_announced
-from dds.harness.sim.tester.oracle import Object, Promises
+from harness.sim.tester.dates import DAY_MS, Listing, Shown, harms, harms_of_prices, is_announced
+from harness.sim.tester.oracle import Object, Promises
 
 
 def row(content, paid_days, stored_days, rent=100):

@@ -7,9 +7,9 @@ from pathlib import Path
 import typer
 
 from dds.apps.cli.main import build
-from dds.harness.sim import tester
-from dds.harness.sim.tester._options import OPTIONS
-from dds.harness.sim.tester.backups import POLICIES
+from harness.sim import tester
+from harness.sim.tester.backups import POLICIES
+from harness.sim.tester.options import OPTIONS
 from tests.sim.test_fault_tester import READ_ONLY, driven, named
 
 ANYWHERE = {

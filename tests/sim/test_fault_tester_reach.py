@@ -4,8 +4,8 @@ import json
 import sys
 from importlib import import_module
 
-from dds.harness.reach import read_results, summary
-from dds.harness.sim import branches
+from harness.reach import read_results, summary
+from harness.sim import branches
 
 SOURCE = """\
 from dds.wire.ledger import Transfer as Send

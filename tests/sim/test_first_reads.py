@@ -7,10 +7,10 @@ from random import Random
 from aiohttp.test_utils import make_mocked_request
 
 from dds.gateway import hosting
-from dds.harness.sim.virtual import network
 from dds.primitives.cid import RAW, cid_of, cid_text
 from dds.protocol import read_ahead_plan
 from dds.storage.node_state.denylist import DenylistFile
+from harness.sim.virtual import network
 from tests.sim.test_small_networks import village
 from tests.support.photo_archives import Traffic, write_files
 from tests.support.virtual_time import play

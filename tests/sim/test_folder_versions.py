@@ -4,10 +4,10 @@ from collections import Counter
 from random import Random
 
 from dds import platforms
-from dds.harness.sim.tester.objects import Objects
 from dds.primitives.cid import cid_text
 from dds.storage.trees.source import compute_cid
 from dds.transport.client import PeerClient
+from harness.sim.tester.objects import Objects
 from tests.integration.storage.test_restoring import BOTH
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

@@ -1,7 +1,7 @@
 """A restored ledger forgets that a log was widened, and with that the only holders of its newest records."""
 
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.world import HOUR_S
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_restore import data
 from tests.support.virtual_time import play

@@ -8,13 +8,13 @@ import pytest
 from msgspec import structs
 
 from dds.client.transfer.forwarding import Forwarding
-from dds.harness.sim.tester.forwarding import forwarded_put
 from dds.node.keep import forwarder
 from dds.node.keep.forwarder import Forwarder
 from dds.primitives.errors import PeerRefused
 from dds.primitives.units import MIB
 from dds.storage.homes.home import load_node_config, write_node_config
 from dds.wire import forwarding as wire
+from harness.sim.tester.forwarding import forwarded_put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

@@ -13,9 +13,6 @@ from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.undo.watch import POLL_S, watching
 from dds.erasure.segment_builder import SegmentBuilder
-from dds.harness.sim.tester import world as world_module
-from dds.harness.sim.tester.users import Users, require
-from dds.harness.sim.virtual.system import patch
 from dds.ledger.params import HOUR_MS
 from dds.ledger.records import NODES, SEGMENTS, Course, contract_id, number_key
 from dds.ledger.rules.upgrade import NEWEST
@@ -24,8 +21,11 @@ from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.money import TOKEN
 from dds.protocol import quote
-from dds.storage.client_state._drafts import NO_JOB
+from dds.storage.client_state.drafts import NO_JOB
 from dds.wire import ledger as wire
+from harness.sim.tester import world as world_module
+from harness.sim.tester.users import Users, require
+from harness.sim.virtual.system import patch
 from tests.sim.test_restore import now
 from tests.support.virtual_time import play
 

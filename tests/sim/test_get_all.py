@@ -7,9 +7,9 @@ from sqlite3 import connect
 from unittest.mock import patch
 
 from dds.client.stores.catalog.sync import CatalogSync
-from dds.harness.sim.tester.uploads import KEYS
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import sha256
+from harness.sim.tester.uploads import KEYS
 from tests.e2e.test_way_out import written
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_read_quotes import FILM, archive, balance

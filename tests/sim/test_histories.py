@@ -7,11 +7,11 @@ from random import Random
 import pytest
 
 from dds.api.client import Client
-from dds.harness.sim.virtual.system import patch
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.histories import Histories
+from harness.sim.virtual.system import patch
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_put_jobs import Owner as Laptop
 from tests.sim.test_restore import now, wait_days

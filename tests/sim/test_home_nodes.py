@@ -5,15 +5,15 @@ from dataclasses import replace
 
 import pytest
 
-from dds.harness.sim.tester import world as worlds
-from dds.harness.sim.virtual.system import patch
 from dds.ledger.records import EXCUSED, NODES, OPERATORS, RENT, STANDINGS, number_key
 from dds.ledger.rules import witnesses
 from dds.primitives.units import MIB
-from dds.protocol._verdict import VERDICT_PATH
+from dds.protocol.verdict import VERDICT_PATH
 from dds.storage.homes.home import load_node_config, write_node_config
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
+from harness.sim.tester import world as worlds
+from harness.sim.virtual.system import patch
 from tests.sim.test_small_networks import PHOTO, village
 from tests.support.virtual_time import play
 

@@ -8,23 +8,23 @@ from unittest.mock import patch
 from dds.client.discovery import resolver
 from dds.client.discovery.annotations import manifests_at
 from dds.client.discovery.holders import registered_holders
-from dds.client.keys import rebuilding
 from dds.client.keys.succession import Succession
-from dds.client.objects._withdrawing import Withdrawal
+from dds.client.maintenance import rebuilding
 from dds.client.objects.home_terms import all_contents
+from dds.client.objects.withdrawing import Withdrawal
 from dds.client.read import sources
 from dds.client.session import open_client
 from dds.client.transfer.manifest import takes_manifest
 from dds.client.write.publishing import Publishing
 from dds.gateway.publishers import Publishers
-from dds.harness.sim.tester.changes import EXIT_S, Changes
-from dds.harness.sim.tester.theft import manifests
 from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.wire.ledger import Loss, ReportLoss
+from harness.sim.tester.changes import EXIT_S, Changes
+from harness.sim.tester.theft import manifests
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_own_terms import days

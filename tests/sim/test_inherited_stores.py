@@ -5,17 +5,17 @@ from unittest.mock import patch
 
 import pytest
 
-from dds.client._checks.identity import examine_identity
+from dds.client.checks.identity import examine_identity
 from dds.client.keys import stores
 from dds.client.session import open_client
-from dds.harness.sim.tester.theft import stores as thief
-from dds.harness.sim.tester.uploads import KEYS
-from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.runtime.dates import iso_text
 from dds.s3.keys import Keys
+from harness.sim.tester.theft import stores as thief
+from harness.sim.tester.uploads import KEYS
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import FILES, LATE, PACKED, RESTORE, served, write
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_restore import wait_days

@@ -16,7 +16,7 @@ import pytest
 from dds.ledger.awaited import awaited
 from dds.ledger.inventory import total_leaves
 from dds.ledger.records import SEGMENTS, Holding
-from dds.ledger.rules import _rebalancing
+from dds.ledger.rules import rebalancing
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.rules.witnesses import beacon_commitment, beacon_of
 from dds.placement.roles import SSN
@@ -220,7 +220,7 @@ def _with_segment(arena: Arena, action: str, key: SigningKey, name: bytes, choic
 @pytest.mark.seeds(3)
 def test_no_mixture_of_storing_sponsoring_losing_and_leaving_gains(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Best response by hill climbing: the best plan so far, changed in one or two places."""
-    monkeypatch.setattr(_rebalancing, "REST_EPOCHS", 0)  # plans are short
+    monkeypatch.setattr(rebalancing, "REST_EPOCHS", 0)  # plans are short
     rng, owners = Random(seed), BY_TWO if seed % 3 else ALL_HERS
 
     def gene() -> tuple[str, int]:

@@ -8,11 +8,11 @@ from dds.ledger.awaited import awaited
 from dds.ledger.danger import can_await_absent
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS
-from dds.ledger.rules._absence import suspended_until
-from dds.ledger.rules._rebalancing import BALANCED, REST_EPOCHS, is_at_rest
+from dds.ledger.rules.absence import suspended_until
+from dds.ledger.rules.rebalancing import BALANCED, REST_EPOCHS, is_at_rest
 from dds.ledger.rules.standing import is_suspended, standing_of
 from dds.ledger.rules.weights import Wanted, screen
-from dds.node.exit._shedding import DAILY_PART
+from dds.node.exit.shedding import DAILY_PART
 from dds.primitives.units import MIB
 from dds.wire.ledger import CONSENT_TAG, AnnounceAbsence, Bond, PauseIntake, Rebalance, Redraw, RegisterNode, SetAsk, StripeRun
 from tests.sim.test_ledger_attackers import HONEST, MALLORY, holders

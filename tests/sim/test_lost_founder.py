@@ -4,11 +4,11 @@ import shutil
 from dataclasses import replace
 
 from dds.apps.cli.common import exits
-from dds.harness.sim.tester.world import DAY_S
 from dds.storage.homes.home import private_directory, write_client_config
 from dds.storage.homes.key_backup import key_files
 from dds.storage.homes.known_nodes import save_known_nodes
 from dds.storage.ledger_state.ledger_home import LedgerHome
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_setup import Laptop
 from tests.sim.test_space_warnings import said
 from tests.sim.test_status import Member, id_of, steps

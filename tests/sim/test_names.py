@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from dds.harness.sim.tester.world import DAY_S
 from dds.protocol.log_anchor import anchor_bytes
 from dds.wire.heads import ANCHOR_BYTES
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

@@ -10,10 +10,10 @@ from statistics import mean, median
 import pytest
 
 from dds.client.alerts import channels
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.records import Course
 from dds.ledger.rent import shapes
 from dds.runtime.dates import iso_text
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_folder_versions import count_requests
 from tests.sim.test_restore import now, wait_days
 from tests.sim.test_small_networks import village

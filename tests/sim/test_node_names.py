@@ -5,10 +5,10 @@ import shutil
 from types import SimpleNamespace
 
 from dds.apps.cli.common import exits
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.ids import id_text, short_id
 from dds.storage.homes.home import load_node_config
 from dds.storage.homes.keyfile import load_key
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import say
 from tests.sim.test_own_terms import put
 from tests.sim.test_small_networks import village

@@ -5,13 +5,13 @@ from random import Random
 
 import pytest
 
-from dds.harness.sim.tester._erasure import Erasures, _Erased
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger import machine
 from dds.ledger.rules import witnesses
 from dds.primitives.cid import parse_cid
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
+from harness.sim.tester.erasure import Erasures, _Erased
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

@@ -9,10 +9,10 @@ import pytest
 from dds.apps.cli.content import tier
 from dds.client.payment.put_payment import PutPayment
 from dds.erasure.segment_builder import SegmentBuilder
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger_client.client import LedgerClient
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

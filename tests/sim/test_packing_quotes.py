@@ -2,7 +2,7 @@
 
 import pytest
 
-from dds.harness.sim.tester.changes import Changes
+from harness.sim.tester.changes import Changes
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

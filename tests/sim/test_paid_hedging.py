@@ -2,9 +2,9 @@
 
 import pytest
 
-from dds.harness.sim.tester import paid_reads
 from dds.primitives.units import KIB, MIB
 from dds.storage.homes.home import load_node_config
+from harness.sim.tester import paid_reads
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

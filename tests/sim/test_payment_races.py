@@ -8,11 +8,11 @@ import pytest
 from dds.client.lifecycle import Lifecycle
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import PutPayment
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.objects import Objects
 from dds.primitives.errors import InsufficientBalance, UnavailableError
 from dds.primitives.ids import id_text
 from dds.wire.ledger import SetContract
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.objects import Objects
 from tests.sim.test_erasure import put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

@@ -14,41 +14,41 @@ from types import SimpleNamespace
 
 import pytest
 
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.session import open_client
 from dds.client.stores.catalog import sync
-from dds.harness.sim.tester import _stories
-from dds.harness.sim.tester._payments import Payments
-from dds.harness.sim.tester.buckets import Buckets
-from dds.harness.sim.tester.history import Violation
-from dds.harness.sim.tester.objects import Objects
-from dds.harness.sim.tester.reading import Reading
-from dds.harness.sim.tester.sites import Sites
-from dds.harness.sim.tester.uploads import Uploads
-from dds.harness.sim.tester.users import LARGE_BYTES, Users, require
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.rules.upgrade import NEWEST
 from dds.protocol.fingerprints import HOOKED_BYTES_MIN
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.keyfile import load_key
-from dds.wire._pins import PIN_BYTES, PINS_MAX
 from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments
+from dds.wire.pins import PIN_BYTES, PINS_MAX
+from harness.sim.tester import stories as tester_stories
+from harness.sim.tester.buckets import Buckets
+from harness.sim.tester.history import Violation
+from harness.sim.tester.objects import Objects
+from harness.sim.tester.payments import Payments
+from harness.sim.tester.reading import Reading
+from harness.sim.tester.sites import Sites
+from harness.sim.tester.uploads import Uploads
+from harness.sim.tester.users import LARGE_BYTES, Users, require
+from harness.sim.tester.world import DAY_S
 from tests.mutants import PACKAGE, Workspace, changed_files, of_files, read_list
 from tests.support.virtual_time import play
 
 RELEASING = [each for each in read_list() if each.undo not in ("", "none")]
 MAY_RELEASE = (  # files below src/dds
-    *("client/_removing", "client/buckets/upkeep", "client/buckets/packs", "client/maintenance/compaction/"),
-    *("client/maintenance/tiering/", "client/objects/removal", "client/objects/_settling", "client/payment/_executor"),
-    *("client/payment/_holds", "client/payment/put_payment", "client/sites/sites", "client/stores/", "client/uploads/"),
-    *("client/write/_earlier_copy", "ledger/_pins", "protocol/catalog", "protocol/uploads", "storage/client_state/"),
+    *("client/removing", "client/buckets/upkeep", "client/buckets/packs", "client/maintenance/compaction/"),
+    *("client/maintenance/tiering/", "client/objects/removal", "client/objects/settling", "client/payment/executor"),
+    *("client/payment/holds", "client/payment/put_payment", "client/sites/sites", "client/stores/", "client/uploads/"),
+    *("client/write/earlier_copy", "ledger/pins", "protocol/catalog", "protocol/uploads", "storage/client_state/"),
 )
 ATTEMPTS_MAX = 4  # of a story that draws its timing or its homes
 RECENT_COMMITS = 30
 DUE_MUTANTS_MAX = 6
 
 
-class Stories(_stories.Stories):
+class Stories(tester_stories.Stories):
     """The fault tester's, and some that only a planted bug makes interesting."""
 
     buckets: Buckets
@@ -123,10 +123,10 @@ async def released(world, story, is_shared):
     take_back = Executor.take_back
     payments = Payments(users)
     Executor.take_back = take_back  # here it is no violation
-    _stories.STALLED = (PinSegments,) if story.endswith("elsewhere") else _stories.STALLED
+    tester_stories.STALLED = (PinSegments,) if story.endswith("elsewhere") else tester_stories.STALLED
     users.terms = ("2y",)
     if story.startswith("retire"):  # a restored name gets its own date, and not that of a dropped version
-        _stories.LONG_TERMS = users.terms
+        tester_stories.LONG_TERMS = users.terms
     world.network.distance_s = 0.001
     await world.found(3, 8 if story.endswith("upgrade") else NEWEST)
     world.connect(home := world.new_host("owner"))

@@ -15,9 +15,9 @@ from dds.client.buckets.store import open_store
 from dds.client.sites import sites
 from dds.client.stores.posts import post_log
 from dds.client.write.put import Put
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.errors import DDSError
 from dds.protocol import catalog
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_complete_copies import Photographer
 from tests.support.virtual_time import play
 

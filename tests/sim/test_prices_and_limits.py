@@ -2,9 +2,9 @@
 
 import pytest
 
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.params import Params
 from dds.ledger.price_limit import NO_LIMIT
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_own_terms import ask, contracts, days, fund, put, row
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from dds.client.session import open_client
-from dds.harness.sim.tester.theft import sites as thief
 from dds.storage.homes.working_key import working_key_of, write_key_info
+from harness.sim.tester.theft import sites as thief
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_restore import now, wait_days
 from tests.sim.test_working_keys import protect

@@ -19,15 +19,15 @@ from dds.client.write.job_keys import JobKeys
 from dds.client.write.private import PrivateSource
 from dds.client.write.put_segments import SEGMENTS_IN_FLIGHT_MAX
 from dds.content.private import Encrypting
-from dds.harness.sim.tester import run
-from dds.harness.sim.tester.users import Users, require
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
-from dds.harness.sim.virtual.system import patch
 from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.cid import cid_of
 from dds.storage.trees import recording
 from dds.storage.trees.source import compute_cid
 from dds.transport import presence
+from harness.sim.tester import run
+from harness.sim.tester.users import Users, require
+from harness.sim.tester.world import DAY_S, HOUR_S
+from harness.sim.virtual.system import patch
 from tests.support.virtual_time import play
 
 

@@ -14,11 +14,11 @@ from dds import Client, InputError, PaymentRequired
 from dds.client.links import parse_link
 from dds.client.session import open_client
 from dds.client.uploads.store import OPTIONS, _Labelled
-from dds.harness.sim.tester import world as worlds
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.money import TOKEN
 from dds.storage.homes.home import write_client_config
 from dds.wire.labels import blob_label, labelled_id
+from harness.sim.tester import world as worlds
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

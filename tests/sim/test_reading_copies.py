@@ -7,13 +7,13 @@ import pytest
 
 from dds.engines.replay import ReplayedState, WrongRoot
 from dds.engines.replica import Replica
-from dds.harness.sim.virtual.network import Connection
 from dds.ledger.records import ACCOUNTS, PAGES, SEGMENTS, STANDINGS, number_key
 from dds.ledger_client import roots
 from dds.ledger_client.own_copy import LAG_MS_MAX, lagging_reads
 from dds.node.keep import garbage_collector, ledger_copy
 from dds.primitives.errors import CorruptError, DDSError
 from dds.storage.fragments.reader import HoldKey
+from harness.sim.virtual.network import Connection
 from tests.sim.test_checked_ledger import COPIED_S, network, next_block
 from tests.sim.test_erasure import put
 from tests.support.virtual_time import play

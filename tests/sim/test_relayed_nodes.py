@@ -5,9 +5,7 @@ from random import Random
 
 import pytest
 
-from dds.client._own_node import fresh_health
-from dds.harness.sim.tester import run, world
-from dds.harness.sim.tester.users import require
+from dds.client.own_node import fresh_health
 from dds.ledger.records import STANDINGS, number_key
 from dds.ledger_client.client import open_ledger
 from dds.node.peers.dialback import ask_self_test
@@ -16,6 +14,8 @@ from dds.primitives.ids import id_text
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
 from dds.wire.dialback import SelfTestRequest
+from harness.sim.tester import run, world
+from harness.sim.tester.users import require
 from tests.support.virtual_time import play
 
 MINUTE_S = 60

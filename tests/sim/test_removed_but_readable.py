@@ -5,10 +5,10 @@ import shlex
 
 import pytest
 
-from dds.harness.sim.tester.objects import Objects
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.versions import Rules
 from dds.runtime.dates import date_text
+from harness.sim.tester.objects import Objects
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import say
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_names import Owner

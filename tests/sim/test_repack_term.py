@@ -9,9 +9,9 @@ from dds.client.maintenance.compaction.compaction import Compaction
 from dds.client.maintenance.compaction.usage import plan_jobs
 from dds.client.objects.renewal import keep_until
 from dds.client.write.publishing import Publishing
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger_client.spending import separately
 from dds.primitives.amounts import YEAR_MS
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_names import PHOTO
 from tests.sim.test_own_terms import balance, days, fund

@@ -9,12 +9,12 @@ from dds.apps.cli.content import put as put_command
 from dds.client.payment.put_payment import PutPayment
 from dds.client.write.dedup import Reuse
 from dds.erasure.segment_builder import SegmentBuilder
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.errors import LinkDown
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.storage.trees.source import compute_cid
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_own_terms import balance
 from tests.sim.test_second_put import watch
 from tests.sim.test_small_networks import village

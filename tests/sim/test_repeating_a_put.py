@@ -7,10 +7,10 @@ import pytest
 
 from dds.api.costs import accepting
 from dds.client.payment.offers import Offer
-from dds.harness.sim.tester.quotes import CATALOG_COST
 from dds.primitives.errors import InputError
 from dds.primitives.money import parse_tokens
 from dds.protocol.quote import PutQuote
+from harness.sim.tester.quotes import CATALOG_COST
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import balance, publish
 from tests.support.virtual_time import play

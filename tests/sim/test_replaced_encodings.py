@@ -2,10 +2,10 @@
 
 from dds.client.objects.home_terms import all_contents, needs_of_home
 from dds.client.session import open_client
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.theft import encodings
 from dds.ledger.records import REPLACED, SEGMENTS
 from dds.primitives.cid import cid_text
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.theft import encodings
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_own_terms import days
 from tests.sim.test_restore import data, wait_days

@@ -11,8 +11,6 @@ import pytest
 from dds import Client
 from dds.client.objects.removal import Removal
 from dds.client.stores.posts.post_packs import PostPacks
-from dds.harness.sim.tester._erasure import KEYS, Erasures, _Erased
-from dds.harness.sim.tester.world import DAY_S
 from dds.node.keep.service import NodeService
 from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import InputError, UnavailableError
@@ -20,6 +18,8 @@ from dds.primitives.hashing import sha256
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.client_state.tombstones import Tombstones
 from dds.wire.catalog import SALT_BYTES, Root, seal
+from harness.sim.tester.erasure import KEYS, Erasures, _Erased
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_names import Owner

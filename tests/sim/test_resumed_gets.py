@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from dds import Client, UnavailableError
-from dds.harness.sim.tester.world import HOUR_S
+from harness.sim.tester.world import HOUR_S
 from tests.support.photo_archives import Traffic, archive_network, files_in, photos
 from tests.support.virtual_time import play
 

@@ -4,10 +4,10 @@ import asyncio
 from random import Random
 
 from dds.client.session import open_client
-from dds.harness.sim.tester.world import DAY_S, HOUR_S
 from dds.primitives.cid import parse_cid
-from dds.protocol import _verdict
+from dds.protocol import verdict
 from dds.storage.fragments.fragment_store import FragmentStore
+from harness.sim.tester.world import DAY_S, HOUR_S
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -107,7 +107,7 @@ async def full_of_expired(world):
         await put(it, seed, *COPIES, "--term", "1d", size=LARGE)
     await stop_paying(it)
     await pass_days(world, 2, 0.5)
-    _verdict.FULL_BYTES = LARGE
+    verdict.FULL_BYTES = LARGE
     FragmentStore.device_free_bytes = lambda store: 2_550_000 - sum(size for _, size in store.files.listing())
     await world.leap(6 * HOUR_S)
     await asyncio.sleep(70)

@@ -5,15 +5,15 @@ import shlex
 from unittest.mock import patch
 
 import pytest
-from dds.client.keys.estate import Estate
 
 from dds.client.keys import procedure
 from dds.client.keys.later_copies import LaterCopies
+from dds.client.maintenance.estate import Estate
 from dds.client.stores.catalog.sync import CatalogSync
-from dds.harness.sim.tester._leaps import delete_expired_in_leaps
-from dds.harness.sim.tester.users import account_of
 from dds.primitives.errors import InputError, NotEnoughNodes, UnavailableError
 from dds.storage.client_state.catalog import Catalog
+from harness.sim.tester.leaps import delete_expired_in_leaps
+from harness.sim.tester.users import account_of
 from tests.sim.test_carrying_over import begin, copies, say
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_inherited_manifests import put_folder

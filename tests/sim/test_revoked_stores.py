@@ -8,12 +8,12 @@ from dds.client.buckets.reader import read_store, whole
 from dds.client.buckets.store import open_store
 from dds.client.keys.store_index import UNVERIFIED_MARK
 from dds.client.session import open_client
-from dds.harness.sim.tester.uploads import KEYS
-from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.hashing import sha256
 from dds.protocol.uploads import Access
 from dds.runtime.dates import iso_text
+from harness.sim.tester.uploads import KEYS
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import LATE, PACKED, RESTORE, write
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_inherited_stores import start

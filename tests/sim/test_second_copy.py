@@ -6,11 +6,11 @@ from random import Random
 from msgspec import structs
 
 from dds.devnet import ledger
-from dds.harness.sim.tester import run
-from dds.harness.sim.tester import world as worlds
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.users import Users, require
 from dds.primitives.ids import id_text
+from harness.sim.tester import run
+from harness.sim.tester import world as worlds
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.users import Users, require
 from tests.support.virtual_time import play
 
 PHOTO = Random(1).randbytes(300_000)

@@ -6,9 +6,9 @@ import random
 import pytest
 
 from dds import platforms
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.units import MIB
 from dds.storage.trees.source import compute_cid
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

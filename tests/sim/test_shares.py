@@ -7,9 +7,9 @@ import shutil
 from dataclasses import replace
 
 from dds.apps.cli.common import exits
-from dds.harness.sim.tester.world import DAY_S
 from dds.runtime.dates import iso_text
 from dds.storage.homes.home import write_client_config
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_read_quotes import FILM
 from tests.sim.test_read_quotes import archive as small_allowances

@@ -5,10 +5,10 @@ from random import Random
 from unittest.mock import patch
 
 from dds.apps.cli import main as cli
-from dds.harness.sim.tester.world import HOUR_S
 from dds.ledger.records import STANDINGS, Holding, Standing, number_key
 from dds.primitives.units import MIB, human_bytes
 from dds.runtime import processes
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

@@ -9,16 +9,6 @@ from unittest.mock import patch
 import pytest
 from msgspec.structs import replace
 
-from dds.harness.sim.tester._disasters import CLAIM_EPOCHS, Disasters
-from dds.harness.sim.tester.buckets import Buckets
-from dds.harness.sim.tester.changes import Changes
-from dds.harness.sim.tester.faults import Faults
-from dds.harness.sim.tester.invariants import Invariants
-from dds.harness.sim.tester.reading import Reading
-from dds.harness.sim.tester.sites import Sites
-from dds.harness.sim.tester.uploads import Uploads
-from dds.harness.sim.tester.users import Users, require
-from dds.harness.sim.tester.world import DAY_S, HOUR_S, PORT, WITNESSES
 from dds.ledger.danger import needed_shape
 from dds.ledger.records import Holding
 from dds.ledger.rules.upgrade import NEWEST
@@ -30,6 +20,16 @@ from dds.primitives.money import TOKEN
 from dds.storage.homes.keyfile import load_key
 from dds.wire.codec import decode, encode
 from dds.wire.ledger_api import EntriesReply
+from harness.sim.tester.buckets import Buckets
+from harness.sim.tester.changes import Changes
+from harness.sim.tester.disasters import CLAIM_EPOCHS, Disasters
+from harness.sim.tester.faults import Faults
+from harness.sim.tester.invariants import Invariants
+from harness.sim.tester.reading import Reading
+from harness.sim.tester.sites import Sites
+from harness.sim.tester.uploads import Uploads
+from harness.sim.tester.users import Users, require
+from harness.sim.tester.world import DAY_S, HOUR_S, PORT, WITNESSES
 from tests.support.virtual_time import play
 
 PHOTO = Random(1).randbytes(1_200_000)

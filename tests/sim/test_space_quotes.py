@@ -8,15 +8,15 @@ from unittest.mock import patch
 
 import pytest
 
-from dds.client.payment._space import SpaceCheck
 from dds.client.payment.offers import NoSpace
 from dds.client.payment.registry import NodeCounts
+from dds.client.payment.space import SpaceCheck
 from dds.client.results import PutOptions
 from dds.client.session import open_client
-from dds.harness.sim.tester.small_segments import use_small_segments
 from dds.ledger.records import NODES, number_key
 from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.versions import Rules
+from harness.sim.tester.small_segments import use_small_segments
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

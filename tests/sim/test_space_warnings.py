@@ -5,12 +5,12 @@ from random import Random
 
 from dds.apps.cli import main as cli
 from dds.client.alerts import channels
-from dds.harness.sim.tester.world import DAY_S, HOUR_S, PORT
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.fileops import FileOps
 from dds.storage.homes.home import load_node_config
+from harness.sim.tester.world import DAY_S, HOUR_S, PORT
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 

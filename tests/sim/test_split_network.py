@@ -2,13 +2,13 @@
 
 import asyncio
 
-from dds.harness.sim.tester.world import PORT
 from dds.ledger.events import Event
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, RENT, STANDINGS, number_key
 from dds.ledger.rules.standing import is_suspended
 from dds.node.keep.ledger_copy import LedgerKeeper
 from dds.wire.codec import decode
+from harness.sim.tester.world import PORT
 from tests.sim.test_small_networks import PHOTO, village
 from tests.support.virtual_time import play
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from dds.harness.sim.tester.world import DAY_S
 from dds.ledger.records import Course
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_complete_copies import Photographer
 from tests.support.virtual_time import play
 

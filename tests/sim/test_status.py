@@ -5,17 +5,17 @@ import re
 from random import Random
 
 from dds.apps.cli import main as cli
-from dds.client._checks import machine
-from dds.harness.sim.tester.users import Users, require
-from dds.harness.sim.tester.world import DAY_S
+from dds.client.checks import machine
 from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger_client._node_standing import read_standing
 from dds.ledger_client.client import open_ledger
+from dds.ledger_client.node_standing import read_standing
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.storage.homes.home import load_node_config
 from dds.storage.homes.keyfile import load_key
+from harness.sim.tester.users import Users, require
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_space_warnings import said
 from tests.support.virtual_time import play
 

@@ -5,11 +5,11 @@ from typing import get_args
 
 from dds.client.payment.books import read_books
 from dds.client.session import open_client
-from dds.harness.sim.tester.theft.ledger import attack
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.cid import parse_cid
-from dds.protocol._keeping import running
+from dds.protocol.keeping import running
 from dds.wire import ledger as wire
+from harness.sim.tester.theft.ledger import attack
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_own_terms import contracts, fund
 from tests.sim.test_restore import data, now

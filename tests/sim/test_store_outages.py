@@ -17,13 +17,13 @@ from dds.client.payment.books import read_books
 from dds.client.session import open_client
 from dds.client.stores.catalog import sync
 from dds.client.undo import daily_check
-from dds.harness.sim.tester.theft.story import with_client
-from dds.harness.sim.tester.uploads import KEYS
 from dds.ledger.records import SEGMENTS, Course, Segment
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.hashing import sha256
 from dds.wire.codec import decode
 from dds.wire.ledger import Unsponsor
+from harness.sim.tester.theft.story import with_client
+from harness.sim.tester.uploads import KEYS
 from tests.integration.client.test_bucket_restore import overwrite_log
 from tests.sim.test_bucket_undo import served, write
 from tests.sim.test_carrying_over import begin

@@ -6,11 +6,11 @@ import pytest
 
 from dds import Client
 from dds.client.takedowns import Targets
-from dds.harness.sim.tester._erasure import _read_through
 from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import InputError, NotFoundError
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.homes.home import private_directory
+from harness.sim.tester.erasure import _read_through
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_restore import data, page_of, undo, wait_days
@@ -133,7 +133,7 @@ async def no_node_takes_the_withdrawal(world):
     content = (await me.put("secret", data(1)))["content"]
     gateway = await it.reading._uploads.run_gateway(it.home)
     await gateway.program.call(_read_through(gateway.hosted, parse_cid(content)))
-    with patch("dds.client.objects._withdrawing.spread_manifest", return_value=[]):
+    with patch("dds.client.objects.withdrawing.spread_manifest", return_value=[]):
         assert "not finished" in await say(it, "rm", "secret", "--erase", "--yes", status=4)
     with pytest.raises(NotFoundError):
         await gateway.program.call(_read_through(gateway.hosted, parse_cid(content)))

@@ -5,8 +5,6 @@ from unittest.mock import patch
 
 import pytest
 
-from dds.harness.sim.tester.users import require
-from dds.harness.sim.tester.world import DAY_S, HOUR_S, WITNESSES
 from dds.ledger import rent
 from dds.ledger.records import Holding
 from dds.node.keep.service import NodeService
@@ -15,6 +13,8 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import id_text
 from dds.protocol.traffic_reserve import Reserves
+from harness.sim.tester.users import require
+from harness.sim.tester.world import DAY_S, HOUR_S, WITNESSES
 from tests.sim.test_carrying_over import begin, endow_as_stranger, publish
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_small_networks import PHOTO, village

@@ -2,7 +2,7 @@
 
 import shutil
 
-from dds.harness.sim.tester.world import DAY_S
+from harness.sim.tester.world import DAY_S
 from tests.integration.client.test_unattended import set_limit
 from tests.sim.test_small_networks import PHOTO, village
 from tests.support.virtual_time import play

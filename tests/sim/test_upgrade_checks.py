@@ -1,11 +1,11 @@
 """`dds doctor` names what an upgrade still needs, until it is done."""
 
 from dds import __version__
-from dds.client._checks.upgrade import check_software
-from dds.harness.sim.tester.world import DAY_S
-from dds.platforms._mounts import FileSystem
+from dds.client.checks.upgrade import check_software
+from dds.platforms.mounts import FileSystem
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_own_terms import contracts, put
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play

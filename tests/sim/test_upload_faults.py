@@ -7,10 +7,10 @@ from random import Random
 
 import pytest
 
-from dds.harness.sim.nodes import Fault, Latency, break_nodes, network
-from dds.harness.sim.transfers import FAULTS, JITTER, play_upload, some_upload, upload
-from dds.harness.sim.upload_run import TICK_S, UploadPlan, UploadReport
 from dds.protocol.upload import STRAGGLER_S_MIN, Failed, Failure, Finished, enough_receipts
+from harness.sim.nodes import Fault, Latency, break_nodes, network
+from harness.sim.transfers import FAULTS, JITTER, play_upload, some_upload, upload
+from harness.sim.upload_run import TICK_S, UploadPlan, UploadReport
 
 
 @pytest.mark.seeds(150)

@@ -9,9 +9,9 @@ import pytest
 
 from dds import Client
 from dds.client.reader import Reader
-from dds.harness.sim.tester.world import DAY_S
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, NoEntryError, NotFoundError, PrivateError
+from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_restore import data
 from tests.support.virtual_time import play

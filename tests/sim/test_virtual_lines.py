@@ -5,7 +5,7 @@ import errno
 
 import pytest
 
-from dds.harness.sim.tester.world import ALL_INTERFACES, PORT
+from harness.sim.tester.world import ALL_INTERFACES, PORT
 from tests.support.virtual_time import play
 
 

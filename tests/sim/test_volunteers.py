@@ -5,11 +5,11 @@ import asyncio
 import pytest
 
 from dds.client.alerts import channels
-from dds.harness.sim.tester._volunteers import CHORES
-from dds.harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S
-from dds.node._monitor import monitor
+from dds.node.monitor import monitor
 from dds.primitives.ids import id_text, short_id
 from dds.storage.disk.fileops import FileOps
+from harness.sim.tester.volunteers import CHORES
+from harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S
 from tests.sim.test_erasure import put
 from tests.sim.test_fault_tester import sim
 from tests.sim.test_small_networks import PHOTO, village

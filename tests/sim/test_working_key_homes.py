@@ -8,11 +8,11 @@ import pytest
 from dds.api.client import Client
 from dds.client.keys import objects
 from dds.client.stores.catalog.sync import CatalogSync
-from dds.harness.sim.tester.faults import ROLLBACK_NOTICED_S
-from dds.harness.sim.tester.uploads import KEYS
-from dds.harness.sim.tester.world import HOUR_S
 from dds.primitives.errors import InputError, InsufficientBalance, UnavailableError
 from dds.primitives.ids import id_text
+from harness.sim.tester.faults import ROLLBACK_NOTICED_S
+from harness.sim.tester.uploads import KEYS
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import FILES, served, write
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_inherited_stores import BLOBS, attack, check_uploads, start

@@ -12,14 +12,14 @@ from dds.client.keys import catalogs
 from dds.client.replicated.log.logs import Logs
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
-from dds.harness.sim.tester._leaps import delete_expired_in_leaps
-from dds.harness.sim.tester.theft import catalog, manifests
-from dds.harness.sim.tester.theft.story import with_client
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import LogIncomplete, NotEnoughNodes, UnavailableError
 from dds.primitives.money import TOKEN
 from dds.storage.client_state.catalog import Catalog
+from harness.sim.tester.leaps import delete_expired_in_leaps
+from harness.sim.tester.theft import catalog, manifests
+from harness.sim.tester.theft.story import with_client
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import balance, days
 from tests.sim.test_restore import data, now, wait_days

@@ -3,9 +3,9 @@
 from random import Random
 
 from dds.erasure.segment_builder import SegmentBuilder
-from dds.harness.sim.virtual.network import Connection
 from dds.primitives.ids import id_text
 from dds.transport.client import PeerClient
+from harness.sim.virtual.network import Connection
 from tests.sim.test_small_networks import village
 
 

@@ -17,11 +17,11 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
-from dds.harness.sim.tester import run
-from dds.harness.sim.tester._leaps import delete_expired_in_leaps
-from dds.harness.sim.virtual.system import load_product
 from dds.ledger.notice import EXPIRED_MS
 from dds.transport.open_files import need_open_files
+from harness.sim.tester import run
+from harness.sim.tester.leaps import delete_expired_in_leaps
+from harness.sim.virtual.system import load_product
 
 ROOT = Path(__file__).parents[2]
 IMPORT_PATH = os.environ.get("PYTHONPATH")

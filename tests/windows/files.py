@@ -24,12 +24,12 @@ from dds.apps.cli.common import exits
 from dds.content.block import Ref, UnreadBlock
 from dds.content.events import CLOSE, Data, OpenDirectory, OpenFile, Symlink
 from dds.platforms import windows
-from dds.platforms._mounts import file_system
+from dds.platforms.mounts import file_system
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.storage.disk.removal import remove
 from dds.storage.homes.keyfile import create_key, load_key
-from dds.storage.trees._file_cache import FileCache
+from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.sink import TreeWriter
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
 from dds.transport import tls_socket

@@ -49,7 +49,7 @@ from dds.primitives.moments import When
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
 from dds.runtime.logs import TOLD
-from dds.storage.client_state._selection import Selection
+from dds.storage.client_state.selection import Selection
 
 
 @checking
@@ -96,10 +96,10 @@ class Client(Storing):
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
             UnavailableError: the erasure is not finished. The home's daemon goes on with it; or repeat the call.
         """
-        from dds.client._removing import remove
         from dds.client.own_names import Which
+        from dds.client.removing import remove
         from dds.client.takedowns import Targets
-        from dds.protocol._references import Role
+        from dds.protocol.references import Role
 
         client, _ = self._opened()
         which = Which(names.span_of(client, at), all_versions)

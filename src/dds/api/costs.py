@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
-from dds.client.payment._read_quoter import ReadConsent
 from dds.client.payment.offers import Offer
+from dds.client.payment.read_quoter import ReadConsent
 from dds.ledger_client.spending import Priced, spending_limit
 from dds.primitives.errors import InputError
 from dds.primitives.money import format_tokens, parse_tokens

@@ -9,7 +9,7 @@ from typing import Final
 
 from dds.api.checking import checking
 from dds.api.results import Entry, entry_of
-from dds.client.payment._read_quoter import ReadQuoter
+from dds.client.payment.read_quoter import ReadQuoter
 from dds.client.read.opened import OpenedContent
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError

@@ -1,7 +1,7 @@
 """Turns the source of a put into a path: bytes, streams and dicts of files are first written to the home.
 
 That makes the price known before anything is paid, and keeps memory use constant. The copy is deleted after the put
-(storage/disk/scratch.py). A stream that was not stored can be given again (_unstored.py).
+(storage/disk/scratch.py). A stream that was not stored can be given again (unstored.py).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path, PurePath
 from typing import Any, BinaryIO, Final, Protocol, cast
 
-from dds.api import _unstored as unstored
+from dds.api import unstored
 from dds.api.arguments import Options
 from dds.api.checking import PATH, RULES, ArgumentError, argument, wrong_type
 from dds.primitives.errors import DiskFullError, InputError, StorageError

@@ -24,7 +24,7 @@ from dds.api.results import (
 )
 from dds.client.links import Link, link_text, parse_path
 from dds.client.named_links import find_name
-from dds.client.payment._read_quoter import ReadConsent
+from dds.client.payment.read_quoter import ReadConsent
 from dds.client.read.opened import OpenedContent
 from dds.client.read.tree_changes import Change
 from dds.client.results import Progress
@@ -32,7 +32,7 @@ from dds.content.names import default_name
 from dds.primitives.cid import CID
 from dds.primitives.errors import PrivateError
 from dds.primitives.moments import When
-from dds.storage.client_state._selection import Selection
+from dds.storage.client_state.selection import Selection
 
 
 @checking

@@ -144,7 +144,7 @@ class Storing(Reading):
         Raises:
             As `put`. UnavailableError: too few holders of the name answer. Repeating the call is safe.
         """
-        from dds.client._removing import with_readable_note
+        from dds.client.removing import with_readable_note
         from dds.client.sites.sites import publish
 
         client, home = self._opened()

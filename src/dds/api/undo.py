@@ -7,7 +7,6 @@ from datetime import datetime
 from typing import TYPE_CHECKING
 
 from dds.api.results import _OfOneObject, moment
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import cid_text
 
 if TYPE_CHECKING:
@@ -49,9 +48,6 @@ class Restored:
     problems: list[str]  # what does not come back, and why
     buckets: dict[str, int]  # the number of objects that come back in each
     earlier_versions: list[EarlierVersion] = field(default_factory=list)
-
-
-time_ms_of = forwarded("functions:time_ms_of")
 
 
 def removed_of(row: RemovedRow) -> RemovedContent:

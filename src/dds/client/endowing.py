@@ -23,8 +23,8 @@ from dds.ledger.rent import sponsored_bytes
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
-from dds.protocol._keeping import own_sponsors
 from dds.protocol.gifts import Pool, divide
+from dds.protocol.keeping import own_sponsors
 from dds.runtime.logs import TOLD
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.ledger import EndowContent

@@ -9,7 +9,6 @@ from dataclasses import replace
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX, Compaction
-from dds.client.objects._settling import relying
 from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.erased_segments import note_taking_back
@@ -18,6 +17,7 @@ from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid
 from dds.client.objects.removal import Removal, RemovalPlan, Which, every
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.settling import relying
 from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import Progress
 from dds.client.write.local_puts import give_up, held_here, hint_of, reference_of_held, removal_of_held

@@ -25,7 +25,7 @@ from dds.primitives.ipns_names import is_dns_name, read_name
 from dds.storage.homes.home import Home
 
 if TYPE_CHECKING:
-    from dds.client.payment._read_quoter import ReadConsent
+    from dds.client.payment.read_quoter import ReadConsent
     from dds.client.session import ClientSession
 
 DIGESTS_KEPT_MAX: Final = 4096
@@ -102,7 +102,7 @@ class LinkLookup:
 
     async def follow(self, text: str) -> str:
         """As `follow_paying`, for an operation that reads no data. It pays nothing."""
-        from dds.client.payment._read_quoter import ReadConsent
+        from dds.client.payment.read_quoter import ReadConsent
 
         try:
             return (await self.follow_paying(text, ReadConsent(cost_max=0)))[0]

@@ -19,16 +19,16 @@ from dds.client.payment.books import find_all
 from dds.client.session import ClientSession, open_client
 from dds.ledger.months import month_epochs, month_price
 from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDINGS, number_key
-from dds.ledger_client._space import read_spaces
+from dds.ledger_client.space import read_spaces
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SHORT_ID_CHARS, NodeID, id_text, parse_id, short_id
 from dds.primitives.node_names import with_name
 from dds.primitives.text import and_more
 from dds.primitives.units import KIB
-from dds.protocol._space_report import Space
-from dds.protocol._verdict import STATES, STORE, Finding, Verdict
 from dds.protocol.repair.policy import Urgency, urgency
+from dds.protocol.space_report import Space
+from dds.protocol.verdict import STATES, STORE, Finding, Verdict
 from dds.runtime.metrics import read_page
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.homes.home import Home

@@ -17,10 +17,10 @@ from dds.client.links import is_plain_name, parse_link
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
-from dds.protocol._references import SITE_PREFIX, Role
+from dds.protocol.references import SITE_PREFIX, Role
 from dds.runtime.dates import date_text, date_texts
-from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.sources import source_of
 
 if TYPE_CHECKING:
     from dds.primitives.moments import Span

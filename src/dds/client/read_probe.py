@@ -8,14 +8,14 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from dds.client.discovery._pinging import is_reachable
+from dds.client.discovery.pinging import is_reachable
 from dds.client.discovery.upkeep import upkeep
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import GIB
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.runtime.tasks import gather_all
 
 PINGED_MAX: Final = 8

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, BinaryIO
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
-from dds.client.payment._read_quoter import ReadConsent, ReadQuoter
+from dds.client.payment.read_quoter import ReadConsent, ReadQuoter
 from dds.client.read.disk_cache import DiskCache
 from dds.client.read.get import Reading
 from dds.client.read.handles import ContentHandle, ContentHandles
@@ -239,8 +239,8 @@ class Reader:
 
     async def _with_risks(self, stat: ContentStat, links: Sequence[ContentStat] = ()) -> ContentStat:
         """`links`: other objects without which it cannot be reached."""
-        from dds.client.read._repair_room import with_repair_room
         from dds.client.read.locations import live_by_subnet, with_declared, with_observed
+        from dds.client.read.repair_room import with_repair_room
         from dds.erasure.geometry import Geometry
         from dds.ledger.records import PARAMS, SURVEY
         from dds.protocol.nines import stated_nines
@@ -273,7 +273,7 @@ class Reader:
         return stat
 
     async def _measured_speed(self, held_bytes: int) -> int | None:
-        from dds.client.discovery._speeds import REUSED_MS, measured_repair_speed
+        from dds.client.discovery.speeds import REUSED_MS, measured_repair_speed
 
         if held_bytes and self.network.now_ms() >= self._speed[0]:
             self._speed = self.network.now_ms() + REUSED_MS, await measured_repair_speed(self.network, held_bytes)

@@ -9,7 +9,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import StorageError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.text import printable
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.storage.homes.home import ClientConfig
 from dds.wire import origin
 from dds.wire.histories import Retention

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.client.discovery.upkeep import upkeep
-from dds.client.payment._headroom import Purpose, storing_for
-from dds.client.payment._read_quoter import ReadConsent
+from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.read_quoter import ReadConsent
 from dds.client.reader import silent
 from dds.client.resources import open_purse as open_purse
 from dds.client.resources import open_session
@@ -39,7 +39,7 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
 from dds.runtime.tasks import within
-from dds.storage.client_state._selection import EVERYTHING, Selection, select
+from dds.storage.client_state.selection import EVERYTHING, Selection, select
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
 

@@ -16,8 +16,8 @@ from urllib.parse import quote
 from dds.client.links import link_text
 from dds.client.objects.shares import name_of, origin_of, shares_of
 from dds.client.own_names import SHARE_PREFIX
-from dds.client.payment._read_quoter import ReadConsent
 from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.read_quoter import ReadConsent
 from dds.client.read.paths import find_path, split_path
 from dds.client.read.private import PlainBlocks, find_envelope, open_envelope
 from dds.client.reader import silent

@@ -23,9 +23,9 @@ from dds.client.stores.posts.listing import with_posts
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import apportion
-from dds.protocol._references import puts
-from dds.storage.client_state._selection import ambiguous_names
+from dds.protocol.references import puts
 from dds.storage.client_state.catalog import ContentNote
+from dds.storage.client_state.selection import ambiguous_names
 
 OBJECTS_MIN: Final = 1000  # a smaller home is listed at once
 

@@ -25,8 +25,8 @@ from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, FormatError, InputError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.text import counted, printable
-from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
 from dds.protocol.histories import Version
+from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role
 from dds.protocol.restoring import site_of
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.catalog import Tombstone

@@ -329,7 +329,7 @@ class ContentWriter(Reader):
         from dds.client.write.continuing import begin_version, kept_key, record_version
         from dds.client.write.job import Job
         from dds.client.write.preserving import note_preserved
-        from dds.storage.client_state._sources import source_of
+        from dds.storage.client_state.sources import source_of
 
         catalog = self._catalog
         found = None

@@ -15,7 +15,6 @@ from functools import partial
 from typing import NamedTuple, Protocol
 
 from dds.content.dagpb import PBLink
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID
 from dds.primitives.units import BLOCK_BYTES_MAX
 
@@ -111,6 +110,3 @@ class Output(Protocol):
 
     def emit(self, data: bytes, codec: int) -> CID:
         """Take the next block of the traversal and return its CID."""
-
-
-child_positions = forwarded("functions:child_positions")

@@ -20,9 +20,9 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final, Protocol
 
-from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
 from dds.content.dagpb import is_only_data
+from dds.content.entry_tables import parse_for_lookup
 from dds.content.events import Data, Event, KeptFile, OpenDirectory
 from dds.content.expand import Child, Part, Role, SubShard, Whole, expand, unread
 from dds.content.hamt import HASH_BITS, name_hash

@@ -23,7 +23,7 @@ from dds.gateway.names import Names
 from dds.primitives.errors import ConfigError
 from dds.primitives.foreign_cid import is_kept
 from dds.primitives.ipns_names import is_dns_name, label_of, peer_text
-from dds.protocol._erasure import DAY_MS
+from dds.protocol.erasure import DAY_MS
 from dds.runtime.logs import TOLD
 from dds.runtime.proxies import Origin
 from dds.storage.disk.clock import wall_clock_ms

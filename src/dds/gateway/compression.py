@@ -17,7 +17,7 @@ from functools import lru_cache
 from typing import Final
 
 from dds.client.read.opened import OpenedContent
-from dds.gateway._board import Board
+from dds.gateway.board import Board
 from dds.primitives.cid import CID
 from dds.primitives.units import KIB, MIB
 from dds.runtime.file_streams import Pieces

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from dds.client.session import ClientSession
-from dds.gateway._board import WORKERS_MAX
+from dds.gateway.board import WORKERS_MAX
 from dds.gateway.hosting import Settings
 from dds.gateway.publishers import ANYONE, parse_publisher
 from dds.gateway.upload_options import upload_policy

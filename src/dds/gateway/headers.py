@@ -12,7 +12,6 @@ from collections.abc import Mapping
 from typing import Final
 from urllib.parse import quote
 
-from dds.primitives._forwarding import or_released
 from dds.protocol.shared_caches import lease_headers
 
 IMMUTABLE: Final = "public, max-age=29030400, immutable"
@@ -108,6 +107,3 @@ def disposition(kind: str, name: str) -> str:
 
 
 FOR_GOOD = IMMUTABLE  # released name
-
-
-matches_etag = or_released("functions:matches_etag")(lists_etag)

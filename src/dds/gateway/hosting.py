@@ -19,33 +19,33 @@ from dds.client.session import ClientSession
 from dds.client.undo.watch import watching
 from dds.client.uploads.keeper import Keeper, restore_takedowns
 from dds.client.uploads.store import read_owners
-from dds.gateway._admission import Admission
-from dds.gateway._board import BOARD_BYTES, Board
-from dds.gateway._front import REQUESTS_LOG
-from dds.gateway._status import status_routes
-from dds.gateway._visitors import REQUESTS_PER_MINUTE, Visitors
-from dds.gateway._workers import Orders, working
+from dds.gateway.admission import Admission
 from dds.gateway.blobs import Blobs
 from dds.gateway.blossom import Blossom, no_media, read_only
+from dds.gateway.board import BOARD_BYTES, Board
 from dds.gateway.bodies import Writes
 from dds.gateway.certificates import COUNT_FILE, Certificates, certificate_route
 from dds.gateway.feeds import Feeds
+from dds.gateway.front import REQUESTS_LOG
 from dds.gateway.interfaces import RouteHandler, refused_by
 from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.names import Names, Pointer
-from dds.gateway.page._moderation import Moderation, about
+from dds.gateway.page.moderation import Moderation, about
 from dds.gateway.page.routes import page_routes
 from dds.gateway.publishers import Publishers
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
 from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway
+from dds.gateway.status import status_routes
 from dds.gateway.subscriptions import Subscriptions
+from dds.gateway.visitors import REQUESTS_PER_MINUTE, Visitors
+from dds.gateway.workers import Orders, working
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text, codec_of
 from dds.primitives.errors import DDSError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ipns_names import ed25519_key, ed25519_public
 from dds.primitives.keys import SigningKey
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.protocol.uploads import REFUSED_KEYS, STORE_NAME, Blob, Policy
 from dds.runtime.handover import Gate, Predecessor, Reopen
 from dds.runtime.http_server import DRAIN_S, SharedPort, listening

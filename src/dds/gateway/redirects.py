@@ -12,7 +12,6 @@ from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
 from dds.content.redirect_rules import Rule
-from dds.primitives._forwarding import forwarded
 
 SPLAT: Final = "splat"
 _PLACEHOLDER: Final = re.compile(r"(/?):([A-Za-z][A-Za-z0-9_]*)")
@@ -88,6 +87,3 @@ Turn = RedirectTarget  # released name
 
 
 find_turn = find_redirect  # released name
-
-
-parse_rules = forwarded("functions:parse_rules")

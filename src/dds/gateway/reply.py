@@ -16,7 +16,6 @@ from dds.gateway.formats import TYPES, Form, Wanted, read_form
 from dds.gateway.names import Resolution
 from dds.gateway.ranges import read_range
 from dds.gateway.walk import Found
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID
 from dds.runtime.file_streams import Pieces as Pieces
 from dds.runtime.file_streams import Span as Span
@@ -86,8 +85,6 @@ class GatewayRequest:
         if (required := self.header("if-match")) and not headers.lists_etag(required, etag, is_strong=True):
             raise Refusal(412, "If-Match does not match the current ETag")
         return bool(cached := self.header("if-none-match")) and headers.lists_etag(cached, etag)
-
-    has = forwarded("functions:has_etag")
 
 
 def about(asked: GatewayRequest, found: Found, etag: str, keep: str = headers.IMMUTABLE) -> dict[str, str]:

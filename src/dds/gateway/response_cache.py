@@ -39,7 +39,7 @@ class Terms(NamedTuple):
     """How long a response holds, and where its body is."""
 
     content: bytes = b""  # the object that it is from
-    since: int = 0  # the time of the board (_board.py) when it was requested
+    since: int = 0  # the time of the board (board.py) when it was requested
     until_ms: int = 0
     path: str = ""  # in the disk cache
     resolution: Resolution | None = None  # of the name that led to it

@@ -1,6 +1,6 @@
 """The gateway's HTTP/1.1 server: routes a request, and decides how failures reach the client.
 
-answers.py builds the responses, and _front.py caches and sends them.
+answers.py builds the responses, and front.py caches and sends them.
 """
 
 from __future__ import annotations
@@ -18,19 +18,6 @@ from aiohttp import web
 
 from dds.client.recent_work import HUNG_S
 from dds.gateway import headers
-from dds.gateway._admission import Admission
-from dds.gateway._board import Board
-from dds.gateway._front import ANSWER_S as ANSWER_S
-from dds.gateway._front import HELD_MAX as HELD_MAX
-from dds.gateway._front import REASON_CHARS_MAX as REASON_CHARS_MAX
-from dds.gateway._front import REQUESTS_MAX as REQUESTS_MAX
-from dds.gateway._front import SPECIAL as SPECIAL
-from dds.gateway._front import STALLED_S as STALLED_S
-from dds.gateway._front import STREAMS_MAX as STREAMS_MAX
-from dds.gateway._front import TERMS_HEADER, WHOLE_MAX, Front, error_response, header_of
-from dds.gateway._front import UNSENT_BYTES_MAX as UNSENT_BYTES_MAX
-from dds.gateway._front import Times as Times
-from dds.gateway._visitors import Visitors
 from dds.gateway.address import (
     FrontPage,
     Named,
@@ -43,14 +30,26 @@ from dds.gateway.address import (
     read_address,
     split_host,
 )
+from dds.gateway.admission import Admission
 from dds.gateway.answers import answer
 from dds.gateway.blobs import BLOB_PATH, INERT, Blobs
 from dds.gateway.blossom import Blossom
+from dds.gateway.board import Board
 from dds.gateway.certificates import Certificates, can_have_certificate
 from dds.gateway.compression import Compressor
 from dds.gateway.deny_rules import DenyRules
 from dds.gateway.errors import Refusal, is_unservable, refusal_of
 from dds.gateway.formats import Form, read_form
+from dds.gateway.front import ANSWER_S as ANSWER_S
+from dds.gateway.front import HELD_MAX as HELD_MAX
+from dds.gateway.front import REASON_CHARS_MAX as REASON_CHARS_MAX
+from dds.gateway.front import REQUESTS_MAX as REQUESTS_MAX
+from dds.gateway.front import SPECIAL as SPECIAL
+from dds.gateway.front import STALLED_S as STALLED_S
+from dds.gateway.front import STREAMS_MAX as STREAMS_MAX
+from dds.gateway.front import TERMS_HEADER, WHOLE_MAX, Front, error_response, header_of
+from dds.gateway.front import UNSENT_BYTES_MAX as UNSENT_BYTES_MAX
+from dds.gateway.front import Times as Times
 from dds.gateway.interfaces import Contents, Refused, RouteHandler, nothing_refused
 from dds.gateway.names import Names, Resolution
 from dds.gateway.page import assets
@@ -58,11 +57,12 @@ from dds.gateway.record_answer import record_answer
 from dds.gateway.reply import Answer, GatewayRequest, Pieces
 from dds.gateway.response_cache import SMALL_BYTES_MAX, Request, Terms
 from dds.gateway.types import UNKNOWN
+from dds.gateway.visitors import Visitors
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import DDSError
 from dds.primitives.foreign_cid import is_kept
 from dds.primitives.ipns_names import is_dns_name
-from dds.protocol._erasure import CACHE_LEASE_MS
+from dds.protocol.erasure import CACHE_LEASE_MS
 from dds.runtime.http_server import listening
 from dds.runtime.proxies import Origin, Proxies
 

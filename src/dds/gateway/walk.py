@@ -13,9 +13,9 @@ from typing import Any, Final
 
 from dds.client.read.handles import ContentHandle
 from dds.client.read.opened import OpenedContent, open_ref
-from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref
 from dds.content.dag_path import follow
+from dds.content.entry_tables import parse_for_lookup
 from dds.content.names import name_text
 from dds.content.nodes import SymlinkNode
 from dds.content.reader import EMPTY_BLOCK, resolve

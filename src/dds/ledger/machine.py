@@ -21,15 +21,13 @@ from dds.ledger.faults import Refused
 from dds.ledger.heirs import is_frozen
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.rules import (
-    _absence,
-    _fund,
-    _rebalancing,
-    _room_moves,
+    absence,
     content_endowments,
     contracts,
     emission,
     endowments,
     evidence,
+    fund,
     hosts,
     key_powers,
     locations,
@@ -40,6 +38,7 @@ from dds.ledger.rules import (
     paying,
     presence,
     rates,
+    rebalancing,
     recovery,
     reencoding,
     reinstating,
@@ -47,6 +46,7 @@ from dds.ledger.rules import (
     reservations,
     restore_points,
     retrieval,
+    room_moves,
     rooms,
     roster,
     sealing,
@@ -65,7 +65,6 @@ from dds.ledger.rules import (
 )
 from dds.ledger.state import State
 from dds.ledger.versions import Rules
-from dds.primitives._forwarding import or_released
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
     ENGINE_BODIES,
@@ -182,10 +181,10 @@ RULES: Final[dict[type, Rule]] = {
     DrainPool: operators.drain_pool,
     RegisterNode: nodes.register_node,
     SetAsk: nodes.set_ask,
-    AnnounceAbsence: _absence.announce_absence,
-    DeclareRebuild: _absence.declare_rebuild,
-    PauseIntake: _absence.pause_intake,
-    Rebalance: _rebalancing.rebalance,
+    AnnounceAbsence: absence.announce_absence,
+    DeclareRebuild: absence.declare_rebuild,
+    PauseIntake: absence.pause_intake,
+    Rebalance: rebalancing.rebalance,
     RetireNode: nodes.retire_node,
     SetRoles: nodes.set_roles,
     NameNode: nodes.name_node,
@@ -245,8 +244,8 @@ RULES: Final[dict[type, Rule]] = {
     ForbidMoves: tiering.forbid_moves,
     VoteMoves: tiering.vote_moves,
     BeginMove: tiering.begin_move,
-    FinishMove: _room_moves.finish_move,
-    WidenRoom: _room_moves.widen_room,
+    FinishMove: room_moves.finish_move,
+    WidenRoom: room_moves.widen_room,
     ClaimShare: recovery.claim_share,
     AcceptRules: upgrade.accept_rules,
     ProposeHosts: hosts.propose_hosts,
@@ -256,8 +255,8 @@ RULES: Final[dict[type, Rule]] = {
     AppointHost: hosts.appoint_host,
     ExpelHost: hosts.expel_host,
     OpposeHosts: hosts.oppose_hosts,
-    ProposePayout: _fund.propose_payout,
-    VotePayout: _fund.vote_payout,
+    ProposePayout: fund.propose_payout,
+    VotePayout: fund.vote_payout,
 }
 
 BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has each body
@@ -295,7 +294,7 @@ EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     emission.grow,
     voters.recount,
     hosts.review,
-    _fund.review,
+    fund.review,
     witnesses.open_epoch,
     roster.prepare,
 )
@@ -332,11 +331,10 @@ class BlockResult:
     events: tuple[Event, ...]  # of the epoch change, before the first transaction
 
 
-@or_released("functions:apply_block")
 def apply_block(state: State, txs: Sequence[bytes], context: Context) -> BlockResult:
     """Apply a block on top of `state`; the caller takes `state.changes()`, or abandons it."""
     began = begin_block(state, context)
-    return BlockResult(tuple(_apply_raw(state, raw) for raw in txs), began)
+    return BlockResult(tuple(apply_raw(state, raw) for raw in txs), began)
 
 
 def begin_block(state: State, context: Context) -> tuple[Event, ...]:
@@ -362,7 +360,7 @@ def begin_block(state: State, context: Context) -> tuple[Event, ...]:
     return tuple(state.keep())
 
 
-def _apply_raw(state: State, raw: bytes) -> TxResult:
+def apply_raw(state: State, raw: bytes) -> TxResult:
     """Apply one signed transaction."""
     try:
         tx = open_tx(raw, state.chain.network)
@@ -429,6 +427,3 @@ def _use_nonce(state: State, tx: Tx) -> None:
     traffic.pay_for(state, tx)
     account = state.get(ACCOUNTS, tx.sender, "no-such-account", "account")
     state.put(ACCOUNTS, tx.sender, replace(account, nonce=account.nonce + 1))
-
-
-apply_raw = or_released("functions:apply_raw")(_apply_raw)

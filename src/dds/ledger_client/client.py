@@ -34,7 +34,6 @@ from dds.ledger.records import (
     signed_networks,
 )
 from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger_client._refusal_text import refusal_text
 from dds.ledger_client.failover import HostLink
 from dds.ledger_client.fees import Fees
 from dds.ledger_client.following import HostFollower, contacts_in
@@ -42,6 +41,7 @@ from dds.ledger_client.heads import broken
 from dds.ledger_client.journal import Journal
 from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.reader import ROLLED_BACK, LedgerReader
+from dds.ledger_client.refusal_text import refusal_text
 from dds.ledger_client.results import LedgerEvent as LedgerEvent
 from dds.ledger_client.results import TxDone as TxDone
 from dds.ledger_client.sender import AccountSender

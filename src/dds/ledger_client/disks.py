@@ -11,7 +11,7 @@ from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable, is_
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
 from dds.primitives.ids import NodeID
-from dds.protocol._placeable import Place
+from dds.protocol.placeable import Place
 from dds.protocol.space import Disk
 
 FIRST_PAGE_NODES: Final = 24  # one request settles a network up to class standard

@@ -22,7 +22,6 @@ from dds.client.replicated.heads.holders import has_lapsed, ledger_group
 from dds.node.keep.service import CommitResult, NodeService, own_encoding
 from dds.node.part import Part
 from dds.platforms.shielding import shielded
-from dds.primitives._forwarding import load, or_released
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import FIRST, Group
@@ -65,7 +64,6 @@ class AnchorKeeper(Part, ABC):
 
     serves_requests = True
 
-    @or_released("hosts:anchor_keeper")
     def __init__(
         self,
         replicas: HeadStore | LogStore,
@@ -368,11 +366,3 @@ def _track(tasks: dict[SegmentID, asyncio.Task[T]], anchor: SegmentID, work: Cor
     task = tasks[anchor] = asyncio.create_task(work)
     task.add_done_callback(lambda _: tasks.get(anchor) is task and tasks.pop(anchor))
     return task
-
-
-if not TYPE_CHECKING:  # a type checker would accept every name
-
-    def __getattr__(name: str) -> object:
-        if name != "Queue":
-            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        return load("hosts:Queue")

@@ -11,11 +11,9 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING
 
-from dds.node._monitor.capping import Capping
-from dds.node._monitor.monitor import Monitor
 from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
-from dds.node.keep._erased_pointers import ErasedPointers
+from dds.node.keep.erased_pointers import ErasedPointers
 from dds.node.keep.folds import Folds
 from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
@@ -23,6 +21,8 @@ from dds.node.keep.routes import NodeRoutes, RouteHooks
 from dds.node.keep.service import CommitResult, NodeService
 from dds.node.keep.staging import StagingQuota
 from dds.node.keep.upkeep import StoreKeeper, pace_for
+from dds.node.monitor.capping import Capping
+from dds.node.monitor.monitor import Monitor
 from dds.node.part import Part
 from dds.node.pathfinder import Pathfinder
 from dds.node.peers.announcements import HoldingsAnnouncer
@@ -60,7 +60,7 @@ from dds.node.roles import (
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.ids import NodeID
-from dds.protocol._node_history import Cap
+from dds.protocol.node_history import Cap
 from dds.protocol.providers import prompt_lists
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.denylist import DenylistFile
@@ -68,7 +68,7 @@ from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
 from dds.transport.routes import Route
 from dds.transport.server import PeerServer
-from dds.wire import _withdrawals
+from dds.wire import withdrawals
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
 from dds.wire.pack_manifest import member_contents
@@ -301,14 +301,14 @@ class Assembly:
     def _speed_prober(self, repair: NodeRepair | None) -> Part | None:
         if repair is None:
             return None
-        from dds.node.repair._speeds import SpeedProber
+        from dds.node.repair.speeds import SpeedProber
 
         return SpeedProber(repair, lambda: self.monitor.stats.used_bytes)
 
     def _shedding(self, repair: NodeRepair | None) -> Part | None:
         if repair is None:
             return None
-        from dds.node.exit._shedding import Shedding
+        from dds.node.exit.shedding import Shedding
 
         monitor = self.monitor
         repair.may_work = lambda: monitor.traffic.reached() < Cap.REPAIRS
@@ -319,7 +319,7 @@ class Assembly:
         if repair is None or collector is None or self._admission is None:
             return None
         from dds.node.reads.repairs import LedgerHolders
-        from dds.node.repair._outage import OutageRepair
+        from dds.node.repair.outage import OutageRepair
 
         part = OutageRepair(repair, collector.notes, self._compare_room)
         self._admission.provisional = part.shares
@@ -390,7 +390,7 @@ class Assembly:
 
     def _published(self, manifest: Manifest, list_now: bool = True, turn: int | None = None) -> None:
         """`turn`: the holders of a hinted put divide the index nodes among them, instead of each dialling all."""
-        if manifest.kind == _withdrawals.KIND:
+        if manifest.kind == withdrawals.KIND:
             return
         if manifest.members:  # after a repair or a move, which no publisher announces
             with suppress(FormatError):

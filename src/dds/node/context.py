@@ -13,7 +13,6 @@ from dds.node.peers.host import PeerHost
 from dds.node.peers.questions import PeerRequests
 from dds.node.reads.repairs import Repairs
 from dds.placement.roles import STORAGE_ROLES
-from dds.primitives._forwarding import or_released_fields
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
@@ -26,7 +25,6 @@ from dds.transport.dht import DHTNode
 from dds.transport.dialling import Distance
 
 
-@or_released_fields("hosts:node_context")
 @dataclass(frozen=True, slots=True)
 class NodeContext:
     config: NodeConfig

@@ -59,7 +59,7 @@ from dds.runtime.tasks import cancel_all
 from dds.runtime.threads import LoopThreads
 from dds.runtime.workers import Worker, start_workers
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.fragments._disks import DiskMissingError
+from dds.storage.fragments.disks import DiskMissingError
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.store_identity import journal_copies
 from dds.storage.homes.home import (

@@ -44,15 +44,15 @@ from dds.ledger.records import (
     number_key,
     room_of,
 )
-from dds.ledger.rules._room_widening import is_movable, is_widening, wider_steps
+from dds.ledger.rules.room_widening import is_movable, is_widening, wider_steps
 from dds.ledger.turns import losers, repairer
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import Offered, read_offered
 from dds.ledger_client.lanes import read_lanes
 from dds.ledger_client.own_copy import lagging
-from dds.node.keep._narrow_rooms import NarrowRooms, may_be_narrow
 from dds.node.keep.garbage_collector import GarbageCollector
+from dds.node.keep.narrow_rooms import NarrowRooms, may_be_narrow
 from dds.node.part import Part
 from dds.node.reads.popularity import PopularityCounter
 from dds.node.repair.manifests import hand_on

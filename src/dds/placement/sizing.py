@@ -1,6 +1,6 @@
 """The table of default geometries, by the number of nodes and what each holds. protocol/space.py applies it to real disks.
 
-The defaults give 1 TB six nines from 7 nodes on and nine from 30, by protocol/_deaths.py. While up to a fifth of the nodes are
+The defaults give 1 TB six nines from 7 nodes on and nine from 30, by protocol/deaths.py. While up to a fifth of the nodes are
 down, a put takes a narrower one if it must. Source: docs/manual/classes.md, "The default".
 """
 

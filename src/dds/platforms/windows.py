@@ -374,7 +374,7 @@ def free_space(where: StrOrBytesPath | int) -> tuple[int | None, int | None]:
 
 
 def volume_of(where: StrOrBytesPath | int) -> tuple[str, str]:
-    """The kind of a file system and its mount point, for _mounts.py."""
+    """The kind of a file system and its mount point, for mounts.py."""
     path = _path_of(where) if isinstance(where, int) else os.path.realpath(os.fsdecode(where))
     root = ctypes.create_unicode_buffer(PATH_CHARACTERS_MAX)
     kind = ctypes.create_unicode_buffer(wintypes.MAX_PATH + 1)

@@ -11,11 +11,11 @@ from typing import Final, TypeVar
 
 from msgspec.structs import replace
 
-from dds.protocol._references import Reference, Role, decode_references, encode_references, puts, united, with_promises
 from dds.protocol.histories import merge_notes
-from dds.wire._pins import join_pins, split_pins
+from dds.protocol.references import Reference, Role, decode_references, encode_references, puts, united, with_promises
 from dds.wire.catalog import Changes, Entry, Pack, Root, decode_tombstone
 from dds.wire.histories import VersionNote
+from dds.wire.pins import join_pins, split_pins
 
 T = TypeVar("T")
 END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of an end date is not uploaded: the ledger has the exact one

@@ -23,7 +23,6 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple
 
-from dds.primitives._forwarding import forwarded
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import tagged_hash
 from dds.wire.discovery import (
@@ -246,6 +245,3 @@ class Memory:
     def recall(self, subject: bytes) -> list[bytes]:
         """Signers, the latest success first."""
         return list(self._subjects.get(subject, ()))
-
-
-unseal_all = forwarded("functions:unseal_all")

@@ -1,4 +1,4 @@
-"""The waits before a repair, and the life of one segment in a large network. _deaths.py has the model for whole objects.
+"""The waits before a repair, and the life of one segment in a large network. deaths.py has the model for whole objects.
 
 A Markov chain over the number of fragments known to remain. Each is lost independently at the same rate. Once the segment is
 due (repair/policy.py), repairs complete at a constant rate and restore all known losses, so repair times are exponentially

@@ -13,12 +13,10 @@ from collections.abc import Callable, Iterable, Mapping
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from dds.primitives._forwarding import or_released
 from dds.primitives.ids import NodeID
 from dds.protocol.group import FIRST, Group, has_caught_up
 from dds.protocol.group import Holder as Holder
 from dds.protocol.group import claimed_group as claimed_group
-from dds.protocol.group import may_vote as _may_vote
 from dds.protocol.group import registered_group as registered_group
 from dds.wire.heads import NOTHING, Numbered
 from dds.wire.standing import Standing
@@ -107,6 +105,3 @@ def is_read(group: Group, answers: Answers) -> bool:
 def may_join(group: Group, answers: Answers, *, is_overdue: bool = False) -> bool:
     """Whether a holder that merges these answers has caught up; see `has_caught_up`."""
     return has_caught_up(group, read_quorum(group.width), read_quorum(group.former_width), answers, is_overdue=is_overdue)
-
-
-may_vote = or_released("functions:may_vote")(_may_vote)

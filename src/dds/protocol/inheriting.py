@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.protocol._references import Reference, united
 from dds.protocol.catalog import merge, merge_tombstones, references_of, with_references
 from dds.protocol.histories import united_notes, unverified_note
+from dds.protocol.references import Reference, united
 from dds.protocol.restoring import is_outdated
 from dds.wire import catalog as wire
 from dds.wire.catalog import Changes, Entry, Tombstone

@@ -1,7 +1,7 @@
 """Recommends a storage class for a given size, duration and durability target.
 
 Compares the classes and a suitable custom geometry, and picks the cheapest that meets the target, or says what would. The
-caller supplies prices, and _deaths.py the loss probability.
+caller supplies prices, and deaths.py the loss probability.
 Source: docs/spec/repair.md, "Durability".
 """
 
@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, CLASSES, CUSTOM_CLASS, STANDARD, Geometry, custom_geometry
 from dds.primitives.units import K_MAX, N_MAX
-from dds.protocol._deaths import LINK_BYTES_PER_S, Conditions, loss_after_region, losses_per_year
+from dds.protocol.deaths import LINK_BYTES_PER_S, Conditions, loss_after_region, losses_per_year
 from dds.protocol.durability import NETWORK_NODES_MAX, NO_WAITS, Waits, outlook
 
 NINES_MAX: Final = 300  # a float cannot hold a much smaller probability

@@ -15,9 +15,9 @@ from dds.ledger.records import Course, Ended, Segment
 from dds.ledger.versions import Rules
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID
-from dds.protocol._references import Reference, Role, needed_by, united
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.histories import united_notes
+from dds.protocol.references import Reference, Role, needed_by, united
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms
 from dds.wire.catalog import Entry, Tombstone
 from dds.wire.site_history import History, Version

@@ -28,9 +28,9 @@ from dds.placement.sizing import (
     outage_geometries,
 )
 from dds.primitives.units import K_MAX, SLOT_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
-from dds.protocol._deaths import LINK_BYTES_PER_S
-from dds.protocol._placeable import Place, assured_level, level_of, placeable
+from dds.protocol.deaths import LINK_BYTES_PER_S
 from dds.protocol.nines import geometry_nines
+from dds.protocol.placeable import Place, assured_level, level_of, placeable
 
 KEPT_PART: Final = 50  # of each disk counts for nothing: it is for catalogs, and for remainders that no share fits into
 SMALL_KEPT_PART: Final = 20  # the same for a disk on which that would be less than one share

@@ -1,7 +1,7 @@
 """Term arithmetic on ledger entries: until when content is paid for, and what extending it requires.
 
 An object needs certain stripes of certain segments, and is paid for until the earliest of their ends. Decides which
-sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/payment/_executor.py sends them.
+sponsorships to extend, which stripes to sponsor first, and the maximum cost; client/payment/executor.py sends them.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -27,7 +27,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import AMOUNT_MAX, MILLION, apportion, format_tokens, mul_div_ceil
 from dds.primitives.units import GIB
-from dds.protocol._ledger_words import ask_text
+from dds.protocol.ledger_words import ask_text
 
 DAY_MS: Final = 86_400_000
 MONTH_MS: Final = 30 * DAY_MS  # the period for which costs are shown

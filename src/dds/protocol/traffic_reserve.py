@@ -12,7 +12,7 @@ from enum import Enum, auto
 from typing import Final
 
 from dds.primitives.units import KIB, MIB
-from dds.protocol._node_history import DAY_MS
+from dds.protocol.node_history import DAY_MS
 
 FREE_READS_PERCENT: Final = 50  # of the cap, for all strangers together
 RESERVE_PART: Final = 2000  # of the cap, per purpose and day

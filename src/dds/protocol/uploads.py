@@ -19,10 +19,10 @@ from msgspec.structs import replace
 from dds.primitives.cid import CID, RAW, cid_from_digest
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
-from dds.protocol._references import Role, reference_of
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.frames import KeyRange, NotLoaded, require_each, under
 from dds.protocol.buckets.view import View
+from dds.protocol.references import Role, reference_of
 from dds.wire.buckets import SETTING
 from dds.wire.codec import decode
 from dds.wire.labels import CHECK_BYTES, blob_label, labelled_id

@@ -22,7 +22,6 @@ from dds.client.session import ClientSession
 from dds.client.undo.watch import watching
 from dds.ledger.records import PARAMS
 from dds.platforms.shielding import shielded
-from dds.primitives._forwarding import or_released_fields
 from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Fenced, Outdated
@@ -125,7 +124,6 @@ class Stores:
             await self._open.pop(store).aclose()
 
 
-@or_released_fields("s3:hosted", "Callable")
 @dataclass(slots=True)
 class Hosted:
     port: int

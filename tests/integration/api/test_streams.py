@@ -10,7 +10,7 @@ import fsspec
 import pytest
 
 from dds import InputError
-from dds.api import _unstored as unstored
+from dds.api import unstored
 from dds.api.incoming import as_path
 
 DATA = b"a photo " * 100

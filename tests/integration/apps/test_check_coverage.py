@@ -3,10 +3,10 @@
 import asyncio
 
 from dds.apps.cli.admin.doctor import check_contents
-from dds.apps.cli.content._catalog_check import _check_lines
+from dds.apps.cli.content.catalog_check import _check_lines
 from dds.apps.cli.nodes.node_fsck import describe
-from dds.client._catalog_check import check_catalog
 from dds.client.buckets.repair import repair_store
+from dds.client.catalog_check import check_catalog
 from dds.storage.fragments.fsck import fsck
 from tests.integration.client.test_posts import world
 from tests.support.network.bucket_kit import ROOM_BYTES, machine, noise, put

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 from dds.apps.cli.admin.doctor_node import check_peers
-from dds.client._checks.network import check_nodes, check_responding
+from dds.client.checks.network import check_nodes, check_responding
 from dds.client.discovery.invitations import contact_of, genesis_of, survey, write_invitation
 from dds.client.discovery.network import RECHECK_MS, Network, open_network
 from dds.node.node import Node, open_node

@@ -12,12 +12,12 @@ import pytest
 
 from dds.apps.cli.admin.doctor import note_lost_contents
 from dds.apps.cli.nodes.node_rollback import check_rollback
-from dds.client._reupload import upload_again
 from dds.client.objects.health import troubles
 from dds.client.objects.listing import ContentRow
 from dds.client.objects.recovery import RecoveryResult
 from dds.client.objects.renewal_loop import Keeper
 from dds.client.results import PutOptions
+from dds.client.reupload import upload_again
 from dds.client.session import open_client
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica

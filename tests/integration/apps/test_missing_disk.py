@@ -4,8 +4,8 @@ from dds import __version__
 from dds.apps.cli.admin.doctor_node import _verdict_checks
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_status import _with_remedy
-from dds.node._monitor.monitor import _of_disks
-from dds.protocol._verdict import Verdict
+from dds.node.monitor.monitor import _of_disks
+from dds.protocol.verdict import Verdict
 from dds.storage.homes.home import NodeConfig
 from tests.integration.storage.test_store_disks import two_disks
 from tests.support.storage.store_kit import open_store

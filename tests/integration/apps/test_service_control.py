@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from dds.apps.cli.admin.doctor_servers import examine_servers
-from dds.gateway._visitors import Visitors
 from dds.gateway.errors import Refusal
+from dds.gateway.visitors import Visitors
 from dds.runtime import service_control
 from dds.runtime.ports import free_ports
 from dds.runtime.services import UNIT_VARIABLE, gateway_service, node_service

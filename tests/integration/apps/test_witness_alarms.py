@@ -10,12 +10,12 @@ import pytest
 from msgspec.structs import replace
 
 from dds.apps.cli.common import exits
-from dds.client._checks.network import check_quorum
+from dds.client.checks.network import check_quorum
 from dds.ledger.genesis import GenesisOperator
 from dds.ledger.records import SEATS, STANDINGS, number_key
-from dds.ledger_client._witness_health import WitnessHealth
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.registered_nodes import registered_nodes
+from dds.ledger_client.witness_health import WitnessHealth
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.primitives.money import TOKEN
 from dds.storage.homes.keyfile import create_key

@@ -18,7 +18,7 @@ import pytest
 
 from dds.client.maintenance.compaction import compaction, repack
 from dds.client.maintenance.compaction.compaction import Compaction
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions

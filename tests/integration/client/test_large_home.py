@@ -16,11 +16,11 @@ from dds.client import streamed_list
 from dds.client.results import PutOptions
 from dds.primitives.cid import RAW, cid_of
 from dds.primitives.errors import InputError
-from dds.protocol._references import reference_of
+from dds.protocol.references import reference_of
 from dds.runtime.dates import date_text
-from dds.storage.client_state._selection import Selection
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.selection import Selection
 from tests.integration.client.test_home_terms import content, segment, store
 from tests.support.ledger.ledger_desk import BEGAN_MS, ledger_desk
 from tests.support.network.bucket_kit import noise, session

@@ -14,7 +14,7 @@ from dds.ledger.records import contract_id
 from dds.ledger_client.spending import spending_limit
 from dds.primitives.cid import CID
 from dds.primitives.errors import OverLimit
-from dds.protocol._post_terms import post_end_ms
+from dds.protocol.post_terms import post_end_ms
 from dds.protocol.terms import DAY_MS
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode

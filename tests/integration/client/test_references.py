@@ -9,18 +9,18 @@ from random import Random
 
 import pytest
 
-from dds.client import _removing as removing
-from dds.client._catalog_check import check_catalog
+from dds.client import removing
 from dds.client.buckets.store import open_store
+from dds.client.catalog_check import check_catalog
 from dds.client.keys.build_keys import create_build_key
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites import sites
 from dds.client.sites.sites import publish, rollback, site_contents
 from dds.client.uploads.store import Received, open_uploads
-from dds.client.write._earlier_copy import Replacement
+from dds.client.write.earlier_copy import Replacement
 from dds.ledger.records import Course
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import InputError, UnavailableError
@@ -28,7 +28,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
 from dds.protocol.uploads import Policy
-from dds.storage.client_state._keeping_records import RESUMABLE_MS
+from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home

@@ -23,7 +23,7 @@ from dds.ledger_client.spending import separately
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, TOKEN
-from dds.protocol._replacement import paying
+from dds.protocol.replacement import paying
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.wire.ledger import ExtendSegments, SetRenewalBudget, TopUp

@@ -5,7 +5,6 @@ import random
 from contextlib import asynccontextmanager
 
 import pytest
-from dds.storage.client_state.download_journal import DownloadJournal
 
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
@@ -133,21 +132,6 @@ async def test_an_interrupted_get_resumes_and_leaves_nothing_behind(tmp_path, so
         result = await get(later)
     assert (tmp_path / "out").read_bytes() == DATA and not (tmp_path / "downloads").exists()
     assert result.resumed_bytes > MIB and not list(tmp_path.glob(".dds-*"))
-
-
-def test_a_journal_gives_only_intact_bytes_and_has_one_writer(tmp_path):
-    path, source = tmp_path / "downloads" / "name", bytes(64)
-    journal, rival = DownloadJournal(path), DownloadJournal(path)
-    for offset, data in ((0, b"first"), (5, b"second"), (11, b"rotten"), (17, b"torn")):
-        journal.append(source, offset, data)
-    rival.append(source, 0, b"other")
-    rival.close(keep=False)
-    journal.close(keep=True)
-    path.write_bytes(path.read_bytes().replace(b"rotten", b"rottan")[:-1])
-    journal = DownloadJournal(path)
-    journal.load()
-    assert [journal.read(source, lo, hi) for lo, hi in ((0, 21), (3, 7), (17, 21))] == [b"firstsecond", b"stse", b""]
-    journal.close(keep=False)
 
 
 def test_rates_are_read_as_people_type_them():

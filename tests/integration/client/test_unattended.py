@@ -8,9 +8,9 @@ from types import SimpleNamespace
 import pytest
 
 from dds.api.costs import accepting
-from dds.client._catalog_check import check_catalog
+from dds.client.catalog_check import check_catalog
 from dds.client.keys.build_keys import create_build_key
-from dds.client.objects._settling import keep_promises
+from dds.client.objects.settling import keep_promises
 from dds.client.results import PutOptions
 from dds.client.sites.sites import publish
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS

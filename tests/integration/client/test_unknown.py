@@ -4,12 +4,12 @@ import io
 
 import pytest
 
-from dds.client._catalog_check import check_catalog
 from dds.client.buckets.repair import repair_store
+from dds.client.catalog_check import check_catalog
 from dds.client.discovery.survival import WRITTEN_OFF_MS, by_audits
-from dds.client.objects._withdrawing import Withdrawal
 from dds.client.objects.renewal_loop import Keeper
 from dds.client.objects.revival import Reviver
+from dds.client.objects.withdrawing import Withdrawal
 from dds.client.session import open_client
 from dds.gateway.errors import refusal_of
 from dds.ledger.records import Absence, Run, Standing

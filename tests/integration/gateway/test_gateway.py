@@ -23,7 +23,7 @@ from dds.content.car import CarReader
 from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.content.reader import read_tree, run
 from dds.content.unixfs import DataType, Metadata, UnixFSData, encode_unixfs
-from dds.gateway import _front, listing
+from dds.gateway import front, listing
 from dds.gateway.interfaces import refused_by
 from dds.gateway.server import Times
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, cid_text, codec_of
@@ -323,8 +323,8 @@ async def test_why_content_is_not_to_be_had_is_told(site: tuple[Store, Ref], err
 
 
 async def test_many_slow_readers_share_what_they_hold_and_are_let_go(monkeypatch: pytest.MonkeyPatch) -> None:
-    untimed: list[_front._StallTimer] = []  # their clocks start when the test says so: until then no reader is let go
-    monkeypatch.setattr(_front._StallTimer, "__enter__", lambda timer: untimed.append(timer) or timer)
+    untimed: list[front._StallTimer] = []  # their clocks start when the test says so: until then no reader is let go
+    monkeypatch.setattr(front._StallTimer, "__enter__", lambda timer: untimed.append(timer) or timer)
     data = random.Random(2).randbytes(24 * MIB)
     store, root = stored(data, chunk_bytes=MIB)
     contents = ContentsHere(store.blocks, MemoryCache(8 * MIB))

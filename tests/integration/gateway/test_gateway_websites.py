@@ -16,7 +16,7 @@ import pytest
 
 from dds.client.read.opened import OpenedContent, open_content
 from dds.content.header_rules import parse_headers
-from dds.gateway._board import Board
+from dds.gateway.board import Board
 from dds.gateway.compression import Compressor
 from dds.gateway.names import Names
 from dds.primitives.cid import CID, cid_text

@@ -16,7 +16,7 @@ from dds.client.sites.sites import publish
 from dds.gateway.hosting import Settings, hosting
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.units import KIB, MIB
-from dds.protocol._erasure import DAY_MS
+from dds.protocol.erasure import DAY_MS
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from tests.e2e.devnet_cli import Program
 from tests.integration.gateway.test_uploads import ANYONE, FIRST, SECOND, chunks, digest, gateway

@@ -25,7 +25,7 @@ from dds.node.node import open_node
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import account_text
 from dds.primitives.money import TOKEN
-from dds.protocol._erasure import DAY_MS
+from dds.protocol.erasure import DAY_MS
 from dds.runtime.ports import free_ports
 from dds.s3.keys import Keys
 from dds.storage.homes.home import Home, NodeConfig, private_directory, write_node_config
@@ -110,7 +110,7 @@ async def test_only_the_names_of_listed_publishers_are_served_and_get_certificat
                 if listed == FRIEND:
                     for node in paid.nodes:
                         await node.stop()
-                    monkeypatch.setattr("dds.gateway._admission.LOOKUP_S", 0.1)
+                    monkeypatch.setattr("dds.gateway.admission.LOOKUP_S", 0.1)
                     later_ms = at.client.network.now_ms() + 2 * DAY_MS
                     at.client.network.now_ms = lambda later_ms=later_ms: later_ms
                     assert (await at.get("/", Host=hosts[-1])).text == "a post", "the cache bridges an outage"

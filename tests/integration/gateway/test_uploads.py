@@ -18,8 +18,8 @@ import pytest
 
 from dds.apps.cli.content.listing import describe
 from dds.apps.cli.main import run
-from dds.client import _removing as removing
-from dds.client.objects._paid import paid_ends
+from dds.client import removing
+from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.client.uploads.removal import harm_to_uploads

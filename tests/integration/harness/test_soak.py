@@ -11,14 +11,14 @@ from dds.devnet.cable import Cable
 from dds.devnet.devnet import Devnet
 from dds.devnet.faults import Kind, flip_bit
 from dds.devnet.shape import Member, Shape, places
-from dds.harness.soak.__main__ import keep_logs
-from dds.harness.soak.health import Health, SegmentHolders
-from dds.harness.soak.plan import AT_FAULT_MAX, CABLED_MAX, ever_cut, leaver, plan, under_way
-from dds.harness.soak.record import Record, quantile
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
 from dds.protocol.repair.policy import Policy
 from dds.storage.homes.home import Home, parse_host_port
 from dds.storage.node_state.repair_state import Outcome
+from harness.soak.__main__ import keep_logs
+from harness.soak.health import Health, SegmentHolders
+from harness.soak.plan import AT_FAULT_MAX, CABLED_MAX, ever_cut, leaver, plan, under_way
+from harness.soak.record import Record, quantile
 from tests.support.network.node_sites import reader, sites
 from tests.support.patience import HANG_S
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of

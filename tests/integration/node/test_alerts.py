@@ -8,8 +8,8 @@ from aiohttp import web
 
 from dds.client.alerts.delivery import Alerts
 from dds.client.alerts.trial import send_trial
-from dds.protocol._node_history import DAY_MS, Cap, NodeHistory, cap_reached, month_around
-from dds.protocol._verdict import Finding, clock_findings, space_findings
+from dds.protocol.node_history import DAY_MS, Cap, NodeHistory, cap_reached, month_around
+from dds.protocol.verdict import Finding, clock_findings, space_findings
 from dds.runtime.http_server import listening
 from dds.storage.homes.home import NodeConfig, load_node_config
 

@@ -11,8 +11,8 @@ import pytest
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.service import NodeService
 from dds.node.repair.manifests import hand_on
-from dds.storage.fragments._manifest_fallbacks import FALLBACKS_MAX
 from dds.storage.fragments.fragment_store import FragmentStore
+from dds.storage.fragments.manifest_fallbacks import FALLBACKS_MAX
 from dds.storage.fragments.upkeep import Upkeep
 from dds.wire.manifest import Body, open_manifest
 from dds.wire.pack_manifest import pack_manifest

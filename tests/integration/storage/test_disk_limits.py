@@ -14,8 +14,8 @@ from unittest.mock import patch
 import pytest
 
 from dds.primitives.errors import DiskFullError
-from dds.storage.fragments._disks import FIRST, REMOVING, add_disk, added_disks, disk_limits, set_limit
 from dds.storage.fragments.disk_space import DiskUse, capacity_after, room_after_moving
+from dds.storage.fragments.disks import FIRST, REMOVING, add_disk, added_disks, disk_limits, set_limit
 from dds.storage.fragments.draining import NO_ROOM, drain_alone
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.image import build_image

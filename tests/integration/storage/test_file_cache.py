@@ -15,8 +15,8 @@ from dds.client.write.private import PrivateSource
 from dds.content.block import UnreadBlock
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
-from dds.storage.trees import _file_cache
-from dds.storage.trees._file_cache import SECOND_NS, UNUSED_DAYS_MAX, FileCache, Unread, is_settled
+from dds.storage.trees import file_cache
+from dds.storage.trees.file_cache import SECOND_NS, UNUSED_DAYS_MAX, FileCache, Unread, is_settled
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid, measure_dag
 from tests.integration.client.test_private import KEYS, OPTIONS, encrypt
 
@@ -26,7 +26,7 @@ DAY_NS = 86_400 * SECOND_NS
 @pytest.fixture
 def clock(monkeypatch):
     clock = SimpleNamespace(now_ns=time.time_ns() + DAY_NS, time_ns=lambda: clock.now_ns)
-    monkeypatch.setattr(_file_cache, "time", clock)
+    monkeypatch.setattr(file_cache, "time", clock)
     return clock
 
 
@@ -66,7 +66,7 @@ def test_the_same_blocks_come_without_reading(site, chunker, part, size):
 
 
 def test_a_directory_whose_rows_do_not_fit_into_memory_is_not_read_either(site, monkeypatch):
-    monkeypatch.setattr(_file_cache, "DIRECTORY_ROWS_MAX", 1)
+    monkeypatch.setattr(file_cache, "DIRECTORY_ROWS_MAX", 1)
     assert [build(site)[2], build(site)[2]] == [0, 10 * MIB + 305]
 
 

@@ -13,8 +13,8 @@ from dds.content.block import UnreadBlock
 from dds.content.hamt import name_hash
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
-from dds.storage.trees import _file_cache, walk
-from dds.storage.trees._file_cache import UNUSED_DAYS_MAX, FileCache, Unread
+from dds.storage.trees import file_cache, walk
+from dds.storage.trees.file_cache import UNUSED_DAYS_MAX, FileCache, Unread
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid, measure_dag
 from tests.integration.client.test_private import KEYS, OPTIONS
 from tests.integration.storage import test_file_cache
@@ -141,8 +141,8 @@ def test_a_run_is_not_recorded_with_a_file_that_could_change_within_the_same_tic
 
 def test_a_run_is_not_trusted_on_a_file_system_that_hides_changes(folder, monkeypatch):
     learn(folder)
-    found = _file_cache.file_system(folder)
-    monkeypatch.setattr(_file_cache, "file_system", lambda path: found._replace(kind="exfat"))
+    found = file_cache.file_system(folder)
+    monkeypatch.setattr(file_cache, "file_system", lambda path: found._replace(kind="exfat"))
     assert read_files(build(folder)[1]) == FILES
 
 
@@ -188,6 +188,6 @@ async def test_runs_are_encrypted_like_single_files_and_only_for_their_key(mixed
     async with PrivateSource(mixed, options, KEYS, b"", lambda progress: None).prepared(tmp_path / "spool") as made:
         overwrite(mixed / "07")
         learn(mixed, KEEPING)
-        (tmp_path / "cache").replace(tmp_path / _file_cache.CACHE_NAME)
+        (tmp_path / "cache").replace(tmp_path / file_cache.CACHE_NAME)
         with pytest.raises(SourceChangedError):
             made.blocks.replay(lambda block, position: pytest.fail("a changed block was encrypted"))

@@ -11,10 +11,10 @@ import pytest
 from dds.apps.cli.common import exits
 from dds.apps.cli.main import run
 from dds.primitives.errors import InputError
-from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.ignoring import IGNORE_FILE, Ignoring
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
 from dds.storage.trees.source_facts import check_patterns
+from dds.storage.trees.typed_patterns import as_meant
 
 FILES = (
     *("a", "a.txt", "b.log", "#x", "!y", "x y", "keep", "[a]"),

@@ -10,12 +10,12 @@ import pytest
 from dds.apps.cli.admin.doctor import check_disk
 from dds.apps.cli.admin.doctor_node import check_disk_of
 from dds.apps.cli.main import run
-from dds.apps.cli.nodes._disks import _offered
-from dds.platforms import _mounts
-from dds.platforms._mounts import file_system, parse_mount
+from dds.apps.cli.nodes.disks import _offered
+from dds.platforms import mounts as platform_mounts
+from dds.platforms.mounts import file_system, parse_mount
 from dds.primitives.errors import InputError
 from dds.primitives.units import GIB, MIB
-from dds.storage.fragments._disks import add_disk
+from dds.storage.fragments.disks import add_disk
 from dds.storage.homes.home import Home, NodeConfig
 from dds.storage.trees.overlay import ConflictChecker
 from dds.storage.trees.source import compute_cid
@@ -52,7 +52,7 @@ def test_a_link_is_followed_and_a_covered_mount_is_passed_over(tmp_path, mount):
     inner.mkdir()
     (tmp_path / "link").symlink_to(inner)
     assert file_system(tmp_path / "link")[:2] == ("ramfs", str(outer))
-    assert _mounts._by_path(outer, outer.stat().st_dev)[:2] == ("ramfs", str(outer)), "as on macOS"
+    assert platform_mounts._by_path(outer, outer.stat().st_dev)[:2] == ("ramfs", str(outer)), "as on macOS"
 
 
 def test_files_on_sshfs_are_read_again_and_the_rest_of_the_tree_is_not(site, sshfs, monkeypatch):
@@ -63,7 +63,7 @@ def test_files_on_sshfs_are_read_again_and_the_rest_of_the_tree_is_not(site, ssh
     nas = sshfs(site / "nas")
     write(b"old")
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(_mounts.FileSystem, "shows_changes", True)
+        earlier_release.setattr(platform_mounts.FileSystem, "shows_changes", True)
         before = build(site)[0]
         write(b"new")
         assert build(site)[0] == before, "sshfs hides the change"

@@ -10,7 +10,7 @@ from dds.content.block import Ref, UnreadBlock
 from dds.content.events import Data
 from dds.content.reader import Window, read_tree, run
 from dds.primitives.units import MIB
-from dds.storage.trees._file_cache import FileCache
+from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.sink import TreeWriter
 from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
 from tests.integration.storage import test_file_cache

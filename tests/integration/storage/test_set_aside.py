@@ -9,11 +9,11 @@ from dataclasses import replace
 import pytest
 
 from dds.primitives.errors import DiskFullError
-from dds.protocol._erasure import DAY_MS, HOUR_MS, REWRITE_MS
+from dds.protocol.erasure import DAY_MS, HOUR_MS, REWRITE_MS
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.database import delete_damaged_copies
 from dds.storage.fragments import unlisted
-from dds.storage.fragments._disks import add_former
+from dds.storage.fragments.disks import add_former
 from dds.storage.fragments.former_stores import RETRY_MS, FormerStores
 from dds.storage.fragments.fsck import fsck, rebuild_index
 from dds.storage.fragments.image import build_image

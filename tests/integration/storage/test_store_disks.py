@@ -14,11 +14,11 @@ import pytest
 
 from dds.primitives.errors import ConfigError, DiskFullError, InputError, StorageError
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments._disks import DiskMissingError, add_disk
-from dds.storage.fragments._moving import Move, clean_up
+from dds.storage.fragments.disks import DiskMissingError, add_disk
 from dds.storage.fragments.former_stores import FormerStores
 from dds.storage.fragments.fsck import fsck
 from dds.storage.fragments.image import build_image
+from dds.storage.fragments.moving import Move, clean_up
 from dds.storage.fragments.returning_disks import use_returned_disks
 from dds.storage.fragments.store_identity import (
     accept_next_store,

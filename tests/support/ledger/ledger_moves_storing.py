@@ -13,8 +13,8 @@ import msgspec
 
 from dds.content.anchors import find_anchor
 from dds.ledger import rent
-from dds.ledger._pins import pins_of
 from dds.ledger.awaited import awaited, members
+from dds.ledger.pins import pins_of
 from dds.ledger.records import (
     CONTRACTS,
     ENDOWMENTS,

@@ -10,9 +10,8 @@ from dataclasses import dataclass
 from random import Random
 
 from dds.erasure.geometry import contract_class, stripe_shapes
-from dds.harness.sim.ledger import Ledger, key_of
-from dds.ledger._headroom import CONTENT_HEADROOM_PPM
 from dds.ledger.genesis import GenesisAccount, GenesisNode, GenesisOperator, new_genesis
+from dds.ledger.headroom import CONTENT_HEADROOM_PPM
 from dds.ledger.params import Params
 from dds.ledger.records import (
     CONTRACTS,
@@ -53,6 +52,7 @@ from dds.wire.ledger import (
     SetAsk,
     stripe_runs,
 )
+from harness.sim.ledger import Ledger, key_of
 
 LARGEST_BYTES = 16 * TIB
 TERM_EPOCHS = 8_000

@@ -23,7 +23,7 @@ from dds.apps.cli.main import run
 from dds.apps.cli.nodes.requirements import Requirements
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Operator, Standing
-from dds.ledger_client._standing_text import standing_checks, vetting_text
+from dds.ledger_client.standing_text import standing_checks, vetting_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB

@@ -11,17 +11,17 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.checks import exit_code_of
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.main import run
-from dds.client._checks.contents import Records
-from dds.client._checks.network import RollCall
-from dds.client._checks.own_node import finding_check
-from dds.client._checks.safeguards import check_safeguards
-from dds.client._checks.summary import Findings, summarize
+from dds.client.checks.contents import Records
+from dds.client.checks.network import RollCall
+from dds.client.checks.own_node import finding_check
+from dds.client.checks.safeguards import check_safeguards
+from dds.client.checks.summary import Findings, summarize
 from dds.client.objects.health import Trouble
 from dds.client.objects.listing import ContentRow
 from dds.primitives.cid import cid_of
-from dds.protocol._references import Role
-from dds.protocol._verdict import Check, Finding
-from dds.runtime import _boot, service_control
+from dds.protocol.references import Role
+from dds.protocol.verdict import Check, Finding
+from dds.runtime import boot, service_control
 from dds.runtime.services import node_service, unit_text
 from dds.storage.homes.backup_note import BackupNote, write_backup_note
 from dds.storage.homes.home import Home, NodeConfig, private_directory, write_node_config
@@ -173,7 +173,7 @@ def test_a_daemon_that_serves_only_its_empty_home_needs_no_safeguard(operator):
 def test_a_node_starts_at_boot_only_with_an_enabled_unit_and_lingering(operator, tmp_path, monkeypatch):
     monkeypatch.setattr(service_control, "SYSTEMD_STATE", tmp_path / "systemd")
     monkeypatch.setattr(service_control, "SYSTEM_UNITS", tmp_path / "system")
-    monkeypatch.setattr(_boot, "LINGERING", tmp_path)
+    monkeypatch.setattr(boot, "LINGERING", tmp_path)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     monkeypatch.setenv("LOGNAME", "ann")
     assert "not-at-boot" not in missing(operator), "without systemd, something else may start it"

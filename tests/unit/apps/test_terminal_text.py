@@ -17,11 +17,11 @@ from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.content.ls import one_line, row
 from dds.client.results import Entry
-from dds.harness.demo.stage import Stage
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import PeerRefused
 from dds.primitives.text import printable, printable_lines
 from dds.runtime.logs import PlainLines
+from harness.demo.stage import Stage
 
 HOSTILE = "red\x1b[31m \x9b2J\r\x07 \u202egnp.exe [red]name[/red] \x00"
 SHOWN = r"red\x1b[31m \x9b2J\r\x07 \u202egnp.exe [red]name[/red] \x00"

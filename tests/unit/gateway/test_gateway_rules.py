@@ -8,7 +8,7 @@ from dds.content.redirect_rules import RULES_BYTES_MAX, Rule, parse_rules
 from dds.gateway.address import FrontPage, Place, Redirect, read_address
 from dds.gateway.errors import Refusal
 from dds.gateway.formats import CarWanted, Form, read_car, read_form, span_of
-from dds.gateway.headers import disposition, matches_etag
+from dds.gateway.headers import disposition, lists_etag
 from dds.gateway.ranges import RangeNotSatisfiable, read_range
 from dds.gateway.redirects import RedirectTarget, find_redirect
 from dds.gateway.types import type_by_name, type_by_start, with_charset
@@ -121,8 +121,8 @@ def test_headers_carry_names_and_tags_as_they_are_meant() -> None:
     )
     assert disposition("attachment", "\r\n") == "attachment"
     for known in ('"a"', 'W/"a"', '"x", "a"', "*"):
-        assert matches_etag(known, '"a"') and matches_etag(known, 'W/"a"')
-    assert not matches_etag('"b"', '"a"')
+        assert lists_etag(known, '"a"') and lists_etag(known, 'W/"a"')
+    assert not lists_etag('"b"', '"a"')
 
 
 def test_a_file_has_the_type_of_its_name_else_of_its_beginning() -> None:

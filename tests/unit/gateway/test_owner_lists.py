@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dds.gateway._importing import survey
+from dds.gateway.importing import survey
 from dds.gateway.owner_lists import read_owner_list
 from dds.primitives.errors import InputError
 from dds.primitives.hashing import sha256

@@ -2,7 +2,7 @@
 
 import pytest
 
-from dds.ledger._pins import pins_of
+from dds.ledger.pins import pins_of
 from dds.ledger.records import SEGMENTS
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.versions import Rules

@@ -12,8 +12,8 @@ from dds.ledger import money, rent
 from dds.ledger.explain import NAMES, explain_account
 from dds.ledger.machine import apply_tx, is_used
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, SEGMENTS, TRAFFIC, Course, SponsorEntry, Traffic, reservation_id
-from dds.ledger.rules._room_widening import Census, Payers, next_step
 from dds.ledger.rules.rates import rent_of
+from dds.ledger.rules.room_widening import Census, Payers, next_step
 from dds.ledger.versions import Rules
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256

@@ -2,12 +2,12 @@
 
 import pytest
 
-from dds.ledger._pins import first_pin, pins_of
+from dds.ledger.pins import first_pin, pins_of
 from dds.ledger.records import Course
 from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
-from dds.wire._pins import OVERFLOW, PINS_MAX, UNRECORDED
 from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments, Sponsor
+from dds.wire.pins import OVERFLOW, PINS_MAX, UNRECORDED
 from tests.support.ledger.ledger_storage import ALL
 from tests.unit.ledger import test_ledger_revival as ended
 from tests.unit.ledger.test_ledger_reencoding import Archive

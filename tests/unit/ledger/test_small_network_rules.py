@@ -6,14 +6,14 @@ from msgspec.structs import replace
 from dds.content.anchors import ROOM_UNIT_BYTES, anchor_sizes, find_anchor
 from dds.erasure.geometry import Geometry
 from dds.ledger import money, rent
-from dds.ledger._outages import CLAIM_EPOCHS
 from dds.ledger.awaited import awaited
 from dds.ledger.host_records import FUND, OBJECTION_EPOCHS, PROPOSAL_EPOCHS, Payout
+from dds.ledger.outages import CLAIM_EPOCHS
 from dds.ledger.params import HOUR_MS
 from dds.ledger.records import OPERATORS as OPERATOR_TABLE
 from dds.ledger.records import PAYOUTS, SEGMENTS, STANDINGS, UPGRADE, VOTERS, Standing, number_key
 from dds.ledger.rules import voters
-from dds.ledger.rules._room_widening import blank_record
+from dds.ledger.rules.room_widening import blank_record
 from dds.ledger.state import State
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire

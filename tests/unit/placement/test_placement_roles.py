@@ -15,7 +15,7 @@ from dds.ledger.faults import Refused
 from dds.ledger.records import SEGMENTS, Contract, contract_id, reservation_id
 from dds.ledger.rules.funding import require_price
 from dds.ledger.rules.weights import Wanted, screen
-from dds.ledger_client._refusal_text import refusal_text
+from dds.ledger_client.refusal_text import refusal_text
 from dds.placement.explain import Reason
 from dds.placement.roles import storage_role, too_few
 from dds.primitives.ids import NodeID

@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX
 from dds.primitives.errors import IntegrityError, UnsupportedVersion
-from dds.protocol._references import Reference, Role, encode_references
 from dds.protocol.catalog import WRITERS_MAX, descends, is_changed, merge, next_root, packs_kept, references_of, unread_packs
+from dds.protocol.references import Reference, Role, encode_references
 from dds.wire.catalog import NEED, Entry, Pack, Root, decode_entry, encode, open_pack, open_root, seal
 from dds.wire.heads import ANCHOR_BYTES
 

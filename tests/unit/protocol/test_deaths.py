@@ -8,10 +8,10 @@ from random import Random
 import pytest
 
 from dds.erasure.geometry import STANDARD, Geometry
-from dds.ledger.rules._room_widening import STEPS
+from dds.ledger.rules.room_widening import STEPS
 from dds.placement.sizing import default_class, nodes_in_outage, outage_geometries
 from dds.primitives.units import MIB
-from dds.protocol._deaths import Conditions, losses_per_year
+from dds.protocol.deaths import Conditions, losses_per_year
 from dds.protocol.nines import stated_nines
 
 TB = 10**12

@@ -2,7 +2,7 @@
 
 from msgspec.structs import replace
 
-from dds.client._checks.network import check_relays
+from dds.client.checks.network import check_relays
 from dds.primitives.ids import short_id
 from dds.protocol.addresses import dht_addresses
 from dds.protocol.peers import FROM_DHT, PeerTable

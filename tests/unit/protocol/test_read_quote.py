@@ -1,6 +1,6 @@
 """When a read needs a quote, and its amount. At a price of 1,024 a byte costs one base unit."""
 
-from dds.protocol._read_quote import SegmentLoad, exceeds_allowance, quote_read
+from dds.protocol.read_quote import SegmentLoad, exceeds_allowance, quote_read
 from dds.wire.retrieval import ReadingTerms
 
 GB = 10**9

@@ -11,8 +11,8 @@ from dds.erasure.geometry import Geometry, built_in_contracts, class_geometry, c
 from dds.ledger.versions import Rules
 from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.units import GIB
-from dds.protocol._placeable import Place
 from dds.protocol.nines import geometry_nines
+from dds.protocol.placeable import Place
 from dds.protocol.space import Disk, Widening, layout, safe_space, space
 
 TB = 10**12

@@ -6,12 +6,12 @@ from dds.apps.cli.admin.top_screen import lines_of
 from dds.client.overview import NodeRow, Picture
 from dds.ledger.params import Params
 from dds.ledger.records import Node, Operator
-from dds.ledger_client._standing_text import standing_checks
+from dds.ledger_client.standing_text import standing_checks
 from dds.primitives.money import TOKEN
-from dds.protocol._offer import TIB, affordable_capacity, bond_needed, pool_needed
-from dds.protocol._space_report import space_of
+from dds.protocol.offer import TIB, affordable_capacity, bond_needed, pool_needed
 from dds.protocol.renewal_forecast import first_shortfall, held_back
 from dds.protocol.space import NEWEST, Disk
+from dds.protocol.space_report import space_of
 from dds.protocol.terms import Budget, LedgerSnapshot
 from tests.unit.ledger.test_renewal_budget import PUBLISHER, TERM, stored
 

@@ -9,11 +9,11 @@ from pathlib import Path
 from dds.erasure.geometry import Geometry
 from dds.primitives.ids import NodeID
 from dds.primitives.units import MIB
-from dds.protocol._speeds import APART_MS, FRESH_MS, KEPT_MS, SourceLoads, SpeedMeter, agreed_speeds, repair_speed, slow_nodes
 from dds.protocol.neighbours import Row
 from dds.protocol.nines import nines_text, stated_nines
 from dds.protocol.repair.checker import Checker
-from dds.storage.node_state._speeds import load_samples, save_samples
+from dds.protocol.speeds import APART_MS, FRESH_MS, KEPT_MS, SourceLoads, SpeedMeter, agreed_speeds, repair_speed, slow_nodes
+from dds.storage.node_state.speeds import load_samples, save_samples
 from tests.unit.protocol.test_repair_checker import PARAMS, Network, node_id, segment
 
 HOME = 2_500_000

@@ -15,7 +15,7 @@ from dds.primitives.errors import CorruptError, DiskFullError, InputError, Integ
 from dds.primitives.ids import FragmentRoot, SegmentID
 from dds.primitives.merkle import leaf_hash, leaf_hashes, root_of, verify_path
 from dds.primitives.units import KIB, LEAF_BYTES, MIB
-from dds.protocol._erasure import REWRITE_MS
+from dds.protocol.erasure import REWRITE_MS
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments.commit import Committed
 from dds.storage.fragments.fragment_store import STAGED_TTL_MS, TRASH_WINDOW_MS, FragmentStore

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from dds.protocol.tiering import Tier
-from dds.storage.client_state import _needs_index as needs_index
+from dds.storage.client_state import needs_index
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import Kept, Need, pack_needs

@@ -9,7 +9,7 @@ import pytest
 
 from dds.primitives.errors import DiskFullError, LimitError, NotFoundError
 from dds.primitives.units import KIB, MIB
-from dds.protocol._erasure import REWRITE_MS
+from dds.protocol.erasure import REWRITE_MS
 from dds.storage.fragments import packs
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.fsck import fsck

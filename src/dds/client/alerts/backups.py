@@ -11,10 +11,10 @@ from typing import Final
 
 from dds.client.alerts.notices import leave_notice, withdraw_notice
 from dds.primitives.errors import DDSError
-from dds.protocol._verdict import Finding
 from dds.protocol.histories import History
 from dds.protocol.rhythm import has_stopped
 from dds.protocol.suspicion import PARTIAL
+from dds.protocol.verdict import Finding
 from dds.runtime.dates import date_text, exact_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home

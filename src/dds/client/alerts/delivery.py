@@ -17,7 +17,7 @@ import msgspec
 from dds.client.alerts.channels import Alert, Settings, channels_of, sender_name
 from dds.primitives.errors import ConfigError, DDSError, UnavailableError
 from dds.primitives.ids import id_text
-from dds.protocol._verdict import Finding
+from dds.protocol.verdict import Finding
 from dds.runtime.logs import event
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import write_atomic

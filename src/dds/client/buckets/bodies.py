@@ -15,7 +15,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from dds.client.buckets.packs import BucketPacks, Draft
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import InputError
 from dds.primitives.units import CHUNK_BYTES, MIB
@@ -183,8 +182,6 @@ class Bodies:
                     draft.write(chunk)
             pack = await self._packs.store(draft, await self._packs.end_ms({piece.pack}))
         return lambda change: change.move_pieces(draft.content, pack, {piece_id: (b"", ID_BYTES)})
-
-    read = forwarded("buckets:read")
 
 
 class _NewPiece:

@@ -18,7 +18,6 @@ from dds.client.buckets.layers import Layers, directories_with
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.terms import Terms
 from dds.platforms.shielding import shielded
-from dds.primitives._forwarding import or_released
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import OutOfMoney
 from dds.protocol.buckets.history import History
@@ -30,7 +29,6 @@ T = TypeVar("T")
 
 
 class Checkpoints:
-    @or_released("buckets:checkpoints")
     def __init__(
         self, index: BucketIndex, journal: Journal, packs: BucketPacks, bodies: Bodies, layers: Layers, terms: Terms
     ) -> None:

@@ -20,7 +20,6 @@ from dds.client.buckets.finding import read_commits
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.writer import Log
 from dds.client.session import ClientSession
-from dds.primitives._forwarding import forwarded, or_released
 from dds.primitives.errors import DDSError, LimitError, LogFenced, StorageError, UnavailableError
 from dds.primitives.units import KIB
 from dds.protocol.buckets.changes import Overlay, Transaction
@@ -100,7 +99,6 @@ class Journal:
         assert self._log is not None
         return self._log.room_bytes - CHECKPOINT_BYTES - BATCH_EXTRA_BYTES - self._used_bytes()
 
-    @or_released("buckets:follow")
     def follow(self, stretch: Stretch, commits: Iterable[Commit]) -> list[str]:
         """Apply commits from the log, and describe what they name in vain. The index must have the layers of the root."""
         missing = []
@@ -136,7 +134,6 @@ class Journal:
         await self._settle()
         return Cut(self.root, self.end, self._index.stamp, self._losses)
 
-    @or_released("buckets:truncate")
     async def truncate(self, cut: Cut, root: Root) -> None:
         """Replace the records and bodies before `cut` by `root`. Raises as `commit`."""
         self._index.drop_bodies(cut.stamp)  # they are packed, even if the truncation fails
@@ -343,8 +340,6 @@ class Journal:
             request = self._queue.popleft()
             request.error = error
             _answer(request)
-
-    root_of = forwarded("buckets:root_of")
 
 
 def _closed() -> DDSError:

@@ -13,7 +13,6 @@ from dds.client.buckets.loader import Loader
 from dds.client.buckets.packs import BucketPacks, Draft, Health
 from dds.client.discovery.upkeep import metadata, upkeep
 from dds.client.stores.state import Gap
-from dds.primitives._forwarding import forwarded
 from dds.primitives.errors import DDSError, FormatError, RemoteError, UnavailableError, UnsupportedVersion
 from dds.primitives.units import KIB
 from dds.protocol.buckets.errors import Damaged
@@ -92,8 +91,6 @@ class Layers:
                         self.whole.add(content)
             self._stamps[content] = self._index.stamp
         return gaps
-
-    load = forwarded("buckets:load_layers")
 
     async def require_readable(self) -> None:
         """Ask the holders of each layer with unread frames, and read it if they have too few fragments. Raises Damaged."""

@@ -19,15 +19,14 @@ from weakref import WeakSet
 from msgspec.structs import replace as replace_fields
 
 from dds import platforms
-from dds.client.objects._paid import paid_ends
 from dds.client.objects.dependencies import INDEX_MARK
+from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks
 from dds.content.block import Block, Ref
 from dds.content.builder import FileBuilder, PostOrder, Sink
 from dds.ledger_client.outage import surviving_outages
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import (
     InputError,
@@ -38,8 +37,8 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.units import CHUNK_BYTES, MIB
-from dds.protocol._references import Reference, Role
 from dds.protocol.buckets.errors import REPAIR_HINT, OutOfMoney
+from dds.protocol.references import Reference, Role
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.fileops import disk_errors
@@ -119,8 +118,6 @@ class BucketPacks:
         self._internal = InternalPacks(client.network, client.catalog, client.storing)
         self._drafts: WeakSet[Draft] = WeakSet()
         self._large, self._small = asyncio.Semaphore(LARGE_PUTS_MAX), asyncio.Semaphore(SMALL_PUTS_MAX)
-
-    close = forwarded("buckets:close_packs")
 
     def draft(self) -> Draft:
         draft = Draft(self._client)

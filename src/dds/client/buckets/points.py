@@ -18,7 +18,6 @@ from dds.client.objects.restore_points import RestorePoints, undo_period
 from dds.client.session import ClientSession
 from dds.client.stores.packs import anchor_ends_ms
 from dds.ledger.records import CHAIN, PARAMS
-from dds.primitives._forwarding import forwarded
 from dds.primitives.errors import DDSError
 from dds.protocol.buckets.history import History
 from dds.protocol.terms import epoch_begins_ms
@@ -108,5 +107,3 @@ class StorePoints:
     async def read(self) -> list[PointNote]:
         """Oldest first."""
         return await read_points(self._client, self._journal.key)
-
-    open = forwarded("buckets:open_point")

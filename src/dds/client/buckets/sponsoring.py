@@ -18,7 +18,7 @@ from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.protocol._keeping import SLACK_EPOCHS
+from dds.protocol.keeping import SLACK_EPOCHS
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState

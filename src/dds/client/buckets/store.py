@@ -38,7 +38,7 @@ from dds.client.buckets.reader import Index
 from dds.client.buckets.removals import RemovalWatch
 from dds.client.buckets.terms import Terms
 from dds.client.buckets.upkeep import LIMIT_SETTING, Upkeep
-from dds.client.payment._headroom import Purpose, storing_for
+from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Salvage
 from dds.client.results import PutOptions

@@ -15,7 +15,6 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks, anchor_ends_ms
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.protocol.buckets.errors import REPAIR_HINT
@@ -88,5 +87,3 @@ class Terms:
             packs = InternalPacks(self._client.network, self._client.catalog, self._client.storing)
             with paying():
                 await packs.match_endowment(self._key.anchor.segment, [*map(CID, layers)])
-
-    shortfall = forwarded("buckets:shortfall")

@@ -20,7 +20,7 @@ from dds.client.buckets.layers import first_unsorted
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
 from dds.client.buckets.terms import Terms
-from dds.client.payment._headroom import Purpose, storing_for
+from dds.client.payment.headroom import Purpose, storing_for
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact

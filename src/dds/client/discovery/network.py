@@ -32,12 +32,12 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.node_names import is_name, node_label
 from dds.primitives.regions import is_same_region, standard_region
 from dds.primitives.units import MIB
-from dds.protocol._speeds import SourceLoads, SpeedMeter
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.forwarding import Turns
 from dds.protocol.providers import by_turns, is_index_enough
 from dds.protocol.ranking import NodeRanking
+from dds.protocol.speeds import SourceLoads, SpeedMeter
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.addresses import LedgerAccess

@@ -36,9 +36,9 @@ from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.units import CID_BYTES
-from dds.protocol._references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, stated, united
 from dds.protocol.catalog import merge, promised_ms, references_of
 from dds.protocol.log_anchor import is_anchor_size
+from dds.protocol.references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, stated, united
 from dds.protocol.uploads import STORE_NAME, Owners, subject_of
 from dds.runtime.dates import exact_text, iso_text
 from dds.runtime.tasks import finished

@@ -18,7 +18,7 @@ from dds.client.get_all.generations import UNLISTED, Generation, Generations, gu
 from dds.client.get_all.items import Holdings, Item
 from dds.client.get_all.sessions import Sessions
 from dds.client.keys.ring import key_name
-from dds.client.payment._read_quoter import ReadConsent
+from dds.client.payment.read_quoter import ReadConsent
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.stores.state import Gap

@@ -32,14 +32,14 @@ from dds.placement.sizing import default_geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
 from dds.primitives.text import counted
-from dds.protocol._verdict import Finding
 from dds.protocol.histories import History, Version
 from dds.protocol.retention import thinned
 from dds.protocol.rhythm import with_beat
 from dds.protocol.suspicion import accepted, judged
+from dds.protocol.verdict import Finding
 from dds.runtime.dates import date_text
-from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sources import source_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import is_stream
 from dds.storage.trees.probing import take_probe

@@ -13,18 +13,18 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.histories.clock import confirm_clock
-from dds.client.objects._settling import relying
 from dds.client.objects.renewal import RenewalOffer, RenewalResult, keep_until
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.settling import relying
 from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.ledger.records import PARAMS
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
-from dds.protocol._references import Reference, Role
 from dds.protocol.histories import History, Version
 from dds.protocol.quote import parse_term
+from dds.protocol.references import Reference, Role
 from dds.protocol.retention import thinned
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.histories import VersionNote

@@ -22,9 +22,9 @@ from dds.erasure.geometry import CUSTOM_CLASS
 from dds.primitives.cid import CID
 from dds.primitives.errors import NotFoundError
 from dds.primitives.keys import SigningKey
-from dds.protocol._references import puts, united, version_of
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.heads import next_sequence
+from dds.protocol.references import puts, united, version_of
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.working_key import derive_working_key
 from dds.wire.codec import encode

@@ -21,8 +21,8 @@ from dds.client.keys.plan import Difference, Plan
 from dds.client.keys.ring import as_root, balance_of, read_ring
 from dds.client.keys.site_versions import history_after_theft
 from dds.client.keys.succession import Succession, scratch_client
-from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
+from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget, warn_of_draining
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.session import ClientSession, open_client
@@ -47,7 +47,6 @@ from dds.ledger.records import CONTRACTS, UPGRADE, Upgrade, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
-from dds.primitives._forwarding import or_released_fields
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, LedgerRefused, NotFoundError, UnavailableError
 from dds.primitives.keys import SigningKey
@@ -61,7 +60,6 @@ if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer
 
 
-@or_released_fields("client:build_key")
 @dataclass(frozen=True, slots=True)
 class BuildKey:
     site: Site

@@ -6,8 +6,8 @@ from collections.abc import Collection
 from typing import Protocol
 
 from dds.client.objects.receipts import HeldReceipts, last_holders
-from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
+from dds.client.payment.executor import Executor
 from dds.client.session import ClientSession
 from dds.ledger.records import CHAIN, PARAMS, REPLACED, Segment
 from dds.primitives.errors import LedgerRefused

@@ -14,7 +14,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.keys.ring import Ring, balance_of, generation_of, salt_of
 from dds.client.keys.succession import scratch_client
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.replicated.heads.holders import Poll, ledger_group
 from dds.client.replicated.heads.keys import HeadKey, derive_key
 from dds.client.results import PutOptions

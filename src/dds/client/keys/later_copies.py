@@ -15,16 +15,16 @@ from typing import Final
 from dds.client.keys.plan import Aspect
 from dds.client.keys.ring import balance_of
 from dds.client.keys.succession import Succession
-from dds.client.objects._settling import keep_promises
-from dds.client.payment._executor import Executor
+from dds.client.objects.settling import keep_promises
 from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, PARAMS
 from dds.ledger.rent import rent, sponsored_bytes, stripe_count
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID, short_id
-from dds.protocol._keeping import SLACK_EPOCHS, outlasting
-from dds.protocol._replacement import paying
+from dds.protocol.keeping import SLACK_EPOCHS, outlasting
+from dds.protocol.replacement import paying
 from dds.protocol.terms import paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.client_state.term_records import unpack_needs

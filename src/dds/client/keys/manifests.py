@@ -18,7 +18,7 @@ from dds.client.discovery.annotations import annotate, indexed_keys, own_annotat
 from dds.client.discovery.former_keys import former_keys, note_former
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
-from dds.client.maintenance.compaction._other_homes import for_each
+from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.maintenance.compaction.usage import bodies_of
 from dds.client.maintenance.estate import Estate
 from dds.client.maintenance.rebuilding import Rebuilding
@@ -32,14 +32,14 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol._replacement import paying
+from dds.protocol.replacement import paying
 from dds.storage.client_state.term_records import Need, pack_needs, unpack_needs
 from dds.storage.fragments.manifest_order import anchors_of, named_segments
-from dds.wire._withdrawals import withdrawal_name, withdrawal_of
 from dds.wire.annotations import Annotation, Purpose
 from dds.wire.catalog import Entry
 from dds.wire.manifest import Body, Manifest
 from dds.wire.pack_manifest import MEMBER_RUNS_MAX, MEMBERS_MAX, pack_manifest
+from dds.wire.withdrawals import withdrawal_name, withdrawal_of
 
 SILENCES_MAX: Final = 16  # in a row; then a node is skipped for the rest of the page
 PAGE_OBJECTS: Final = 4096  # they share their requests to the ledger

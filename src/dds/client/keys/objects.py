@@ -12,7 +12,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.client._erasing import purge_due
+from dds.client.erasing import purge_due
 from dds.client.keys.catalogs import OUTAGES, entries_in, note_entries, rows_of, tombstones_in
 from dds.client.keys.catalogs import distrusting as distrusting  # released here, as are the next four
 from dds.client.keys.catalogs import note_unverified as note_unverified
@@ -29,9 +29,9 @@ from dds.client.stores.catalog.reading import LABEL
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NotEnoughNodes, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.protocol._references import ADDRESS_PREFIX, Reference, Role
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.inheriting import stored_as
+from dds.protocol.references import ADDRESS_PREFIX, Reference, Role
 from dds.protocol.restoring import reference_of
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs

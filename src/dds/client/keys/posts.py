@@ -15,7 +15,7 @@ from dds.client.stores.posts.post_log import LoggedPost
 from dds.client.stores.posts.reading import WHOLE, LoggedPosts, read_posts
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import ContentRefused, DDSError, OverLimit, UnavailableError
-from dds.protocol._references import ROUNDING_MS, puts
+from dds.protocol.references import ROUNDING_MS, puts
 from dds.wire.log import POST_BYTES_MAX
 from dds.wire.segment import INDEX_ROW_BYTES
 

@@ -10,8 +10,8 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.discovery._pinging import Pings
 from dds.client.discovery.network import Network
+from dds.client.discovery.pinging import Pings
 from dds.client.discovery.upkeep import upkeep
 from dds.client.keys.dates import shortened
 from dds.client.keys.journal import Journal, is_unfinished
@@ -27,9 +27,9 @@ from dds.client.keys.steps import Steps
 from dds.client.keys.succession import SCRATCH, Succession, scratch_client
 from dds.client.keys.switching import switch_home
 from dds.client.objects.home_terms import all_contents
-from dds.client.payment._executor import Executor
-from dds.client.payment._headroom import Purpose, storing_for
-from dds.client.payment._holds import locked
+from dds.client.payment.executor import Executor
+from dds.client.payment.headroom import Purpose, storing_for
+from dds.client.payment.holds import locked
 from dds.client.payment.registry import SAMPLE_NODES
 from dds.client.session import ClientSession, open_client
 from dds.ledger.notice import NOTICE_MS

@@ -16,7 +16,7 @@ from dds.client.keys.key_list import KeyList, ask_holders, find_keys, list_payer
 from dds.client.keys.ring import Ring, as_root, balance_of, generation_of, key_name, paid_by, read_ring, secret_of
 from dds.client.keys.site_labels import recover_addresses
 from dds.client.keys.succession import scratch_client
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import warn_of_draining
 from dds.client.session import open_client
 from dds.ledger_client.client import LedgerClient

@@ -9,8 +9,8 @@ from typing import Final
 
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
-from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import budget_limit, limit_text, set_budget
 from dds.ledger.key_records import WorkingKey
 from dds.ledger.records import CONTRACTS, NOTICES, RENEWAL_BUDGETS, contract_id

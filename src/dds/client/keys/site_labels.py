@@ -25,7 +25,7 @@ from dds.client.sites.delegation import site_of as site_of
 from dds.client.sites.site_head import is_site_name, label_of, mark_head, read_head, site_key
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Entry

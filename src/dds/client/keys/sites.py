@@ -30,9 +30,9 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol._references import ADDRESS_PREFIX, address_of
-from dds.protocol._replacement import paying
 from dds.protocol.catalog import with_references
+from dds.protocol.references import ADDRESS_PREFIX, address_of
+from dds.protocol.replacement import paying
 from dds.protocol.terms import DAY_MS, paid_until_ms
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Tombstone

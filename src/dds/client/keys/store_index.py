@@ -21,7 +21,6 @@ from dds.client.keys.succession import Succession
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import PutOptions
 from dds.client.stores.state import Gap
-from dds.primitives._forwarding import forwarded
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, LimitError, RemoteError, UnavailableError
 from dds.primitives.units import CHUNK_BYTES, MIB
@@ -326,7 +325,3 @@ class InheritedIndex:
         """A forged piece would make the compaction of a trusted pack fail."""
         pack = self.view.pack(piece.pack)
         return await self._holds(piece) if piece.block else pack is not None and 0 <= piece.position <= pack.size - piece.size
-
-    read_layers = forwarded("buckets:read_layers")
-    read_log = forwarded("buckets:read_log")
-    add_later = forwarded("buckets:add_later")

@@ -45,12 +45,12 @@ from dds.primitives.errors import (
 from dds.primitives.text import counted
 from dds.primitives.units import KIB
 from dds.protocol import inherited_uploads
-from dds.protocol._references import INDEX_MARK, Role, stated
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.inheriting import packed_versions, with_secret
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.inherited_uploads import Merge
 from dds.protocol.log_anchor import is_anchor_size
+from dds.protocol.references import INDEX_MARK, Role, stated
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES, Changes, Owners
 from dds.runtime.dates import date_text
 from dds.storage.client_state.sync_state import SyncState

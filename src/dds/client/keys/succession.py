@@ -20,7 +20,7 @@ from dds.client.keys.manifests import inherit_objects
 from dds.client.keys.plan import Plan
 from dds.client.maintenance.estate import Estate
 from dds.client.objects.restore_points import Point, RestorePoints
-from dds.client.payment._executor import Executor
+from dds.client.payment.executor import Executor
 from dds.client.session import ClientSession, open_client
 from dds.content.private import REVOKED_SECRETS, SECRET_PREFIX, Keys, bequest
 from dds.primitives.cid import CID

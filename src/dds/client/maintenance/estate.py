@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
-from dds.client.maintenance.compaction._other_homes import for_each
+from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.maintenance.repair.holdings import look_at
 from dds.client.payment.books import find_all
 from dds.client.read.fetcher import Fetcher

@@ -20,8 +20,8 @@ from dds.client.objects.expiry import RESCUE
 from dds.client.objects.home_terms import HomeTerms, Term, contract_of, needs_by, present_need
 from dds.client.objects.removal import claim
 from dds.client.objects.renewal import RenewalResult
-from dds.client.payment._executor import new_contract
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.executor import new_contract
 from dds.client.payment.put_terms import PRICE_HEADROOM as PRICE_HEADROOM
 from dds.client.payment.put_terms import TERM as TERM
 from dds.client.read.completeness import by_best_manifest
@@ -37,7 +37,7 @@ from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import N_MAX
-from dds.protocol._replacement import stored_geometry
+from dds.protocol.replacement import stored_geometry
 from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import Need

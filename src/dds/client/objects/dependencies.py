@@ -5,7 +5,7 @@
     a pack of a bucket      the store's log, and the layers of its index
 
 Renewal, revival, recovery, endowment and the "stored until" date all use this. They follow from the references
-(protocol/_references.py), so all homes of an identity agree on them. Source: docs/spec/lifetime.md, "Dependencies".
+(protocol/references.py), so all homes of an identity agree on them. Source: docs/spec/lifetime.md, "Dependencies".
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from dds.primitives.cid import CID
-from dds.protocol import _references as references
-from dds.protocol._references import ADDRESS_PREFIX as ADDRESS_PREFIX
-from dds.protocol._references import HEAD_ENDING as HEAD_ENDING
-from dds.protocol._references import INDEX_MARK as INDEX_MARK
-from dds.protocol._references import LOG_ENDING as LOG_ENDING
-from dds.protocol._references import SITE_ENDING as SITE_ENDING
-from dds.protocol._references import SITE_PREFIX as SITE_PREFIX
-from dds.protocol._references import STORE_ENDING as STORE_ENDING
-from dds.protocol._references import Owner, Role
+from dds.protocol import references
+from dds.protocol.references import ADDRESS_PREFIX as ADDRESS_PREFIX
+from dds.protocol.references import HEAD_ENDING as HEAD_ENDING
+from dds.protocol.references import INDEX_MARK as INDEX_MARK
+from dds.protocol.references import LOG_ENDING as LOG_ENDING
+from dds.protocol.references import SITE_ENDING as SITE_ENDING
+from dds.protocol.references import SITE_PREFIX as SITE_PREFIX
+from dds.protocol.references import STORE_ENDING as STORE_ENDING
+from dds.protocol.references import Owner, Role
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import OWN_PREFIX
 

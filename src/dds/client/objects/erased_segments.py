@@ -8,15 +8,15 @@ from __future__ import annotations
 import asyncio
 
 from dds.client.discovery.network import Network
-from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.executor import Executor
 from dds.ledger.notice import default_notice_epochs
 from dds.ledger.params import Params
 from dds.ledger.records import ENDED, Segment
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.ids import SegmentID
-from dds.protocol._keeping import erased_until, needs_date, running
+from dds.protocol.keeping import erased_until, needs_date, running
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import unpack_needs

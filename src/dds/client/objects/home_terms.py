@@ -42,9 +42,9 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.renewal_forecast import after_renewals, in_grace
 from dds.protocol.terms import LedgerSnapshot, content_end, is_released, paid_until_ms
 from dds.runtime.tasks import cancel_all
-from dds.storage.client_state._selection import Alike
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord, Private, RenewalSetting
+from dds.storage.client_state.selection import Alike
 from dds.storage.client_state.term_records import Kept, Need, RenewalState
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.manifest import Manifest, SegmentRow

@@ -29,15 +29,15 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import CHUNK_BYTES
-from dds.protocol._references import POSTS_NAME, Role, puts
+from dds.protocol.references import POSTS_NAME, Role, puts
 from dds.protocol.repair.policy import live_count
 from dds.protocol.terms import LedgerSnapshot, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
-from dds.storage.client_state._selection import EVERYTHING, Selection, sharers, sum_up
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.client_state.daemon_records import look_of as look_of
+from dds.storage.client_state.selection import EVERYTHING, Selection, sharers, sum_up
 from dds.storage.client_state.term_records import Need
 
 NODES_ASKED_AT_ONCE: Final = 64

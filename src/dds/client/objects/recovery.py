@@ -23,10 +23,10 @@ from dds.client.objects.expiry import STORE_AGAIN
 from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts, last_holders
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
-from dds.client.payment._executor import Executor, Held, new_contract
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.escrowed.steps import executor_for
+from dds.client.payment.executor import Executor, Held, new_contract
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
 from dds.ledger.records import (
@@ -51,8 +51,8 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
-from dds.protocol._keeping import SLACK_EPOCHS
 from dds.protocol.contract_choice import draining
+from dds.protocol.keeping import SLACK_EPOCHS
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PRICE_SLACK_PPM,

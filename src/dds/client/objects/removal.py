@@ -19,11 +19,11 @@ from dds.client.discovery.annotations import annotate, own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
-from dds.client.payment._executor import Executor
-from dds.client.payment._holds import releasing_segments
 from dds.client.payment.books import active_holders, find_all, read_books
-from dds.ledger._pins import pins_of
+from dds.client.payment.executor import Executor
+from dds.client.payment.holds import releasing_segments
 from dds.ledger.notice import EXPIRED_MS
+from dds.ledger.pins import pins_of
 from dds.ledger.records import CONTRACTS, SEGMENTS, UPGRADE, SponsorEntry
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -31,20 +31,20 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol._keeping import live_pins, may_be_claimed, released_end, running
-from dds.protocol._references import Reference
-from dds.protocol._replacement import paying
-from dds.protocol._reuse import absent_max
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.keeping import live_pins, may_be_claimed, released_end, running
+from dds.protocol.references import Reference
+from dds.protocol.replacement import paying
 from dds.protocol.restoring import paused_ms_max, tombstone_life_ms, tombstones_of
+from dds.protocol.reuse import absent_max
 from dds.protocol.terms import LedgerSnapshot, epoch_begins_ms, last_epoch_end, refund
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.clock import wall_clock_ms
-from dds.wire._pins import PIN_BYTES, UNRECORDED
 from dds.wire.annotations import Annotation, Purpose
 from dds.wire.catalog import Tombstone
+from dds.wire.pins import PIN_BYTES, UNRECORDED
 
 NAMED_MAX: Final = 3  # objects named in one message
 

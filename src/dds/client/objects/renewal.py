@@ -4,8 +4,8 @@ The current end is that of this home's own payments. If only others pay for part
 however long they have paid: each sponsor prepays as if it were alone, and would otherwise pay for all of their time too.
 
 A segment shared by several objects is paid once, until the latest end requested, and is skipped if already paid that long. The
-target ends are recorded before any payment, so an interrupted renewal can be run again and keeps them. protocol/_keeping.py
-derives what each segment needs, and payment/_executor.py pays.
+target ends are recorded before any payment, so an interrupted renewal can be run again and keeps them. protocol/keeping.py
+derives what each segment needs, and payment/executor.py pays.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -21,10 +21,10 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
-from dds.client.payment._executor import TOO_LATE, Executor
-from dds.client.payment._holds import Hold, holding
 from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.escrowed.steps import executor_for
+from dds.client.payment.executor import TOO_LATE, Executor
+from dds.client.payment.holds import Hold, holding
 from dds.ledger.records import ACCOUNTS, Contract, contract_id
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
@@ -33,8 +33,8 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance, Led
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens
-from dds.protocol._keeping import Promise, Wanted, wanted
 from dds.protocol.contract_choice import draining
+from dds.protocol.keeping import Promise, Wanted, wanted
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PUT_AGAIN,

@@ -24,7 +24,7 @@ from dds.client.objects.segment_lock import using_segments
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.protocol._keeping import own_sponsors
+from dds.protocol.keeping import own_sponsors
 from dds.protocol.lookup import Presence
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.logs import event

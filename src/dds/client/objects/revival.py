@@ -19,7 +19,6 @@ from dds.client.objects.renewal import RenewalOffer, RenewalResult, require_bala
 from dds.client.objects.segment_lock import using_segments
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
-from dds.primitives._forwarding import or_released
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.ids import SegmentID
@@ -77,7 +76,6 @@ class Reviver:
         ended = await self.ended(contents, is_unasked=True)
         return await self.pay_again(ended, term, confirm)
 
-    @or_released("functions:revive_and_renew")
     async def renew(
         self,
         contents: Sequence[CID],

@@ -9,8 +9,8 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Final
 
-from dds.client.payment._holds import POLL_S as POLL_S
-from dds.client.payment._holds import locked
+from dds.client.payment.holds import POLL_S as POLL_S
+from dds.client.payment.holds import locked
 from dds.storage.client_state.catalog import Catalog
 
 SHARED_WAIT_S: Final = 600.0  # how long to wait for a compaction, which holds the lock for a few ledger requests

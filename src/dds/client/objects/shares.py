@@ -13,8 +13,8 @@ from typing import Final
 from dds.client.own_names import SHARE_PREFIX, split_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import and_more, printable
-from dds.protocol._references import foremost
 from dds.protocol.histories import LABEL_MARK
+from dds.protocol.references import foremost
 from dds.storage.client_state.catalog import Catalog, ContentNote
 
 LINKS_NOTE: Final = (

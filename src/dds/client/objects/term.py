@@ -28,8 +28,8 @@ from dds.placement.roles import ASN
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID, id_text
-from dds.protocol._replacement import weakest_tier
 from dds.protocol.renewal_forecast import after_renewals, in_grace
+from dds.protocol.replacement import weakest_tier
 from dds.protocol.terms import PUT_AGAIN, LedgerSnapshot, content_end, is_unpaid, paid_until_ms
 from dds.protocol.tiering import Tier
 from dds.runtime.dates import date_text, iso_text

@@ -5,7 +5,7 @@ pays all but negligible debts at the end of a session, and periodically in a dae
 alike, but never a node that sent corrupt data. The ledger is not contacted for reads within a node's allowance, or for a
 voucher that the deposit is known to cover.
 
-Decides when to pay and when to top up the deposit. Under an accepted quote (_read_budget.py) it deposits what vouchers need.
+Decides when to pay and when to top up the deposit. Under an accepted quote (read_budget.py) it deposits what vouchers need.
 Otherwise it deposits `reading_deposit` at a time, and only if config.toml sets it or the program has set a read limit.
 protocol/payment_channel.py computes voucher amounts, and storage/client_state/payment_channels.py stores them.
 Source: docs/spec/retrieval.md, "Paying for reads".
@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from dds.client.payment._read_budget import ReadBudget, current_budget
+from dds.client.payment.read_budget import ReadBudget, current_budget
 from dds.ledger_client.spending import paying_for_reads
 from dds.platforms.shielding import shielded
 from dds.primitives.errors import (
@@ -38,8 +38,8 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
-from dds.protocol._read_quote import debt_bytes
 from dds.protocol.payment_channel import SETTLED_BYTES_MIN, NodeBalance, Step, is_worth_settling, next_promise
+from dds.protocol.read_quote import debt_bytes
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.payment_channels import ChannelStore, ReadLimit
 from dds.storage.homes.addresses import LedgerAccess
@@ -526,7 +526,7 @@ class Purse:
         raise self._deposit_error
 
     async def _deposit(self, ledger: LedgerPort, amount: int) -> None:
-        from dds.client.payment._executor import deposit_for_reads  # a free read does not need it
+        from dds.client.payment.executor import deposit_for_reads  # a free read does not need it
 
         await deposit_for_reads(ledger.submit, self._key, amount)
 

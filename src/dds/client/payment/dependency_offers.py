@@ -24,8 +24,8 @@ from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.errors import InsufficientBalance, StorageError
 from dds.primitives.money import format_tokens, share_ppm
 from dds.primitives.units import CHUNK_BYTES
-from dds.protocol._references import Role
 from dds.protocol.dependency_quote import Dependency, with_dependencies
+from dds.protocol.references import Role
 from dds.protocol.terms import MONTH_MS
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.catalog_mode import catalog_mode

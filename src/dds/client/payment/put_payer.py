@@ -1,6 +1,6 @@
 """Pays for the steps of one put from the account, and counts what the ledger has charged.
 
-put_payment.py decides when, and _executor.py builds the transactions. escrowed/puts.py adapts this to earlier rules.
+put_payment.py decides when, and executor.py builds the transactions. escrowed/puts.py adapts this to earlier rules.
 Source: docs/spec/ledger.md, "Payments".
 """
 
@@ -10,8 +10,8 @@ import asyncio
 from collections.abc import Collection, Coroutine, Sequence
 from typing import Any, ClassVar, Final, TypeVar
 
-from dds.client.payment._executor import FEES, Executor
-from dds.client.payment._headroom import Purpose
+from dds.client.payment.executor import FEES, Executor
+from dds.client.payment.headroom import Purpose
 from dds.client.payment.offers import Offer, Spent
 from dds.client.payment.put_plan import Means
 from dds.client.payment.put_terms import NO_TERMS, PutTerms

@@ -20,11 +20,11 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.payment._executor import FEES as FEES
-from dds.client.payment._headroom import Purpose, purpose
-from dds.client.payment._holds import current_hold
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
+from dds.client.payment.executor import FEES as FEES
+from dds.client.payment.headroom import Purpose, purpose
+from dds.client.payment.holds import current_hold
 from dds.client.payment.offers import Confirm, Declined, Reserved
 from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
 from dds.client.payment.put_payer import price_has_risen
@@ -41,7 +41,7 @@ from dds.erasure.geometry import (
     class_geometry,
     contract_class,
 )
-from dds.ledger._pins import first_pin
+from dds.ledger.pins import first_pin
 from dds.ledger.records import (
     CONTRACTS,
     RESERVATIONS,
@@ -68,11 +68,11 @@ from dds.protocol.terms import paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
-from dds.wire._pins import UNRECORDED
 from dds.wire.ledger import (
     SegmentEntry,
     stripe_runs,
 )
+from dds.wire.pins import UNRECORDED
 from dds.wire.segment import EncodingRecord
 
 told = logging.getLogger(TOLD)

@@ -10,16 +10,16 @@ from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.payment._executor import new_contract
-from dds.client.payment._space import SpaceCheck
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.escrowed.puts import for_rules
+from dds.client.payment.executor import new_contract
 from dds.client.payment.offers import Confirm, Offer, Spent
 from dds.client.payment.put_payer import Payer
 from dds.client.payment.put_plan import Demand, Means, Missing, plan_put
 from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
 from dds.client.payment.sealing import require_seals
+from dds.client.payment.space import SpaceCheck
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.erasure.geometry import (
     ARCHIVE_CLASS,
@@ -45,9 +45,9 @@ from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import share_ppm
-from dds.protocol._replacement import paying
 from dds.protocol.contract_choice import Funds, choose_contract
 from dds.protocol.quote import segments_of
+from dds.protocol.replacement import paying
 from dds.protocol.terms import Budget, LedgerSnapshot
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms

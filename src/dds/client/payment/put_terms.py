@@ -1,6 +1,6 @@
 """The payment terms of one put (contract, price, limit and term), fixed when it starts, and the resulting quote.
 
-Pure: computed from ledger entries and the caller's options. _executor.py sends the transactions.
+Pure: computed from ledger entries and the caller's options. executor.py sends the transactions.
 Source: docs/spec/ledger.md, "Contracts".
 """
 

@@ -9,9 +9,9 @@ import asyncio
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, NamedTuple
 
-from dds.client.discovery._pinging import Pings
-from dds.client.discovery._speeds import REUSED_MS, ask_speeds
 from dds.client.discovery.network import Network
+from dds.client.discovery.pinging import Pings
+from dds.client.discovery.speeds import REUSED_MS, ask_speeds
 from dds.erasure.geometry import WIDE_CLASS, Geometry
 from dds.ledger.params import Params
 from dds.ledger.records import Chain
@@ -20,8 +20,8 @@ from dds.ledger_client.disks import Offered, read_offered
 from dds.placement.roles import SSN
 from dds.placement.sizing import ANY_BYTES, OPTIONS, WIDE_BYTES_MIN, nodes_for_wide
 from dds.primitives.ids import NodeID
-from dds.protocol._speeds import HELD_BYTES_MIN, Speeds
 from dds.protocol.space import Disk, Layout, depends_on_speeds, layout
+from dds.protocol.speeds import HELD_BYTES_MIN, Speeds
 
 VALID_MS: Final = 60_000  # how long a session caches the disks
 SAMPLE_NODES: Final = max(OPTIONS)  # of a larger network, no more are read unless a put needs their space

@@ -1,6 +1,6 @@
 """Computes what a put's contract must still request and pay to have its sponsored stripes sealed.
 
-Only reads the ledger; _executor.py sends the transactions.
+Only reads the ledger; executor.py sends the transactions.
 Source: docs/spec/ledger.md, "Sealed stripes".
 """
 
@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from dds.client.payment._executor import Sealing
+from dds.client.payment.executor import Sealing
 from dds.client.payment.put_terms import PutTerms
 from dds.ledger import rent
 from dds.ledger.records import CHAIN, SEGMENTS, UPGRADE, Upgrade

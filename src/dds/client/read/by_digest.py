@@ -17,7 +17,7 @@ from dds.client.read.opened import OpenedContent
 from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, codec_of
 from dds.primitives.errors import FormatError, InputError, UnavailableError
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.protocol.uploads import BLOB_BYTES_MAX, subject_of
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog

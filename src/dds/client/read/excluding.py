@@ -24,8 +24,8 @@ from dds.primitives.cid import DAG_PB, codec_of
 from dds.primitives.errors import NotEnoughFragments, NotFoundError
 from dds.primitives.units import CHUNK_BYTES, KIB, MIB
 from dds.runtime.tasks import gather_all
-from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.ignoring import Ignoring, Judge
+from dds.storage.trees.typed_patterns import as_meant
 
 DIRECTORIES_CACHED: Final = 64
 OPENED_AT_ONCE: Final = 8

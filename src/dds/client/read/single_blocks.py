@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import Final
 
 from dds.client.read.handles import ContentHandles
-from dds.content._entry_tables import parse_for_lookup
 from dds.content.block import Ref, child_refs
 from dds.content.dagpb import decode_node
+from dds.content.entry_tables import parse_for_lookup
 from dds.content.nodes import FileNode, ShardNode
 from dds.primitives.cid import CID, DAG_PB, codec_of
 from dds.primitives.errors import FormatError

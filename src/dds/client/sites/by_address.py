@@ -16,7 +16,7 @@ from dds.client.sites.reading import site_at, site_named
 from dds.client.sites.sites import promised_until
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotFoundError
-from dds.protocol._references import Reference, Role, address_of, version_of
+from dds.protocol.references import Reference, Role, address_of, version_of
 from dds.runtime.logs import TOLD
 
 if TYPE_CHECKING:

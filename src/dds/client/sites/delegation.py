@@ -19,8 +19,8 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError, InputError, RemoteError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.keys import PUBLIC_KEY_BYTES, SigningKey
-from dds.protocol._references import Role
 from dds.protocol.catalog import references_of
+from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.fileops import write_atomic
 from dds.storage.homes.home import private_directory

@@ -28,9 +28,9 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import format_tokens
-from dds.protocol._replacement import paying
 from dds.protocol.contract_choice import FORESEEABLE_DAYS
 from dds.protocol.renewal_forecast import after_renewals
+from dds.protocol.replacement import paying
 from dds.protocol.terms import DAY_MS, LedgerSnapshot, own_end, paid_until_ms
 from dds.runtime.dates import about_date
 from dds.runtime.logs import TOLD

@@ -13,7 +13,7 @@ from dds.client.sites.site_head import site_address
 from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, RemoteError, UnavailableError
-from dds.protocol._references import Role, reference_of
+from dds.protocol.references import Role, reference_of
 
 
 @dataclass(frozen=True, slots=True)

@@ -52,7 +52,7 @@ from dds.client.sites.site_head import (
     require_unrevoked,
     write_head,
 )
-from dds.client.write._earlier_copy import refer_to
+from dds.client.write.earlier_copy import refer_to
 from dds.content.block import Block
 from dds.ledger.records import PARAMS
 from dds.ledger_client.spending import metered, quoted, spendable
@@ -61,9 +61,9 @@ from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LimitError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
-from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
-from dds.protocol._replacement import paying
 from dds.protocol.quote import parse_term
+from dds.protocol.references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
+from dds.protocol.replacement import paying
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
 from dds.storage.homes.build_home import build_site_of

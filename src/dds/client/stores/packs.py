@@ -17,8 +17,8 @@ from dds.client.objects.home_terms import HomeTerms, load_terms
 from dds.client.objects.removal import Release
 from dds.client.objects.renewal import RenewalResult, Renewed, keep_until
 from dds.client.objects.revival import Reviver
-from dds.client.payment._executor import Executor
 from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions, PutResult
 from dds.client.write.put import Blocks

@@ -19,10 +19,10 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.moments import Span
 from dds.primitives.text import counted, valid_name
-from dds.protocol._references import ADDRESS_PREFIX, SITE_PREFIX, Role
+from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role
 from dds.protocol.restoring import last_removal, live_at, reference_of, site_of, with_dependencies
 from dds.runtime.dates import date_text, date_texts, exact_text
-from dds.storage.client_state._selection import Selection, select
+from dds.storage.client_state.selection import Selection, select
 from dds.wire.catalog import Tombstone
 from dds.wire.site_history import Version
 

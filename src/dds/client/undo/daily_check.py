@@ -17,12 +17,12 @@ from typing import Final, NamedTuple
 
 from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.upkeep import upkeep
-from dds.client.maintenance.compaction._other_homes import for_each
-from dds.client.objects._settling import settle_unshared
+from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.home_terms import load_terms
-from dds.client.payment._executor import Executor
-from dds.client.payment._holds import holding, releasing_segments
+from dds.client.objects.settling import settle_unshared
 from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
+from dds.client.payment.holds import holding, releasing_segments
 from dds.client.read.dag_check import blocks_of
 from dds.client.session import ClientSession
 from dds.client.undo.correcting import Corrections, Rebuilt

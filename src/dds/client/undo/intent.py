@@ -10,14 +10,14 @@ from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 
 from dds.client.discovery.annotations import annotate, own_annotations
-from dds.client.maintenance.compaction._other_homes import for_each
+from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.removal import holders_of
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol._references import Reference, Role
+from dds.protocol.references import Reference, Role
 from dds.wire.annotations import Annotation, Purpose
 
 

@@ -13,7 +13,7 @@ from dds.client.alerts.notices import SHOWN_MS, is_large_removal, leave_notice, 
 from dds.primitives.cid import CID
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.protocol.restoring import reference_of, site_of
 from dds.runtime.dates import date_text, exact_text
 from dds.storage.client_state.catalog import Catalog

@@ -27,8 +27,8 @@ from dds.ledger.records import Course
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol._references import ADDRESS_PREFIX, Reference, Role, version_of
 from dds.protocol.log_anchor import is_anchor_size
+from dds.protocol.references import ADDRESS_PREFIX, Reference, Role, version_of
 from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES, UPLOADS_ROOM_BYTES
 from dds.protocol.uploads import STORE_NAME
 from dds.storage.client_state.catalog import ContentNote

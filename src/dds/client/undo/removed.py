@@ -20,14 +20,14 @@ from dds.ledger.records import ENDED
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES
-from dds.protocol._keeping import is_leaving
-from dds.protocol._references import Role
 from dds.protocol.histories import History, Version
+from dds.protocol.keeping import is_leaving
+from dds.protocol.references import Role
 from dds.protocol.restoring import is_outdated, reference_of, restorable_until, site_of, tombstones_of
 from dds.protocol.terms import epoch_begins_ms, is_unpaid
 from dds.runtime.dates import date_texts
-from dds.storage.client_state._selection import Selection
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.selection import Selection
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import CONTENT_KEY, TOMBSTONE_KEY, Changes, Tombstone, decode_entry, decode_tombstone

@@ -14,19 +14,19 @@ from dataclasses import dataclass, field, replace
 
 from msgspec import structs
 
-from dds.client._erasing import purge_due
 from dds.client.buckets.restoring import BucketRestore, planning
 from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.discovery.upkeep import upkeep
-from dds.client.maintenance.compaction._other_homes import for_each
+from dds.client.erasing import purge_due
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
-from dds.client.objects._settling import relying
+from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.erased_segments import find_erased
 from dds.client.objects.recovery import Recovering, RecoveryResult, scratch_catalog
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.objects.segment_lock import using_segments
-from dds.client.payment._executor import Executor
+from dds.client.objects.settling import relying
 from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, change_site, find_site
 from dds.client.undo.choosing import Choice, SiteChange
@@ -42,10 +42,10 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.moments import Span
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
-from dds.protocol._keeping import running
-from dds.protocol._references import Role, version_of
 from dds.protocol.buckets.restoring import Selection
 from dds.protocol.histories import Version
+from dds.protocol.keeping import running
+from dds.protocol.references import Role, version_of
 from dds.protocol.restoring import restored_entry
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.uploads import STORE_NAME

@@ -17,7 +17,7 @@ from dds.client.alerts.backups import STOPPED, backup_sources
 from dds.client.alerts.channels import channels_of, home_settings
 from dds.client.alerts.delivery import EVENTS, Alerts
 from dds.client.alerts.notices import read_notices
-from dds.client.objects._abandoned import abandoned_drafts
+from dds.client.objects.abandoned import abandoned_drafts
 from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
@@ -26,7 +26,7 @@ from dds.client.undo.schedule import DUE, INCOMPLETE_SINCE
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import DDSError
 from dds.primitives.text import and_more
-from dds.protocol._verdict import Finding
+from dds.protocol.verdict import Finding
 from dds.runtime.dates import date_text
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker, in_background
@@ -179,8 +179,8 @@ class Watch:
             self._ahead_ms = now_ms
 
     async def _forecast(self, client: ClientSession, catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
-        from dds.client.payment._runway import money_findings
-        from dds.ledger_client._space import space_findings
+        from dds.client.payment.runway import money_findings
+        from dds.ledger_client.space import space_findings
 
         ledger, node_file, found = client.network.configured_ledger(), self._home.node.config_file, {}
         if ledger is None:

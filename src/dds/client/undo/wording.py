@@ -10,7 +10,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.runtime.dates import date_text, exact_text
 
 if TYPE_CHECKING:

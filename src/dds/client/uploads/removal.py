@@ -10,7 +10,7 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.protocol._references import Role, reference_of, stated
+from dds.protocol.references import Role, reference_of, stated
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES
 from dds.wire.buckets import LABEL_ENDING
 

@@ -12,8 +12,8 @@ from dds.client.session import ClientSession
 from dds.client.uploads.reader import read_uploads
 from dds.client.uploads.store import ROOM_BYTES, ROWS_AT_ONCE, in_own_terms
 from dds.primitives.cid import CID
-from dds.protocol._references import Role
 from dds.protocol.buckets.changes import Transaction
+from dds.protocol.references import Role
 from dds.protocol.uploads import STORE_NAME, Changes, Upload
 from dds.wire.buckets import LABEL_ENDING
 

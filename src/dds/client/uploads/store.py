@@ -21,18 +21,18 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from dds.client._erasing import purge_due, recording, withdraw_queued
 from dds.client.alerts.notices import is_large_removal, leave_notice
 from dds.client.buckets.packs import paying
 from dds.client.buckets.repair import RepairReport, repair_store
 from dds.client.buckets.store import Store, open_store
+from dds.client.erasing import purge_due, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX
-from dds.client.objects._paid import paid_ends
+from dds.client.objects.paid import paid_ends
 from dds.client.payment.renewal_budget import is_supported
 from dds.client.recent_work import PROBE_BYTES, RecentWork
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
-from dds.client.write._earlier_copy import refer_to
+from dds.client.write.earlier_copy import refer_to
 from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
@@ -45,11 +45,11 @@ from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.ipns_names import key_text
 from dds.primitives.text import counted
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
-from dds.protocol._erasure import BATCH_MS
-from dds.protocol._references import Role, stated
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import KeyRange
+from dds.protocol.erasure import BATCH_MS
+from dds.protocol.references import Role, stated
 from dds.protocol.store_logs import UPLOADS_ROOM_BYTES
 from dds.protocol.terms import MONTH_MS
 from dds.protocol.upload_reservations import Reservation, Reservations

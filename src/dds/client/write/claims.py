@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from dds.client.objects._settling import shares_catalog
 from dds.client.objects.removal import claim
+from dds.client.objects.settling import shares_catalog
 from dds.client.write.stored_segments import StoredSegments
 from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.client_state.catalog import Catalog

@@ -23,12 +23,12 @@ from dds.client.write.put_source import listed_name
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted, printable, valid_name
-from dds.protocol._references import Reference, puts
 from dds.protocol.histories import History, next_note
+from dds.protocol.references import Reference, puts
 from dds.protocol.samples import Likeness
-from dds.storage.client_state._adopting import adopted_note
-from dds.storage.client_state._sources import source_of
+from dds.storage.client_state.adopting import adopted_note
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.sources import source_of
 from dds.storage.trees.emptiness import has_data
 from dds.storage.trees.sampling import SampledSource, is_elsewhere
 from dds.storage.trees.source import SourceOptions

@@ -41,8 +41,8 @@ from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
-from dds.protocol._replacement import paying
-from dds.protocol._reuse import absent_max, is_strong
+from dds.protocol.replacement import paying
+from dds.protocol.reuse import absent_max, is_strong
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, Location
 from dds.transport.flow import stall_timeout

@@ -1,4 +1,4 @@
-"""Tells a preview that its content is stored for longer already. _earlier_copy.py decides what the put then does."""
+"""Tells a preview that its content is stored for longer already. earlier_copy.py decides what the put then does."""
 
 from __future__ import annotations
 

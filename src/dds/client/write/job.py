@@ -28,9 +28,9 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.text import printable
 from dds.protocol.samples import Likeness
 from dds.runtime.logs import TOLD
-from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.put_jobs import JobKey, JobNote, PutJobs, job_id
+from dds.storage.client_state.sources import source_of
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.trees.sampling import SampledSource, is_elsewhere
 from dds.transport.long_outage import OutageDeadline, outlasting_outages

@@ -16,7 +16,7 @@ from dds.client.results import Progress
 from dds.client.write.origin_client import POLL_S, OriginClient, own_daemon
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
-from dds.protocol._references import Reference, Role, united
+from dds.protocol.references import Reference, Role, united
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import Home

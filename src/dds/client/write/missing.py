@@ -24,10 +24,10 @@ from dds.erasure.geometry import SIZED_CLASSES
 from dds.erasure.savings import rows_of
 from dds.ledger.records import Course
 from dds.primitives.ids import ID_BYTES, SegmentID
-from dds.protocol._replacement import paying
-from dds.protocol._reuse import is_strong
 from dds.protocol.compaction import SMALL_BYTES, SMALL_SEGMENTS_MAX, WASTE_LEFT_PART, WASTE_PART
 from dds.protocol.quote import packed_bytes_max
+from dds.protocol.replacement import paying
+from dds.protocol.reuse import is_strong
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX
 from dds.wire.segment import INDEX_ROW_BYTES, StripeShape

@@ -40,7 +40,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.storage.homes.home import Home, parse_host_port
-from dds.storage.trees._typed_patterns import as_meant
+from dds.storage.trees.typed_patterns import as_meant
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode
 from dds.wire.discovery import READY_PATH

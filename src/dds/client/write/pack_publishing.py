@@ -14,9 +14,9 @@ from typing import Final, NamedTuple
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment
-from dds.client.objects._settling import relying
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.settling import relying
 from dds.client.read.dag_check import DagCheck, InnerBlocks
 from dds.client.results import Payment, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.transfer.manifest import are_enough, spread_manifest
@@ -30,7 +30,7 @@ from dds.erasure.geometry import class_geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, PublisherID
-from dds.protocol._references import promising
+from dds.protocol.references import promising
 from dds.protocol.safety import fatal_losses
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote

@@ -12,8 +12,8 @@ from pathlib import Path
 from dds.client.results import PutOptions
 from dds.primitives.errors import DDSError
 from dds.runtime.logs import TOLD
-from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sources import source_of
 from dds.wire.histories import Settings
 
 

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from dds.client.results import Progress, PutOptions
-from dds.client.write._ciphertext import Ciphertext
 from dds.client.write.changing_source import carry_vanished, reading_options
+from dds.client.write.ciphertext import Ciphertext
 from dds.client.write.job_keys import JobKeys
 from dds.client.write.put import KeptSource
 from dds.client.write.put_source import file_cache
@@ -38,7 +38,7 @@ from dds.primitives.errors import SourceChangedError, UnavailableError
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
-from dds.storage.trees._file_cache import FileCache, Unread
+from dds.storage.trees.file_cache import FileCache, Unread
 from dds.storage.trees.recording import Recording
 from dds.storage.trees.source import BuiltTree, MeasuredTree, build_dag, build_stream
 

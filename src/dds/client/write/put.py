@@ -22,14 +22,14 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.client.discovery.fingerprints import Hooks
-from dds.client.objects._settling import relying, shares_catalog
 from dds.client.objects.segment_lock import using_segments
-from dds.client.payment._holds import holding
+from dds.client.objects.settling import relying, shares_catalog
+from dds.client.payment.holds import holding
 from dds.client.read.dag_check import DagCheck
 from dds.client.results import Payment, Progress, PutResult, noted_class, noted_geometry
-from dds.client.write._earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.changing_source import with_changes
 from dds.client.write.dedup import NETWORK, Reuse
+from dds.client.write.earlier_copy import EarlierCopyStays, Replacement
 from dds.client.write.holder_places import places_of
 from dds.client.write.job_attempt import JobAttempt
 from dds.client.write.lookahead import LookAhead
@@ -58,12 +58,12 @@ from dds.primitives.errors import RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
-from dds.protocol._references import Role, puts
-from dds.protocol._reuse import weakness_notes
 from dds.protocol.nines import bent_subnets, stated_nines
+from dds.protocol.references import Role, puts
+from dds.protocol.reuse import weakness_notes
 from dds.protocol.safety import fatal_losses
-from dds.storage.client_state._drafts import DAEMON, NO_JOB
 from dds.storage.client_state.catalog import ContentNote, TierNote
+from dds.storage.client_state.drafts import DAEMON, NO_JOB
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.trees.source import BuiltTree
 from dds.transport.heap import return_freed

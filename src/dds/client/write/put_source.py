@@ -23,8 +23,8 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
-from dds.protocol._references import Reference, Role, reference_of, stated
-from dds.storage.trees._file_cache import CACHE_NAME, FileCache, Unread
+from dds.protocol.references import Reference, Role, reference_of, stated
+from dds.storage.trees.file_cache import CACHE_NAME, FileCache, Unread
 from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
 from dds.wire.rooms import Room
 

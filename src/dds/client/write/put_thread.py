@@ -19,9 +19,9 @@ from dds.client.discovery.network import Network
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.dag_check import InnerBlocks
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write._earlier_copy import Replacement
 from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.changing_source import reading_options
+from dds.client.write.earlier_copy import Replacement
 from dds.client.write.job import Job
 from dds.client.write.job_attempt import JobAttempt
 from dds.client.write.lookahead import LookAhead
@@ -52,7 +52,7 @@ from dds.primitives.errors import DDSError, OverLimit, SourceChangedError, Unava
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import human_bytes
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.trees._file_cache import Unread
+from dds.storage.trees.file_cache import Unread
 from dds.storage.trees.source import BuiltTree
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, SegmentRow
 from dds.wire.rooms import Room

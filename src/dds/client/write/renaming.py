@@ -6,7 +6,7 @@ from typing import Final
 
 from dds.primitives.cid import CID
 from dds.primitives.text import and_more
-from dds.protocol._references import puts
+from dds.protocol.references import puts
 from dds.storage.client_state.catalog import Catalog
 
 RENAMED: Final = "the same content is already stored as"  # the start of the note

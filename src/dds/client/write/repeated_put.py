@@ -27,7 +27,7 @@ from dds.client.write.survey import PROBE_BYTES_MAX, Survey, skips_unchanged, su
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.errors import InsufficientBalance, OverLimit, UnavailableError
 from dds.runtime.logs import TOLD
-from dds.storage.client_state._sources import source_of
+from dds.storage.client_state.sources import source_of
 
 SURVEYS_MAX: Final = 2  # then the whole source is quoted, which no loss can exceed
 

@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 
 from dds.client.read.dag_export import Wanted, walk_dag
 from dds.client.read.dag_host import Fetch
-from dds.client.write._ciphertext import Ciphertext
+from dds.client.write.ciphertext import Ciphertext
 from dds.content.block import Block, Ref
 from dds.content.builder import PostOrder, Sink, build_directory
 from dds.content.nodes import DirectoryNode, FileNode, Node, OtherNode, ShardNode, SymlinkNode, parse_node
@@ -27,7 +27,7 @@ from dds.primitives.errors import FormatError, UnavailableError
 from dds.primitives.foreign_cid import is_kept
 from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all
-from dds.storage.trees._file_cache import FileCache
+from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.source import BuiltTree
 
 BATCH_BYTES: Final = 4 * MIB  # handed from the loop to the put's thread at once

@@ -1,6 +1,6 @@
 """Decides whether a put may reuse a segment that is already on the network.
 
-A segment is reused only if enough nodes confirm now that they hold its fragments (protocol/_reuse.py). On a paid network these
+A segment is reused only if enough nodes confirm now that they hold its fragments (protocol/reuse.py). On a paid network these
 must be the nodes whose receipts the ledger has, and this put must be able to sponsor the segment. A segment that falls short is
 repaired or stored again.
 
@@ -18,7 +18,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
-from dds.client.payment._holds import current_hold
+from dds.client.payment.holds import current_hold
 from dds.client.payment.put_payment import PutPayment
 from dds.client.write.packer import Twin
 from dds.ledger.facts import Key
@@ -44,7 +44,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import MIB
-from dds.protocol._reuse import absent_max
+from dds.protocol.reuse import absent_max
 from dds.runtime.tasks import cancel_all
 from dds.wire.segment import EncodingRecord
 

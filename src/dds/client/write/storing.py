@@ -1,4 +1,4 @@
-"""Prepares a put: its class (_fitting.py), encryption and quote, and whether this process or the home's daemon uploads it. The
+"""Prepares a put: its class (fitting.py), encryption and quote, and whether this process or the home's daemon uploads it. The
 methods of the same names in writer.py document the behaviour; write/put.py uploads.
 """
 
@@ -17,18 +17,18 @@ from typing import BinaryIO, Final, TypeVar
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
 from dds.client.objects.shares import is_share
-from dds.client.payment._space import SpaceCheck
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.escrowed.auto_renewal import fund_renewals
 from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, Declined, NoSpace, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.registry import NodeCounts
+from dds.client.payment.space import SpaceCheck
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write._fitting import Fitting, is_upkeep, may_narrow
 from dds.client.write.anchor_source import Filler, has_rooms
 from dds.client.write.changing_source import with_changes
 from dds.client.write.class_choice import Choice, Explanation, explain_put
+from dds.client.write.fitting import Fitting, is_upkeep, may_narrow
 from dds.client.write.importing import CarSources, ImportedRoot, facts_of_dag, kept_source, notes_of, read_car
 from dds.client.write.inherited_term import inherited_term_notes
 from dds.client.write.job import job_of
@@ -65,8 +65,8 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnough
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.money import format_tokens
 from dds.primitives.units import SLOT_BYTES_MIN
-from dds.protocol._references import anchor_reference
 from dds.protocol.quote import packed_bytes_max
+from dds.protocol.references import anchor_reference
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms

@@ -16,14 +16,14 @@ from dds.client.write.changing_source import reading_options
 from dds.client.write.lookahead import BATCH_BLOCKS_MAX
 from dds.client.write.put_source import Source, SourceReader, file_cache
 from dds.content.block import Block
-from dds.platforms._mounts import file_system
+from dds.platforms.mounts import file_system
 from dds.primitives.cid import CID
 from dds.primitives.cid_set import CIDSet
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB, MIB
-from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.trees._file_cache import Unread
+from dds.storage.client_state.sources import source_of
+from dds.storage.trees.file_cache import Unread
 
 REPORT_BYTES: Final = 64 * KIB  # between reports of progress
 PROBE_BYTES_MAX: Final = 16 * MIB  # a file that begins with this much unknown data counts as new

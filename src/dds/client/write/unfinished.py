@@ -7,19 +7,19 @@ from contextlib import suppress
 from pathlib import Path
 
 from dds.client.discovery.network import Network
-from dds.client.objects._abandoned import daemons_drafts
+from dds.client.objects.abandoned import daemons_drafts
 from dds.client.objects.removal import Release
 from dds.client.objects.segment_lock import using_segments
-from dds.client.payment._executor import Executor
 from dds.client.payment.books import find_all
+from dds.client.payment.executor import Executor
 from dds.client.results import UnfinishedPut
 from dds.ledger.records import RESERVATIONS
 from dds.primitives.errors import InputError
 from dds.primitives.ids import SegmentID
-from dds.storage.client_state._sources import source_of
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.put_jobs import IDLE_MS_MAX, JobNote
+from dds.storage.client_state.sources import source_of
 from dds.storage.disk.clock import wall_clock_ms
 
 

@@ -9,10 +9,9 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dds.client import _receipts
-from dds.client import _removing as removing
-from dds.client._receipts import readable_text, refund_text, sources_text, stored_until
+from dds.client import receipts, removing
 from dds.client.objects.stored_until import at_least_text
+from dds.client.receipts import readable_text, refund_text, sources_text, stored_until
 from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.by_address import renew_with_sites
@@ -26,7 +25,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import about_tokens, short_tokens
 from dds.primitives.text import counted
-from dds.protocol._references import Role, foremost
+from dds.protocol.references import Role, foremost
 
 if TYPE_CHECKING:
     from dds.client.objects.removal import RemovalPlan
@@ -216,7 +215,7 @@ def _term_line(client: ClientSession, row: Renewed, verb: str = "is", until: str
 
 
 def _data_effects(plan: RemovalPlan) -> list[str]:
-    lines = [f"{_capitalized(each)}." for each in _receipts.removal_effects(plan)]
+    lines = [f"{_capitalized(each)}." for each in receipts.removal_effects(plan)]
     undo = " Until nodes delete it, it can be restored under Recently removed." if plan.readable else ""
     return [f"It leaves this home's list.{undo}", *lines]
 

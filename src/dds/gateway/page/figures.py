@@ -29,7 +29,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.money import about_tokens, format_tokens, largest
 from dds.primitives.node_names import node_label
 from dds.primitives.text import valid_name
-from dds.protocol._space_report import Space
+from dds.protocol.space_report import Space
 from dds.storage.homes.home import Home
 
 FRESH_S: Final = 4.0  # minimum time between polls of the nodes, however many viewers there are

@@ -18,7 +18,7 @@ from typing import Final
 
 from aiohttp import web
 
-from dds.client._checks.quick import read_status
+from dds.client.checks.quick import read_status
 from dds.client.overview import Observer
 from dds.client.read.paths import check_kept
 from dds.client.results import PutOptions
@@ -30,10 +30,10 @@ from dds.gateway.bodies import invite_body
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import Contents, Refused, RouteHandler
 from dds.gateway.page import actions, assets, histories, shares
-from dds.gateway.page._moderation import Moderation
-from dds.gateway.page._my_node import my_node
 from dds.gateway.page.changes import Action, Changes
 from dds.gateway.page.figures import Figures, Json
+from dds.gateway.page.moderation import Moderation
+from dds.gateway.page.my_node import my_node
 from dds.gateway.page.sites import SITES_SHOWN_MAX, own_sites, site_json
 from dds.gateway.page.token import check_token
 from dds.gateway.page.uploads import Uploads

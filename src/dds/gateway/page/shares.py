@@ -7,11 +7,11 @@ from contextlib import aclosing
 from typing import Final
 
 from dds.client import sharing
-from dds.client._receipts import cost_text, refund_text, stored_until, term_length
-from dds.client._removing import remove
 from dds.client.objects.removal import RemovalPlan
 from dds.client.objects.shares import is_share, link_scope
 from dds.client.payment.offers import Offer
+from dds.client.receipts import cost_text, refund_text, stored_until, term_length
+from dds.client.removing import remove
 from dds.client.session import ClientSession
 from dds.gateway.page.changes import Consent, Proposal
 from dds.primitives.cid import CID, cid_text

@@ -18,7 +18,7 @@ from dds.client.sites.sites import Site, show_site, site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.money import short_tokens
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.runtime.dates import date_texts
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.fileops import disk_errors

@@ -18,8 +18,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from dds.client._receipts import cost_text
 from dds.client.payment.offers import Confirm, Offer
+from dds.client.receipts import cost_text
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.sites.address_quote import with_address

@@ -14,8 +14,8 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace as replace_fields
 from typing import Final
 
-from dds.ledger._headroom import room_bytes
 from dds.ledger.faults import Refused
+from dds.ledger.headroom import room_bytes
 from dds.ledger.rules.locations import survey_of
 from dds.ledger.rules.roster import EVERYBODY_MAX, deal, least_limit, regions_listed, shares_ppm
 from dds.ledger.rules.standing import is_vetted

@@ -16,9 +16,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import rent
-from dds.ledger._outages import are_claims_open, was_lost_in_outage
 from dds.ledger.awaited import awaited, members
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.outages import are_claims_open, was_lost_in_outage
 from dds.ledger.records import (
     ENDED,
     NOBODY,

@@ -17,9 +17,9 @@ from msgspec.structs import replace
 
 from dds.erasure.geometry import is_wide_contract
 from dds.ledger import money, rent
-from dds.ledger._headroom import repair_headroom_ppm, reserved_headroom_ppm
 from dds.ledger.danger import is_awaited, is_in_danger, needed_shape
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.headroom import repair_headroom_ppm, reserved_headroom_ppm
 from dds.ledger.records import (
     CONTRACTS,
     RESERVATIONS,

@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from dds.ledger import rent
-from dds.ledger._pins import first_pin, with_pins
 from dds.ledger.awaited import awaited
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.pins import first_pin, with_pins
 from dds.ledger.records import (
     CONTRACTS,
     ENDED,

@@ -10,10 +10,10 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from dds.ledger import rent
-from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.heirs import working_key
 from dds.ledger.notice import draft_notice_epochs, notice_epochs
+from dds.ledger.pins import pins_of, with_pins
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, NOTICES, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import (

@@ -18,9 +18,9 @@ from itertools import pairwise
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
-from dds.ledger._headroom import content_headroom_ppm
 from dds.ledger.awaited import members
 from dds.ledger.faults import Refused, require, require_ascending
+from dds.ledger.headroom import content_headroom_ppm
 from dds.ledger.heirs import is_frozen, working_key
 from dds.ledger.records import (
     ENDOWMENTS,
@@ -37,7 +37,6 @@ from dds.ledger.records import (
     Tiering,
 )
 from dds.ledger.rules import renewal_budget
-from dds.ledger.rules._room_widening import is_widening
 from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_contract, living_contract, own_contract
 from dds.ledger.rules.gaps import asks_above, return_aid
 from dds.ledger.rules.holding import FREED, release_holders, touch_living
@@ -46,6 +45,7 @@ from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.replaced import former_of, remember_replaced, require_owner
 from dds.ledger.rules.reservations import numbers_of
+from dds.ledger.rules.room_widening import is_widening
 from dds.ledger.rules.segments import assign
 from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State

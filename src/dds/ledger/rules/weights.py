@@ -13,7 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.ledger import rent
-from dds.ledger._headroom import room_bytes
+from dds.ledger.headroom import room_bytes
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Standing
 from dds.ledger.rules.serving import serving_ppm

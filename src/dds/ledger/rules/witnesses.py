@@ -19,10 +19,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger._outages import after_verdict
 from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require
 from dds.ledger.inventory import all_leaves
+from dds.ledger.outages import after_verdict
 from dds.ledger.params import Params
 from dds.ledger.quorums import are_quorum, can_pass, has_most_votes, is_judged, passes_needed, quorum, voters_of
 from dds.ledger.records import (
@@ -39,7 +39,7 @@ from dds.ledger.records import (
     Page,
     number_key,
 )
-from dds.ledger.rules._absence import review_returns
+from dds.ledger.rules.absence import review_returns
 from dds.ledger.rules.committee import draw_committee
 from dds.ledger.rules.fines import fine
 from dds.ledger.rules.holding import end_due, release, release_unrebuilt

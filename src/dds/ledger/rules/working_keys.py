@@ -11,11 +11,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.ledger import money, rent
-from dds.ledger._pins import pins_of, with_pins
 from dds.ledger.faults import require, require_ascending
 from dds.ledger.heirs import is_frozen, last_heir
 from dds.ledger.key_records import KeyRing, Predecessors, WorkingKey
 from dds.ledger.notice import expired_epochs, notice_epochs
+from dds.ledger.pins import pins_of, with_pins
 from dds.ledger.records import (
     ACCOUNTS,
     CONTRACTS,

@@ -28,7 +28,6 @@ from dds.ledger_host.engines import abci_address
 from dds.ledger_host.members import Member
 from dds.ledger_host.roster import Roster
 from dds.ledger_host.succession.state import set_store_aside
-from dds.primitives._forwarding import or_released
 from dds.primitives.errors import UnavailableError
 from dds.runtime.ports import free_ports
 from dds.runtime.supervisor import supervise
@@ -76,7 +75,6 @@ def _peer_address(member: Member) -> str:
 
 
 class CometSidecar(Sidecar):
-    @or_released("hosts:comet_sidecar")
     def __init__(self, roster: Roster, peers: PeerClient) -> None:
         super().__init__(roster, peers)
         self._home = self.directory("cometbft")

@@ -12,7 +12,6 @@ from dds.engines.port import LeftBehind
 from dds.ledger_host.cluster.sidecar import CHECK_EVERY_S, Sidecar
 from dds.ledger_host.roster import Roster
 from dds.ledger_host.succession.state import fetch_first_state
-from dds.primitives._forwarding import or_released
 from dds.primitives.errors import RemoteError, UnavailableError
 from dds.runtime.logs import event
 from dds.storage.ledger_state.ledger_home import LedgerConfig
@@ -23,7 +22,6 @@ Serving = Callable[[LedgerConfig, Sidecar], Awaitable[None]]
 _log: Final = logging.getLogger("dds.ledger.cluster")
 
 
-@or_released("hosts:run_member", "LedgerHome")
 async def run_member(roster: Roster, serving: Serving) -> None:
     """Run until this machine is no longer part of the engine's run. `serving` runs the host itself until then, or until it
     raises LeftBehind.

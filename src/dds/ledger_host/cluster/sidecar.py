@@ -19,7 +19,6 @@ from dds.ledger_client.checkpoints import kept_by
 from dds.ledger_host.engines import program_of
 from dds.ledger_host.members import Member
 from dds.ledger_host.roster import Roster
-from dds.primitives._forwarding import forwarded, or_released
 from dds.primitives.errors import ConfigError, FormatError, RemoteError, UnavailableError
 from dds.primitives.units import MIB
 from dds.runtime import processes
@@ -41,7 +40,6 @@ _log: Final = logging.getLogger("dds.ledger.cluster")
 
 
 class Sidecar(ABC):
-    @or_released("hosts:sidecar")
     def __init__(self, roster: Roster, peers: PeerClient) -> None:
         self.roster, self.files, self.key, self.peers = roster, roster.files, roster.key, peers
         self.config, self.genesis, self.instance = roster.engine_config(), roster.files.genesis(), roster.instance
@@ -117,8 +115,6 @@ class Sidecar(ABC):
 
     async def kept_by(self, member: Member) -> KeptReply:
         return await kept_by(self.peers, member.node_id)
-
-    set_store_aside = forwarded("hosts:set_store_aside")
 
 
 @asynccontextmanager

@@ -20,8 +20,8 @@ from dds.ledger.genesis import genesis_bytes, hash_of
 from dds.ledger.host_records import Hosting, digest_of, endorsers
 from dds.ledger.records import HOSTING, UPGRADE, Upgrade
 from dds.ledger.versions import Rules
-from dds.ledger_client._rebuilding import Report, rebuild
 from dds.ledger_client.following import HostFollower
+from dds.ledger_client.rebuilding import Report, rebuild
 from dds.ledger_host.members import Member
 from dds.ledger_host.roster import Roster, changes_in, entry_of
 from dds.ledger_host.succession.state import set_store_aside

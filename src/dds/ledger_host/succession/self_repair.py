@@ -15,8 +15,8 @@ from typing import Final
 from dds.engines.replica import Replica
 from dds.ledger.host_records import Hosting
 from dds.ledger.records import HOSTING, NUMBERS
-from dds.ledger_client._rebuilding import rebuild
 from dds.ledger_client.copies import NodeCopy, find_copies, update_copies
+from dds.ledger_client.rebuilding import rebuild
 from dds.ledger_host.roster import Roster
 from dds.ledger_host.succession.state import set_store_aside
 from dds.primitives.errors import ConfigError, DDSError, DiskFullError, InputError, StorageError, UnavailableError

@@ -25,7 +25,7 @@ from dds.node.peers.announce import Announcer
 from dds.node.reads.popularity import ContentCounter
 from dds.primitives.cid import CID, RAW, cid_from_bytes, codec_of
 from dds.primitives.errors import LimitError
-from dds.protocol._erasure import CACHE_LEASE_MS
+from dds.protocol.erasure import CACHE_LEASE_MS
 from dds.protocol.warming_budget import account_of
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry

@@ -23,7 +23,7 @@ from dds.client.maintenance.repair.places import Assigned, Place, assigned
 from dds.client.maintenance.repair.segment import AtHand, repair_segment
 from dds.ledger.awaited import awaited
 from dds.ledger.records import CHAIN, SEGMENTS, Holding, Segment
-from dds.ledger.rules._rebalancing import BALANCED
+from dds.ledger.rules.rebalancing import BALANCED
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text, short_id

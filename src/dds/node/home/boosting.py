@@ -12,7 +12,7 @@ from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
 from dds.primitives.cid import CID, cid_text
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 from dds.storage.client_state.catalog import Catalog, ContentNote

@@ -37,7 +37,7 @@ class CompactionJob(Part):
             lambda: removed.erasures() or removed.erased_segments() or removed.due(now_ms, only_erased=only_erased)
         ):
             return
-        from dds.client._erasing import purge_due, withdraw_queued
+        from dds.client.erasing import purge_due, withdraw_queued
 
         async with self._session.client() as client:
             with unattended(client.catalog.path, "purging removed data"):

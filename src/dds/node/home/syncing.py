@@ -11,7 +11,6 @@ from typing import Final
 from dds.node.home.rounds import ScheduledJob
 from dds.node.home.session import HomeSession
 from dds.node.part import Part
-from dds.primitives._forwarding import or_released
 from dds.runtime.logs import event
 from dds.runtime.workers import Worker
 from dds.storage.homes.catalog_mode import catalog_mode
@@ -49,11 +48,10 @@ class CatalogSyncJob(Part):
             event(_log, logging.WARNING, "catalog needs attention", why=note)
 
 
-@or_released("client:releasing", "Home")
 @asynccontextmanager
 async def releasing(session: HomeSession) -> AsyncIterator[None]:
     """See `CatalogSync.releasing`."""
-    from dds.client.objects._settling import settle_unshared
+    from dds.client.objects.settling import settle_unshared
 
     if not (await asyncio.to_thread(catalog_mode, session.home)).is_on:
         yield

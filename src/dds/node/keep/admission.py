@@ -26,8 +26,8 @@ import msgspec
 
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger import rent
-from dds.ledger._outages import provisional_contract
 from dds.ledger.awaited import awaited
+from dds.ledger.outages import provisional_contract
 from dds.ledger.records import (
     CONTRACTS,
     NODES,
@@ -47,7 +47,7 @@ from dds.ledger.records import (
     receipt_contract,
     room_of,
 )
-from dds.ledger.rules._room_widening import is_widening
+from dds.ledger.rules.room_widening import is_widening
 from dds.ledger.tiering import open_lease
 from dds.ledger.tree import verify_proof
 from dds.ledger_client.client import LedgerClient

@@ -41,7 +41,7 @@ from dds.node.keep.service import CommitResult
 from dds.node.part import Part
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
-from dds.protocol._erasure import REWRITE_MS
+from dds.protocol.erasure import REWRITE_MS
 from dds.protocol.garbage_collection import Fate, epochs_left
 from dds.protocol.rollback import Rollback
 from dds.runtime.logs import event

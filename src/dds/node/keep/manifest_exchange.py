@@ -11,14 +11,14 @@ import asyncio
 from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor
 
-from dds.node.keep._erased_pointers import ErasedPointers
+from dds.node.keep.erased_pointers import ErasedPointers
 from dds.node.keep.service import NodeService, own_manifest
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import ContentRefused, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import Anchored, anchored, catch_up, digest_of
+from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.pack_members import all_manifests, members
 from dds.storage.fragments.pointers import pointed_to

@@ -34,14 +34,14 @@ from dds.primitives.ids import PublisherID, SegmentID
 from dds.runtime.logs import event
 from dds.runtime.workers import NOW, Wait, Worker
 from dds.storage.fragments import strangers
-from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.heirs import heirs_of, note_heir
 from dds.storage.fragments.manifest_anchors import unsettled_after
+from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import parse_stored
-from dds.wire._withdrawals import KIND as WITHDRAWAL
 from dds.wire.manifest import Manifest
+from dds.wire.withdrawals import KIND as WITHDRAWAL
 
 ROUND_S: Final = 6 * 3600.0
 FIRST_S: Final = 600.0

@@ -21,8 +21,8 @@ from typing import Final
 
 from dds.ledger.records import NODES, SEGMENTS, Holding, number_key
 from dds.ledger_client.watch import LedgerPort
-from dds.node.keep._relay import Relay
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
+from dds.node.keep.relay import Relay
 from dds.node.keep.service import NodeService
 from dds.node.part import Part
 from dds.node.peers.address_lookup import Learn, locate

@@ -15,7 +15,7 @@ from dds.primitives.errors import ConfigError, StorageError
 from dds.runtime.supervisor import next_beat
 from dds.runtime.tasks import cancel_all
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments._disks import DiskMissingError
+from dds.storage.fragments.disks import DiskMissingError
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.store_identity import HINT, check_store, fail_over, note_store
 from dds.storage.homes.home import NodeConfig, NodeHome

@@ -29,8 +29,8 @@ from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, PublisherID, SegmentID, UploadID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import RECORD_BYTES_MAX, STRIPES_PER_SEGMENT_MAX
-from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.commit import Committed, ManifestNote
+from dds.storage.fragments.disks import DiskMissingError
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.heirs import heirs_of, is_heir
 from dds.storage.fragments.image import ImageBuffer
@@ -44,7 +44,7 @@ from dds.storage.fragments.strangers import drop_ended
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.routes import Span
-from dds.wire import _withdrawals
+from dds.wire import withdrawals
 from dds.wire.api import (
     COMMIT_INLINE_BYTES_MAX,
     FRAME_BODY_BYTES_MAX,
@@ -200,7 +200,7 @@ class NodeService:
             self.check_none_refused(contents)
         named = named_segments(manifest)
         held = [segment for segment, indices in zip(named, self._store.holding(named), strict=True) if indices]
-        if manifest.kind == _withdrawals.KIND:  # a manifest is served while its shares are in the trash
+        if manifest.kind == withdrawals.KIND:  # a manifest is served while its shares are in the trash
             held = self._store.known(named)
         if self.is_withdrawn(manifest):
             has_former = is_heir(self._store, manifest.publisher)
@@ -216,7 +216,7 @@ class NodeService:
             raise InputError("this node holds no segment that the manifest lists", hint="send it to the segments' holders")
         rank = Rank.OWNED if not held or has_encoded(self._store, manifest.publisher, held) else Rank.ALONE
         is_kept = self._store.put_manifest(_note(manifest, raw), rank)
-        if is_kept and (contents or manifest.kind == _withdrawals.KIND):
+        if is_kept and (contents or manifest.kind == withdrawals.KIND):
             file_now(self._store, manifest)
         return manifest, is_kept
 

@@ -20,14 +20,14 @@ from dds.node.part import Part
 from dds.primitives.errors import DDSError, StorageError
 from dds.primitives.ids import FragmentRoot, SegmentID, id_text
 from dds.primitives.units import KIB, MIB
-from dds.protocol._erasure import REWRITE_MS
+from dds.protocol.erasure import REWRITE_MS
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
 from dds.runtime.threads import LoopThreads
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.database import delete_damaged_copies
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.fragments._disks import DISKS
+from dds.storage.fragments.disks import DISKS
 from dds.storage.fragments.draining import Drain
 from dds.storage.fragments.former_stores import FormerStores
 from dds.storage.fragments.fragment_store import FragmentStore, Stats

@@ -17,7 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from dds.client.objects._settling import relying
+from dds.client.objects.settling import relying
 from dds.client.payment.offers import Confirm
 from dds.node.home.session import HomeSession
 from dds.node.origin.gathering import Small, close_packs, is_small, terms_of

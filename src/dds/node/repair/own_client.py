@@ -18,7 +18,7 @@ from dds.client.maintenance.repair.segment import STRIPES_AT_ONCE
 from dds.primitives.errors import NotFoundError, StorageError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
-from dds.protocol._speeds import SourceLoads, SpeedMeter
+from dds.protocol.speeds import SourceLoads, SpeedMeter
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.homes.home import ClientConfig, NodeConfig

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from typing import Final
 
 from dds.ledger.records import CHAIN, STANDINGS, UPGRADE, Standing, number_key
-from dds.ledger.rules._absence import REBUILD_LEASE_EPOCHS
+from dds.ledger.rules.absence import REBUILD_LEASE_EPOCHS
 from dds.ledger.rules.standing import is_rebuilding
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient

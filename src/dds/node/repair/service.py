@@ -33,12 +33,12 @@ from dds.node.repair.workers import drain
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.money import MILLION
-from dds.protocol._speeds import slow_nodes
 from dds.protocol.neighbours import row_of
 from dds.protocol.repair.absence import Absences
 from dds.protocol.repair.checker import Checker
 from dds.protocol.repair.policy import Policy, Urgency
 from dds.protocol.repair.queue import Entry
+from dds.protocol.speeds import slow_nodes
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from dds.primitives._forwarding import forwarded
 from dds.primitives.errors import FormatError
 from dds.protocol.buckets.changes import EXTENTS_MAX, Transaction
 from dds.protocol.buckets.history import History, object_of
@@ -245,7 +244,3 @@ def _without_grants(meta: Mapping[str, str]) -> dict[str, str]:
 
 def _shown(acl: bytes) -> str:
     return acl[:40].decode(errors="replace")
-
-
-later_versions = forwarded("buckets:later_versions")
-add_unverified = forwarded("buckets:add_unverified")

@@ -10,7 +10,6 @@ from urllib.parse import quote
 
 from dds.client.buckets.bodies import Body
 from dds.client.buckets.store import Store
-from dds.primitives._forwarding import or_released_fields
 from dds.primitives.units import GIB, KIB
 from dds.protocol.buckets.errors import NoSuchKey
 from dds.runtime.file_streams import Pieces, Span
@@ -88,7 +87,6 @@ class Exchange(Protocol):
     def download(self, span: Span) -> Pieces: ...
 
 
-@or_released_fields("s3:call", "Callable")
 @dataclass(frozen=True, slots=True)
 class Call:
     request: Request

@@ -14,15 +14,22 @@ from pathlib import Path
 
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
-from dds.storage.client_state import _keeping_records as keeping_records
-from dds.storage.client_state import _needs_index as needs_index
-from dds.storage.client_state import _removed, check_records, histories, put_jobs, secret_records, tombstones
-from dds.storage.client_state._drafts import TABLES as DRAFT_TABLES
-from dds.storage.client_state._drafts import DraftRecords
+from dds.storage.client_state import (
+    check_records,
+    histories,
+    keeping_records,
+    needs_index,
+    put_jobs,
+    removed,
+    secret_records,
+    tombstones,
+)
 from dds.storage.client_state.compaction_journal import TABLES as COMPACTION_TABLES
 from dds.storage.client_state.compaction_journal import CompactionJournal
 from dds.storage.client_state.daemon_records import TABLES as CARE_TABLES
 from dds.storage.client_state.daemon_records import DaemonRecords
+from dds.storage.client_state.drafts import TABLES as DRAFT_TABLES
+from dds.storage.client_state.drafts import DraftRecords
 from dds.storage.client_state.object_records import IS_ANCHOR, ObjectRecords
 from dds.storage.client_state.object_records import ContentNote as ContentNote
 from dds.storage.client_state.object_records import MoveNote as MoveNote
@@ -106,7 +113,7 @@ def _extend(db: sqlite3.Connection) -> None:
         *POST_TABLES,
         *_SYNC_TABLES,
         *keeping_records.TABLES,
-        *_removed.TABLES,
+        *removed.TABLES,
         *check_records.TABLES,
         *put_jobs.TABLES,
         *DRAFT_TABLES,
@@ -116,7 +123,7 @@ def _extend(db: sqlite3.Connection) -> None:
         add_table(db, statement)
     needs_index.add_index(db)
     with suppress(sqlite3.OperationalError):  # on a full or read-only disk, queries work without them
-        for statement in (*_INDEXES, *histories.INDEXES, tombstones.INDEX, *keeping_records.TRIGGERS, *_removed.FORMER):
+        for statement in (*_INDEXES, *histories.INDEXES, tombstones.INDEX, *keeping_records.TRIGGERS, *removed.FORMER):
             db.execute(statement)
 
 
@@ -158,7 +165,7 @@ class Catalog(ObjectRecords, UploadCache):
         self.posts = PostIndex(self._db)
         self.histories = histories.Histories(self._db)
         self.keeping = keeping_records.KeepingRecords(self._db)
-        self.removed = _removed.RemovedRecords(self._db)
+        self.removed = removed.RemovedRecords(self._db)
         self.checks = check_records.CheckRecords(self._db)
         self.jobs = put_jobs.PutJobs(self._db)
         self.drafts = DraftRecords(self._db)
@@ -174,7 +181,7 @@ class Catalog(ObjectRecords, UploadCache):
             return bool(has_table and self._db.execute("SELECT 1 FROM sources LIMIT 1").fetchone())
 
         if self._db.run("looking up sources", has_sources):
-            from dds.storage.client_state._adopting import adopt_sources
+            from dds.storage.client_state.adopting import adopt_sources
 
             run = self._db.run if self.refusal else self._db.batch  # a read-only file has temporary tables
             run("adopting versions", lambda: adopt_sources(self._db, self))

@@ -15,8 +15,8 @@ from enum import IntEnum
 from typing import Any, Final
 
 from dds.primitives.cid import CID
-from dds.protocol._references import decode_references, puts
 from dds.protocol.histories import LABEL_MARK, History, Version, histories_of, united_notes
+from dds.protocol.references import decode_references, puts
 from dds.storage.client_state.post_index import PostIndex
 from dds.storage.disk.database import Database
 from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_several, encode

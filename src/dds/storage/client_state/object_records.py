@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol._references import (
+from dds.protocol.references import (
     Reference,
     Role,
     decode_references,
@@ -22,7 +22,7 @@ from dds.protocol._references import (
     with_promises,
 )
 from dds.protocol.tiering import Tier
-from dds.storage.client_state import _keeping_records as keeping_records
+from dds.storage.client_state import keeping_records
 from dds.storage.client_state.daemon_records import DaemonRecords, Private
 from dds.storage.client_state.post_index import PostIndex, PostRow
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from dds.primitives.cid import CID
-from dds.protocol._post_terms import post_end_ms
-from dds.protocol._references import Reference, decode_references, encode_references, foremost, united
+from dds.protocol.post_terms import post_end_ms
+from dds.protocol.references import Reference, decode_references, encode_references, foremost, united
 from dds.storage.disk.database import Database
 from dds.wire.catalog import Promises, Several, decode_promises, decode_several, encode
 

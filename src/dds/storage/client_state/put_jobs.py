@@ -24,7 +24,7 @@ from typing import Any, Final, NamedTuple
 from dds.primitives.cid import CID
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
-from dds.storage.client_state._sources import path_digest
+from dds.storage.client_state.sources import path_digest
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors

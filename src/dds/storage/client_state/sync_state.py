@@ -19,8 +19,6 @@ from msgspec.structs import replace
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
-from dds.protocol._erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
-from dds.protocol._references import Role
 from dds.protocol.catalog import (
     descends,
     is_changed,
@@ -31,15 +29,16 @@ from dds.protocol.catalog import (
     references_of,
     with_notes,
 )
+from dds.protocol.erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
+from dds.protocol.references import Role
 from dds.protocol.restoring import as_erased, is_outdated, lost_names
-from dds.storage.client_state._keeping_records import KeepingRecords
-from dds.storage.client_state._removed import RemovedRecords
 from dds.storage.client_state.histories import Histories
+from dds.storage.client_state.keeping_records import KeepingRecords
+from dds.storage.client_state.removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
 from dds.storage.disk.database import Database
-from dds.wire._pins import join_pins, split_pins
 from dds.wire.catalog import (
     CONTENT_KEY,
     PINS_KEY,
@@ -55,6 +54,7 @@ from dds.wire.catalog import (
     decode_tombstone,
     encode,
 )
+from dds.wire.pins import join_pins, split_pins
 
 HOLDERS_SHARED_MAX: Final = 3
 WRITER_BYTES: Final = 8

@@ -23,8 +23,8 @@ from typing import Final, Protocol, TypeVar
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
-from dds.protocol._references import CATALOG_PREFIX
-from dds.storage.client_state._needs_index import IS_CURRENT, MOVED
+from dds.protocol.references import CATALOG_PREFIX
+from dds.storage.client_state.needs_index import IS_CURRENT, MOVED
 from dds.storage.disk.database import Database
 from dds.storage.disk.sqlite_file import connect_read_only
 from dds.wire.catalog import NEED

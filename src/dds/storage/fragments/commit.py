@@ -16,10 +16,10 @@ from dds.primitives.ids import FragmentRoot, PublisherID, SegmentID, SegmentRoot
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.checksum import crc32
 from dds.storage.fragments import manifest_index
-from dds.storage.fragments._manifest_fallbacks import set_aside
 from dds.storage.fragments.image import Image
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.journal import Encoding, Hold, Manifest, Reserve
+from dds.storage.fragments.manifest_fallbacks import set_aside
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.writer import Draft

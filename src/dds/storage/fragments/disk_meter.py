@@ -11,10 +11,10 @@ from collections import Counter
 from functools import cache
 from pathlib import Path
 
-from dds.platforms._mounts import file_system
-from dds.protocol._erasure import DAY_MS
-from dds.storage.fragments._disks import COPY, DISKS, FIRST
+from dds.platforms.mounts import file_system
+from dds.protocol.erasure import DAY_MS
 from dds.storage.fragments.disk_space import DiskUse
+from dds.storage.fragments.disks import COPY, DISKS, FIRST
 from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY
 from dds.storage.fragments.reader import FragmentReader
 from dds.storage.fragments.store_home import StoreHome

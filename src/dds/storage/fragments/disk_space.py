@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
-from dds.storage.fragments._disks import REMOVING
+from dds.storage.fragments.disks import REMOVING
 
 
 @dataclass(frozen=True, slots=True)

@@ -17,8 +17,8 @@ from dds.primitives.errors import DiskFullError, StorageError
 from dds.primitives.text import counted
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.fragments._disks import DISKS, FIRST, MARKER, REMOVING, is_mounted, removed_disks, set_limit
 from dds.storage.fragments.disk_space import DiskUse
+from dds.storage.fragments.disks import DISKS, FIRST, MARKER, REMOVING, is_mounted, removed_disks, set_limit
 from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.image import Image, identify

@@ -16,13 +16,13 @@ from typing import Final
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, LimitError
 from dds.primitives.ids import UPLOAD_ID_BYTES, FragmentRoot, PublisherID, SegmentID, SegmentRoot
-from dds.protocol._erasure import DAY_MS, REWRITE_MS
+from dds.protocol.erasure import DAY_MS, REWRITE_MS
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.fragments import image as images
-from dds.storage.fragments._disks import DISKS, Former, lost_disks, missing_disks
 from dds.storage.fragments.blanking import blank, spans_of
 from dds.storage.fragments.commit import ManifestNote
+from dds.storage.fragments.disks import DISKS, Former, lost_disks, missing_disks
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Blob, FragmentPlace, Index, split_roots
 from dds.storage.fragments.journal import Encoding, Hold, Manifest, PutFile, Stage

@@ -18,7 +18,7 @@ from pathlib import Path
 
 from dds.storage.disk.direct import write_each_aligned, write_uncached
 from dds.storage.disk.fileops import FileOps
-from dds.storage.fragments._disks import DISKS, FIRST, MARKER
+from dds.storage.fragments.disks import DISKS, FIRST, MARKER
 from dds.storage.fragments.image import Image, identify
 from dds.storage.fragments.journal import BODY_BYTES_MAX, PutFile
 

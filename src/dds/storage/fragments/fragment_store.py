@@ -21,13 +21,13 @@ from dds.primitives.errors import CorruptError, DiskFullError, InputError, Integ
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import UPLOAD_ID_BYTES, FragmentRoot, PublisherID, SegmentID, SegmentRoot
 from dds.primitives.units import KIB, MIB
-from dds.protocol._erasure import HOUR_MS
+from dds.protocol.erasure import HOUR_MS
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.disk.fileops import FileOps, disk_errors, write_file_durably
-from dds.storage.fragments._disks import MARKER, DiskMissingError, link_directories, lost_disks
 from dds.storage.fragments.commit import CommitPlan, Committed, ManifestNote, Prepared, Wanted, check_inline, draft_manifest
 from dds.storage.fragments.disk_meter import DiskMeter
 from dds.storage.fragments.disk_space import DiskUse, room_bytes
+from dds.storage.fragments.disks import MARKER, DiskMissingError, link_directories, lost_disks
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.guarded_ops import GuardedOps
 from dds.storage.fragments.image import Image, ImageBuffer, build_image, build_sealed, layout_of

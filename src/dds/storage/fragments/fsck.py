@@ -24,7 +24,7 @@ from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.disk.sqlite_file import connect_scratch
 from dds.storage.fragments import image as images
-from dds.storage.fragments._disks import DISKS, require_disks
+from dds.storage.fragments.disks import DISKS, require_disks
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.fragments.index import CONTENTS, OWN_FILE, Blob, FragmentPlace, Index, State, connect, split_roots

@@ -18,8 +18,8 @@ from typing import Final
 
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import FileOps, write_file_durably
-from dds.storage.fragments._disks import COPY, DISKS, REMOVING, detach, set_aside, set_link
 from dds.storage.fragments.blanking import Span, blank
+from dds.storage.fragments.disks import COPY, DISKS, REMOVING, detach, set_aside, set_link
 from dds.storage.fragments.packs import PackLog
 from dds.storage.fragments.store_home import StoreHome
 

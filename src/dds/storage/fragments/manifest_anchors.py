@@ -17,10 +17,10 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.fragments._manifest_fallbacks import is_fallback
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.heirs import heirs_of
 from dds.storage.fragments.index import Blob, Index
+from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import anchors_of as anchors_of
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
@@ -28,10 +28,10 @@ from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
 from dds.storage.fragments.reader import FragmentReader
 from dds.storage.fragments.writer import Draft
-from dds.wire._withdrawals import KIND as WITHDRAWAL
-from dds.wire._withdrawals import missed_by
 from dds.wire.manifest import Manifest
 from dds.wire.manifest_sync import DIGEST_BYTES
+from dds.wire.withdrawals import KIND as WITHDRAWAL
+from dds.wire.withdrawals import missed_by
 
 FILED_AT_ONCE: Final = 64  # manifests; writers wait meanwhile
 FILED_BYTES_AT_ONCE: Final = 256 * KIB

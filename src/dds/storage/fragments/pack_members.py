@@ -11,8 +11,8 @@ from typing import NamedTuple
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, FormatError
 from dds.primitives.hashing import sha256
-from dds.storage.fragments._manifest_fallbacks import name_range
 from dds.storage.fragments.index import Index
+from dds.storage.fragments.manifest_fallbacks import name_range
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import parse_stored
 from dds.storage.fragments.reader import MANIFESTS_READ_MAX, FragmentReader

@@ -19,7 +19,7 @@ from typing import Final
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import SegmentID
 from dds.storage.disk.fileops import FileOps, disk_errors
-from dds.storage.fragments._disks import added_disks, lost_disks
+from dds.storage.fragments.disks import added_disks, lost_disks
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.manifest_anchors import file_all_now

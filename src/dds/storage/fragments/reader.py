@@ -21,7 +21,7 @@ from dds.storage.disk.checksum import crc32
 from dds.storage.disk.direct import read_uncached
 from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.fragments import image as images
-from dds.storage.fragments._disks import DiskMissingError
+from dds.storage.fragments.disks import DiskMissingError
 from dds.storage.fragments.fragment_files import FragmentFiles
 from dds.storage.fragments.image import ReadAt
 from dds.storage.fragments.index import OWN_FILE, Blob, FragmentPlace, Index, State, split_roots

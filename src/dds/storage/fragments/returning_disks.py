@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.storage.disk.fileops import write_file_durably
-from dds.storage.fragments._disks import MARKER, is_mounted, link_directories, lost_disks, missing_disks
+from dds.storage.fragments.disks import MARKER, is_mounted, link_directories, lost_disks, missing_disks
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Index
 from dds.storage.fragments.writer import Draft

@@ -9,11 +9,11 @@ from dds.primitives.cid import CID
 from dds.storage.fragments.heirs import heirs_of
 from dds.storage.fragments.pack_members import all_manifests, members
 from dds.storage.fragments.reader import FragmentReader
-from dds.wire._withdrawals import withdrawal_name
 from dds.wire.api import MANIFESTS_PER_REPLY_MAX
 from dds.wire.codec import decode
 from dds.wire.manifest import SIGNED_MANIFEST_BYTES_MAX, Manifest, decode_manifest
 from dds.wire.signed import Signed
+from dds.wire.withdrawals import withdrawal_name
 
 
 def served_manifests(store: FragmentReader, content: CID, seed: bytes) -> list[bytes]:

@@ -22,7 +22,7 @@ from pathlib import Path
 
 from dds.primitives.errors import ConfigError, UnsupportedVersion
 from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, write_file_durably
-from dds.storage.fragments._disks import Former, added_disks, disk_limits, formers, is_mounted
+from dds.storage.fragments.disks import Former, added_disks, disk_limits, formers, is_mounted
 from dds.storage.fragments.packs import SALT_BYTES
 from dds.wire.codec import UPGRADE_HINT, newer
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.primitives.errors import ConfigError
 from dds.storage.disk.fileops import FileOps, disk_errors, write_atomic
-from dds.storage.fragments._disks import (
+from dds.storage.fragments.disks import (
     COPY,
     DISKS,
     FIRST,

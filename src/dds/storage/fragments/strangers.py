@@ -16,10 +16,10 @@ from dds.primitives.ids import PublisherID, SegmentID
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments import manifest_index
-from dds.storage.fragments._manifest_fallbacks import fallback_rows, promote
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Index
 from dds.storage.fragments.journal import DropManifest, Op, Unstage
+from dds.storage.fragments.manifest_fallbacks import fallback_rows, promote
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.pack_members import is_member
 from dds.storage.fragments.writer import Draft

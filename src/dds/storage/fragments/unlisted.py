@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.primitives.ids import FragmentRoot
-from dds.protocol._erasure import REWRITE_MS
+from dds.protocol.erasure import REWRITE_MS
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import Index

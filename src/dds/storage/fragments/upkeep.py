@@ -18,12 +18,12 @@ from pathlib import Path
 from dds.primitives.errors import CorruptError, DiskFullError
 from dds.primitives.ids import FragmentRoot, SegmentID, SegmentRoot
 from dds.primitives.units import MIB
-from dds.protocol._erasure import DAY_MS, REWRITE_MS
+from dds.protocol.erasure import DAY_MS, REWRITE_MS
 from dds.storage.disk.checksum import crc32
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments import image as images
-from dds.storage.fragments._disks import DiskMissingError
 from dds.storage.fragments.blanking import blank, spans_of
+from dds.storage.fragments.disks import DiskMissingError
 from dds.storage.fragments.fragment_files import FILES_PER_DIRECTORY
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.index import OWN_FILE, Blob, Index

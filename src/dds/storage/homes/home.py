@@ -7,7 +7,7 @@
       wallets/         further accounts on the ledger: NAME.key, 0600
       catalog.sqlite   what this home has published, and interrupted uploads
       catalog-sync     whether the catalog is kept on the network too (storage/homes/catalog_mode.py)
-      file-cache.db    the chunks of files that puts have read (storage/trees/_file_cache.py)
+      file-cache.db    the chunks of files that puts have read (storage/trees/file_cache.py)
       node-names       the names of nodes, as last read (storage/homes/known_names.py)
       known-nodes      nodes that answered recently (storage/homes/known_nodes.py)
       commands.sock    the socket of the command server (apps/cli/warm.py)

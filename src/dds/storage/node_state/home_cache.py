@@ -27,7 +27,7 @@ from dds import platforms
 from dds.primitives.cid import CID
 from dds.primitives.errors import StorageError
 from dds.primitives.units import MIB
-from dds.protocol._erasure import CACHE_IDLE_MS
+from dds.protocol.erasure import CACHE_IDLE_MS
 from dds.storage.disk.fileops import FileOps, close_locked, disk_errors
 from dds.storage.disk.removal import remove
 from dds.storage.node_state.block_cache import BlockCache, block_path

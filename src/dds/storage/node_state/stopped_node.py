@@ -17,7 +17,7 @@ from typing import Final
 
 from dds.primitives.errors import DDSError, InputError
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.fragments._disks import COPY, MARKER, added_disks, formers, is_mounted
+from dds.storage.fragments.disks import COPY, MARKER, added_disks, formers, is_mounted
 from dds.storage.fragments.read_only_store import DAMAGE, ReadOnlyStore, copy_database
 from dds.storage.fragments.store_home import read_salt
 from dds.storage.fragments.store_identity import FILE_NAME as STORE_ID

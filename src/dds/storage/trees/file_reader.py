@@ -19,7 +19,7 @@ from dds.content.builder import FileBuilder, PostOrder, measure_file, measure_fi
 from dds.content.chunking import FASTCDC_BYTES_MIN, FIXED, make_chunker, read_chunks
 from dds.content.leaves import leaf_block, leaf_metadata
 from dds.content.unixfs import SECOND_NS, Metadata
-from dds.storage.trees._file_cache import CHUNK, FileCache, FileState
+from dds.storage.trees.file_cache import CHUNK, FileCache, FileState
 from dds.storage.trees.large_file import build_large_file, sequential_reader
 
 READINGS_MAX: Final = 3  # of a small file that keeps changing

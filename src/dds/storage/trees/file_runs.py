@@ -23,7 +23,7 @@ from dds.content.hamt import ShardBuilder, name_hash
 from dds.content.leaves import leaf_bytes
 from dds.primitives.cid import CID
 from dds.primitives.units import CHUNK_BYTES
-from dds.storage.trees._file_cache import CHUNK, FileCache
+from dds.storage.trees.file_cache import CHUNK, FileCache
 from dds.storage.trees.file_reader import NOT_OPEN, state_of
 from dds.storage.trees.source_types import SourceOptions
 

@@ -17,8 +17,7 @@ from typing import Final
 
 from dds import platforms
 from dds.content.names import name_text, spellings
-from dds.platforms._mounts import file_system
-from dds.primitives._forwarding import forwarded
+from dds.platforms.mounts import file_system
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import kind_text
 from dds.storage.trees.portable_names import folded
@@ -363,6 +362,3 @@ Ground = ConflictChecker  # released name
 
 
 Steps = DirectoryCursor  # released name
-
-
-colliding_name = forwarded("conflicts:colliding_name")

@@ -11,7 +11,7 @@ from pathlib import Path
 from dds import platforms
 from dds.protocol.probes import PROBE_FILES, probe_of, rank
 from dds.protocol.samples import HEAD_BYTES
-from dds.storage.trees._pattern_check import PatternUse
+from dds.storage.trees.pattern_check import PatternUse
 from dds.storage.trees.source import SourceOptions, list_tree
 
 

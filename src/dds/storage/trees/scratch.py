@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from dds import platforms
-from dds.platforms._mounts import file_system
+from dds.platforms.mounts import file_system
 from dds.primitives.text import printable
 from dds.primitives.units import GIB
 from dds.storage.disk.parts import hold

@@ -24,8 +24,8 @@ from dds.content.builder import (
 from dds.content.chunking import FIXED, make_chunker, read_chunks
 from dds.primitives.cid import CID
 from dds.primitives.units import CHUNK_BYTES
-from dds.storage.trees._file_cache import FileCache
 from dds.storage.trees.caveats import Caveats
+from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.source_types import BuiltTree as BuiltTree
 from dds.storage.trees.source_types import Chosen as Chosen
 from dds.storage.trees.source_types import NotKept as NotKept
@@ -34,7 +34,7 @@ from dds.storage.trees.walk import FOLLOWED_DEPTH_MAX as FOLLOWED_DEPTH_MAX
 from dds.storage.trees.walk import Listing, Walk
 
 if TYPE_CHECKING:
-    from dds.storage.trees._pattern_check import PatternUse
+    from dds.storage.trees.pattern_check import PatternUse
 
 
 def build_dag(

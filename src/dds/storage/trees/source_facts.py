@@ -16,9 +16,9 @@ from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted
-from dds.storage.trees._pattern_check import IGNORE_NAME, PatternUse
 from dds.storage.trees.caveats import EXAMPLES_MAX
 from dds.storage.trees.named_path import is_stream
+from dds.storage.trees.pattern_check import IGNORE_NAME, PatternUse
 from dds.storage.trees.source import BuiltTree, MeasuredTree, SourceOptions, list_tree, measure_dag
 
 STREAM = Facts("-", "stream", UNKNOWN, None)

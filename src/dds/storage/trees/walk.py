@@ -33,19 +33,19 @@ from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME
 from dds.content.unixfs import NO_METADATA, Metadata
 from dds.primitives.errors import DDSError, InputError, LimitError, SourceChangedError
 from dds.storage.homes.keyfile import KEY_SUFFIX, is_key
-from dds.storage.trees._file_cache import PATH_BYTES_MAX, FileCache
-from dds.storage.trees._typed_patterns import as_meant
 from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
+from dds.storage.trees.file_cache import PATH_BYTES_MAX, FileCache
 from dds.storage.trees.file_reader import FileReader
 from dds.storage.trees.file_runs import RUN_FILES_MIN, Run, singles
 from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN
 from dds.storage.trees.named_path import kind_text, status_of
 from dds.storage.trees.source_types import BuiltTree, NotKept, SourceOptions
+from dds.storage.trees.typed_patterns import as_meant
 from dds.storage.trees.walk_frame import Frame
 
 if TYPE_CHECKING:
-    from dds.storage.trees._pattern_check import PatternUse
+    from dds.storage.trees.pattern_check import PatternUse
 
 FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to one entry, as in the kernel's own limit
 _KEY_SUFFIX: Final = KEY_SUFFIX.encode()

@@ -10,7 +10,7 @@ from dds.content.builder import (
     DirectoryBuilder,
     PostOrder,
 )
-from dds.storage.trees._file_cache import FileCache
+from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.file_runs import Run, unchanged_leaves, with_shards
 from dds.storage.trees.source_types import SourceOptions
 

@@ -10,7 +10,6 @@ from msgspec import Meta
 
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import N_MAX, STRIPES_PER_SEGMENT_MAX
-from dds.wire._pins import PIN_BYTES, PINS_MAX
 from dds.wire.bodies.base import (
     BATCH_MAX,
     EPOCH_MAX,
@@ -29,6 +28,7 @@ from dds.wire.bodies.base import (
     StripeMap,
 )
 from dds.wire.codec import Message
+from dds.wire.pins import PIN_BYTES, PINS_MAX
 from dds.wire.rooms import Room
 from dds.wire.segment import StripeShape
 

@@ -16,12 +16,12 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.checks import VERDICT, Check, Grade, exit_code_of
 from dds.apps.cli.common.session import Session, command, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
-from dds.client._checks.machine import CLOCK_FAR_UNIX_S as CLOCK_FAR_UNIX_S
-from dds.client._checks.machine import DISK_FREE_BYTES_MIN as DISK_FREE_BYTES_MIN
-from dds.client._checks.machine import RELEASED_UNIX_S as RELEASED_UNIX_S
-from dds.client._checks.machine import check_clock as check_clock
-from dds.client._checks.machine import check_disk as check_disk
-from dds.client._checks.machine import check_keys as check_keys
+from dds.client.checks.machine import CLOCK_FAR_UNIX_S as CLOCK_FAR_UNIX_S
+from dds.client.checks.machine import DISK_FREE_BYTES_MIN as DISK_FREE_BYTES_MIN
+from dds.client.checks.machine import RELEASED_UNIX_S as RELEASED_UNIX_S
+from dds.client.checks.machine import check_clock as check_clock
+from dds.client.checks.machine import check_disk as check_disk
+from dds.client.checks.machine import check_keys as check_keys
 from dds.primitives.errors import DDSError
 
 if TYPE_CHECKING:
@@ -80,8 +80,8 @@ def examine(session: Session, sites: Sequence[str] = ()) -> Iterator[Check]:
     """Run all checks, cheap ones first, skipping those that depend on a failed one."""
     from dds.apps.cli.admin.doctor_node import examine_node
     from dds.apps.cli.admin.doctor_releases import examine_releases
-    from dds.client._checks.identity import examine_identity, has_tokens
-    from dds.client._checks.safeguards import check_safeguards
+    from dds.client.checks.identity import examine_identity, has_tokens
+    from dds.client.checks.safeguards import check_safeguards
     from dds.storage.homes.home import NodeHome
     from dds.storage.homes.server_config import server_file
 
@@ -146,8 +146,8 @@ def check_libraries() -> Check:
 
 def check_contents(home: Home) -> Iterator[Check]:
     """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
-    from dds.client._checks.contents import content_checks, read_records
-    from dds.client._checks.upgrade import check_contracts, check_sources
+    from dds.client.checks.contents import content_checks, read_records
+    from dds.client.checks.upgrade import check_contracts, check_sources
     from dds.client.objects.listing import scope
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.client_state.standing_terms import StandingTerms
@@ -193,7 +193,7 @@ async def check_money(home: Home, books: LedgerSnapshot) -> list[Check]:
     import asyncio
     from contextlib import suppress
 
-    from dds.client._checks.contents import money_checks
+    from dds.client.checks.contents import money_checks
     from dds.ledger_client.client import open_ledger
 
     config = home.client_config()
@@ -213,7 +213,7 @@ def check_node(session: Session, home: Home) -> Iterator[Check]:
 
 def check_network(home: Home) -> Iterator[Check]:
     """Check config.toml, then the peers that it names."""
-    from dds.client._checks.network import examine_network
+    from dds.client.checks.network import examine_network
 
     try:
         config = home.client_config()

@@ -23,16 +23,16 @@ from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
 from dds.apps.cli.nodes.node_status import SHOWN_APART
 from dds.apps.cli.nodes.requirements import Requirements, requirements_of, upload_text
-from dds.client._checks.machine import check_key_file as check_key_file
-from dds.client._checks.own_node import GRADES as GRADES
-from dds.client._checks.own_node import OF_PEERS, finding_check, health_check
+from dds.client.checks.machine import check_key_file as check_key_file
+from dds.client.checks.own_node import GRADES as GRADES
+from dds.client.checks.own_node import OF_PEERS, finding_check, health_check
 from dds.placement.roles import STORAGE_ROLES
-from dds.platforms._mounts import file_system
+from dds.platforms.mounts import file_system
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
-from dds.protocol._ledger_words import roles_text
-from dds.protocol._verdict import CLOCK_FAIL_MS
+from dds.protocol.ledger_words import roles_text
+from dds.protocol.verdict import CLOCK_FAIL_MS
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -110,7 +110,7 @@ def examine_node(session: Session, files: NodeHome, *, must_run: bool) -> Iterat
 
 def _verdict_checks(health: dict[str, object] | None, ledger: list[Check]) -> Iterator[Check]:
     """The findings that no other check shows, and the node's health."""
-    from dds.client._own_node import verdict_of
+    from dds.client.own_node import verdict_of
 
     verdict, shown = verdict_of(health), {each.found for each in ledger}
     for each in verdict.findings:
@@ -136,7 +136,7 @@ def check_capacity(config: NodeConfig, least: Requirements) -> Iterator[Check]:
 
 def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object] | None) -> Iterator[Check]:
     """Check that the disk has space for the node's unused capacity, which a running node reports."""
-    from dds.storage.fragments._disks import added_disks
+    from dds.storage.fragments.disks import added_disks
 
     used, unused = (health or {}).get("used_bytes"), (health or {}).get("free_bytes")  # older releases report only the second
     if not isinstance(used, int):
@@ -223,7 +223,7 @@ async def _read_ledger(patient: ExaminedNode) -> NodeStanding:
 
 def _health(patient: ExaminedNode) -> dict[str, object] | None:
     """Return the running node's health report, or None if it does not answer."""
-    from dds.client._own_node import fresh_health
+    from dds.client.own_node import fresh_health
 
     try:
         return run_async(fresh_health(patient.files, patient.config.network))

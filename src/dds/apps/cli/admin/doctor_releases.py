@@ -9,7 +9,7 @@ from typing import Final
 
 from dds.apps.cli.common.checks import Check, Grade
 from dds.apps.cli.common.session import printable, run_async
-from dds.client._checks.contents import check_alerts
+from dds.client.checks.contents import check_alerts
 from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.session import open_client
 from dds.client.undo.daily_check import Coverage, check_releases

@@ -85,7 +85,7 @@ def import_blobs(
 
     Stop the gateway first. Quotas do not apply, and the home pays. Running it again continues an interrupted import.
     """
-    from dds.gateway._importing import import_found, survey
+    from dds.gateway.importing import import_found, survey
 
     found = survey(folder, owners)
     for line in found.understood:

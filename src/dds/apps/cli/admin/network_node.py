@@ -22,12 +22,12 @@ from dds.apps.cli.common.ledger_session import with_ledger
 from dds.apps.cli.common.linux_only import require_linux
 from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint, run_async
-from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity, prospects_json
+from dds.apps.cli.nodes.capacity import note_proposal, propose_capacity, prospects_json
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
 from dds.apps.cli.nodes.node_join import Terms, join_ledger
 from dds.apps.cli.nodes.node_standing import tell_missing
 from dds.apps.cli.nodes.node_status import way_text
-from dds.client._own_node import HEALTH_BYTES_MAX
+from dds.client.own_node import HEALTH_BYTES_MAX
 from dds.ledger.records import NUMBERS
 from dds.ledger_host.endpoint import choose_endpoint
 from dds.node.peers.dialback import ask_self_test

@@ -225,7 +225,7 @@ def _install(
     names: list[str],
     options: Mapping[str, Any],
 ) -> None:
-    from dds.client._checks.identity import PROTECT, ROOT_ON_SERVER
+    from dds.client.checks.identity import PROTECT, ROOT_ON_SERVER
     from dds.runtime.caddyfile import caddyfile
     from dds.runtime.service_control import as_root, is_in_container, systemctl
     from dds.storage.disk.config_file import write_config

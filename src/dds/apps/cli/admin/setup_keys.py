@@ -47,7 +47,7 @@ class KeyBackup:
         return self._passphrase or ("" if (note := self.note) is None else note.passphrase)
 
     def examine(self) -> Standing | None:
-        from dds.client._checks.safeguards import keys_to_back_up
+        from dds.client.checks.safeguards import keys_to_back_up
         from dds.storage.homes.build_home import build_site_of
         from dds.storage.homes.working_key import working_key_of
 

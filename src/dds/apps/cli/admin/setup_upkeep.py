@@ -86,7 +86,7 @@ class Alerts:
 
     def make(self) -> None:
         from dds.apps.cli.admin import daemon
-        from dds.apps.cli.nodes._alerts import alerts
+        from dds.apps.cli.nodes.alerts import alerts
         from dds.runtime.services import node_service, servers_of
 
         has_sender = node_service(self._home).exists or bool(servers_of(self._home))
@@ -125,7 +125,7 @@ class StartAtBoot:
         return services_of(self.session.open_home())
 
     def examine(self) -> Standing | None:
-        from dds.runtime._boot import starts_at_boot
+        from dds.runtime.boot import starts_at_boot
         from dds.runtime.service_control import has_systemd, is_in_container, is_root
 
         if not platforms.IS_LINUX or is_in_container() or not (services := self._services()):

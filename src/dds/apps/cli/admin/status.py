@@ -1,4 +1,4 @@
-"""`dds status`: the findings of `dds doctor` that matter most, on one screen. client/_checks has the checks and the words."""
+"""`dds status`: the findings of `dds doctor` that matter most, on one screen. client/checks has the checks and the words."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dds.apps.cli.common.session import Session, command, printable, run_async
 from dds.primitives.errors import DDSError
 
 if TYPE_CHECKING:
-    from dds.client._checks.summary import Status
+    from dds.client.checks.summary import Status
 
 COLUMNS_MIN: Final = 40
 COLUMNS_MAX: Final = 100
@@ -46,7 +46,7 @@ def status(session: Session) -> None:
     Exits with status 1 if a check fails or data cannot be read, or with status 4 if the only failure is that this home's node
     is unreachable. Warnings do not change the exit status.
     """
-    from dds.client._checks.summary import Status
+    from dds.client.checks.summary import Status
     from dds.storage.homes.home import Home, NodeHome, home_path
 
     root = home_path(session.home)
@@ -59,7 +59,7 @@ def status(session: Session) -> None:
         failure = Check("home", "fail", error.message, error.hint or "")
         found = Status("", {}, [failure], [failure])
     else:
-        from dds.client._checks.quick import read_status
+        from dds.client.checks.quick import read_status
 
         found = run_async(read_status(home), verbose=session.verbose)
     code = exit_code_of(found.checks)
@@ -79,7 +79,7 @@ def _columns() -> int:
 
 def screen(found: Status, session: Session, columns: int) -> list[str]:
     """The answers, and as many steps as fit; the first one always."""
-    from dds.client._checks.summary import LABELS
+    from dds.client.checks.summary import LABELS
 
     lines_max = None if session.verbose else TEXT_LINES_MAX
     lines = [f"{'Network':<{LABEL_COLUMNS}}{found.network}"] if found.network else []

@@ -63,7 +63,7 @@ def plan_units(
 
 def _disks_of(node: NodeHome) -> list[Path]:
     """Where its store is, apart from plain directories in its home."""
-    from dds.storage.fragments._disks import added_disks
+    from dds.storage.fragments.disks import added_disks
 
     links = [each for each in (node.store_dir, *added_disks(node.store_dir)) if each != node.root / "store"]
     if os.path.islink(node.root / "store") or os.path.ismount(node.root / "store"):

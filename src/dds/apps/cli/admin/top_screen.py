@@ -6,14 +6,14 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common._health_words import HEALTH_WORDS
+from dds.apps.cli.common.health_words import HEALTH_WORDS
 from dds.apps.cli.common.ledger_text import Tokens, table
 from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
     from dds.client.overview import NodeRow, Picture
-    from dds.protocol._space_report import Space
+    from dds.protocol.space_report import Space
 
 HEAD: Final = (
     "node",

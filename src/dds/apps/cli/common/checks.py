@@ -6,12 +6,12 @@ from collections.abc import Iterable
 from typing import Final
 
 from dds.apps.cli.common import exits
-from dds.protocol._verdict import OUTSIDE as OUTSIDE
-from dds.protocol._verdict import PEERS as PEERS
-from dds.protocol._verdict import SERVES as SERVES
-from dds.protocol._verdict import VERDICT as VERDICT
-from dds.protocol._verdict import Check as Check
-from dds.protocol._verdict import Grade as Grade
+from dds.protocol.verdict import OUTSIDE as OUTSIDE
+from dds.protocol.verdict import PEERS as PEERS
+from dds.protocol.verdict import SERVES as SERVES
+from dds.protocol.verdict import VERDICT as VERDICT
+from dds.protocol.verdict import Check as Check
+from dds.protocol.verdict import Grade as Grade
 
 OF_OTHERS: Final = frozenset({SERVES, OUTSIDE, PEERS})  # these fail when nodes cannot reach each other
 

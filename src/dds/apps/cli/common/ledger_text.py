@@ -18,11 +18,11 @@ from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, largest, par
 from dds.primitives.money import about_tokens as about_tokens
 from dds.primitives.text import printable
 from dds.primitives.units import GIB, MIB
-from dds.protocol._ledger_words import ask_text
-from dds.protocol._ledger_words import period_text as period_text
-from dds.protocol._ledger_words import ppm_text as ppm_text
-from dds.protocol._ledger_words import price_text as price_text
-from dds.protocol._ledger_words import span_text as span_text
+from dds.protocol.ledger_words import ask_text
+from dds.protocol.ledger_words import period_text as period_text
+from dds.protocol.ledger_words import ppm_text as ppm_text
+from dds.protocol.ledger_words import price_text as price_text
+from dds.protocol.ledger_words import span_text as span_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params

@@ -16,7 +16,7 @@ from dds.primitives.text import valid_name
 
 if TYPE_CHECKING:
     from dds.client.own_names import Named, NamedVersion
-    from dds.client.payment._read_quoter import ReadConsent
+    from dds.client.payment.read_quoter import ReadConsent
     from dds.client.session import ClientSession
     from dds.primitives.moments import Span
     from dds.storage.client_state.catalog import Catalog

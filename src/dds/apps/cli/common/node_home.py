@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.apps.cli.common.session import Session, command_hint
-from dds.platforms._mounts import file_system
+from dds.platforms.mounts import file_system
 from dds.primitives.errors import ConfigError
 
 if TYPE_CHECKING:

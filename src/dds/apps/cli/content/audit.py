@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.links import AT_HELP
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents, version_at
 from dds.primitives.cid import cid_text

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.links import AT_HELP, find_link
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
 from dds.apps.cli.content.get import STDOUT

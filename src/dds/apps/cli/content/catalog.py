@@ -39,7 +39,7 @@ def sync(
     account within unattended_limit in config.toml: about 41 KB, plus 200 bytes for each object. With a working key it also
     writes a restore point.
     """
-    from dds.client._erasing import withdraw_queued
+    from dds.client.erasing import withdraw_queued
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
     from dds.storage.homes.working_key import working_key_of
 

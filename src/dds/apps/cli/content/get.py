@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
 from dds.apps.cli.common.links import split_content as split_content
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
 from dds.content.names import default_name as default_name
 from dds.primitives.errors import DDSError, InputError, StorageError
@@ -25,7 +25,7 @@ from dds.primitives.units import human_bytes
 if TYPE_CHECKING:
     import typer  # loaded only for help and mistakes: it takes a tenth of the time of reading a post
 
-    from dds.client.payment._read_quoter import ReadQuoter
+    from dds.client.payment.read_quoter import ReadQuoter
     from dds.client.results import GetResult
     from dds.client.session import ClientSession
 

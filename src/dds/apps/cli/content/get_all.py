@@ -10,7 +10,7 @@ from typing import Final
 from typer import Exit
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common._read_prompt import read_prompt
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.root_key import read_backup
 from dds.apps.cli.common.session import Session, fields, progress_on, run_async
 from dds.client.get_all.run import GetAllResult, Problem, get_all

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from dds.client.session import ClientSession
     from dds.client.sites.site_parts import SitePart
     from dds.client.streamed_list import StreamedList
-    from dds.storage.client_state._selection import Selection
+    from dds.storage.client_state.selection import Selection
 
 PAGE_ROWS: Final = 500  # of a streamed table; a later page may widen a column
 SHARERS_SHOWN_MAX: Final = 3
@@ -77,7 +77,7 @@ def list_contents(
     The versions of a file or folder share one row, with their total cost, worst health and first end. Give its name for a
     row each; 'dds versions NAME' shows what they changed.
     """
-    from dds.storage.client_state._selection import EVERYTHING, Selection
+    from dds.storage.client_state.selection import EVERYTHING, Selection
     from dds.storage.disk.database import damaged_copies
 
     if bucket is not None:
@@ -263,8 +263,8 @@ def _as_noted(session: Session, error: UnavailableError, selection: Selection, *
     from dds.client.objects.history_rows import with_histories
     from dds.client.objects.listing import narrowed, scope
     from dds.client.stores.posts.listing import noted_list
-    from dds.storage.client_state._selection import select
     from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.selection import select
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
@@ -367,7 +367,7 @@ def _grouped(
     rows: Sequence[ContentRow], *, summed: bool, apart: Callable[[ContentRow], bool] = lambda row: False
 ) -> list[list[ContentRow]]:
     """Merge what a server stores, and with `summed` the posts that are not `apart`, into one row per state."""
-    from dds.storage.client_state._selection import POSTS_SHOWN_MAX
+    from dds.storage.client_state.selection import POSTS_SHOWN_MAX
 
     summed = summed and _count(filter(_is_post, rows)) > POSTS_SHOWN_MAX
     groups: dict[object, list[ContentRow]] = {}

@@ -123,7 +123,7 @@ def _adopted_versions(session: Session, notes: Sequence[ContentNote], name: str)
 def _site_at(notes: Sequence[ContentNote], text: str) -> str:
     """Return the name of this home's site with that address; empty if there is none."""
     from dds.primitives.ipns_names import ed25519_public
-    from dds.protocol._references import ADDRESS_PREFIX, Role
+    from dds.protocol.references import ADDRESS_PREFIX, Role
     from dds.wire.heads import anchor_of
 
     if (public := ed25519_public(find_address(text))) is None:
@@ -134,7 +134,7 @@ def _site_at(notes: Sequence[ContentNote], text: str) -> str:
 
 
 def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
-    from dds.protocol._references import ADDRESS_PREFIX, Role
+    from dds.protocol.references import ADDRESS_PREFIX, Role
 
     keys = () if text.startswith(ADDRESS_PREFIX) else ((Role.VERSION, text), (Role.ADDRESS, text))
     return [note for note in notes if any(each.key in keys for each in note.references)]
@@ -142,7 +142,7 @@ def _site_notes(notes: Sequence[ContentNote], text: str) -> list[ContentNote]:
 
 def _notes(session: Session, *, with_held: bool, among: Sequence[str] | None = None) -> list[ContentNote]:
     """One for each name of an object. `with_held` includes those still queued in the daemon. `among`: see `candidates`."""
-    from dds.apps.cli.content._candidates import candidates
+    from dds.apps.cli.content.candidates import candidates
     from dds.client.stores.posts.listing import notes_of_posts
     from dds.client.write.local_puts import held_here, notes_of
     from dds.storage.client_state.catalog import Catalog
@@ -199,8 +199,8 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
         InputError: objects of that name have different keys, and are not known to be versions of each other.
     """
     from dds.client.write.continuing import find_history
-    from dds.storage.client_state._sources import Keyed, newest_version, source_of
     from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.sources import Keyed, newest_version, source_of
 
     salts = dict(sorted(private_contents(session), key=lambda each: -each[0].put_ms))
     named = [note for note in salts if note.name == valid_name(text).rstrip("/")]
@@ -238,8 +238,8 @@ def has_private_version(session: Session, path: str, name: str = "") -> bool:
 def older_versions(session: Session, content: CID, path: str | None = None) -> list[str]:
     """Describe the other versions in the object's history, for the summary of a put from `path`."""
     from dds.runtime.dates import date_text
-    from dds.storage.client_state._sources import source_of
     from dds.storage.client_state.catalog import Catalog
+    from dds.storage.client_state.sources import source_of
     from dds.storage.client_state.term_records import DAY_MS
 
     with Catalog(session.open_home().catalog_file) as catalog:

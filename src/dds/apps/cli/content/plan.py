@@ -170,8 +170,8 @@ def _parse_link(text: str) -> int:
 
 def _measured_link(session: Session, held_bytes: int) -> int | None:
     """None if the nodes have not measured each other, or cannot be reached."""
-    from dds.client.discovery._speeds import measured_repair_speed
-    from dds.protocol._speeds import HELD_BYTES_MIN
+    from dds.client.discovery.speeds import measured_repair_speed
+    from dds.protocol.speeds import HELD_BYTES_MIN
 
     if held_bytes < HELD_BYTES_MIN:
         return None

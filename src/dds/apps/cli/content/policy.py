@@ -127,7 +127,7 @@ def describe(found: Explanation) -> list[str]:
 
 
 def _cost_lines(found: Explanation) -> list[str]:
-    from dds.client._receipts import term_length
+    from dds.client.receipts import term_length
 
     if found.offer is not None:
         quote = found.offer.quote

@@ -89,8 +89,8 @@ def publish(
     confirm = quote_prompt(session, accept=yes, question="Publish it?")
 
     async def work(client: ClientSession) -> Publication:
-        from dds.client._removing import with_readable_note
         from dds.client.objects.sponsoring import sponsorship_notes
+        from dds.client.removing import with_readable_note
         from dds.client.sites import sites
         from dds.client.sites.site_head import known_heads, writing_off_site
 

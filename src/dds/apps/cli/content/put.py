@@ -271,7 +271,7 @@ def put(
 
 async def dates_to_show(session: Session, client: ClientSession, paid_ms: dict[CID, int]) -> dict[CID, str]:
     """`_receipts.stored_until`, as the last step of a command. Empty if nothing would show it."""
-    from dds.client._receipts import stored_until
+    from dds.client.receipts import stored_until
 
     if session.json or session.quiet or not paid_ms:
         return {}
@@ -384,7 +384,7 @@ def quote_prompt(
 
 def quote_lines(offer: Offer) -> list[str]:
     """The quote in one line, followed by its breakdown."""
-    from dds.client._receipts import sources_text, term_length
+    from dds.client.receipts import sources_text, term_length
     from dds.protocol.quote import month_text, price_per_tib_month
 
     quote = offer.quote
@@ -411,8 +411,8 @@ def quote_lines(offer: Offer) -> list[str]:
 
 def paid(payment: Payment, until: str | None = None, *, is_logged: bool = False) -> str:
     """What left the account, and the date. `until`: from `puts_until`; by default the prepaid date, as a lower bound."""
-    from dds.client._receipts import cost_text
     from dds.client.objects.stored_until import at_least_text
+    from dds.client.receipts import cost_text
 
     if until is None and payment.until_ms:
         until = at_least_text(payment.until_ms)

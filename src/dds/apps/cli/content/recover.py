@@ -51,10 +51,10 @@ def recover(
 
     async def work(client: ClientSession) -> RecoveryResult:
         if upload:
-            from dds.client._reupload import upload_again
+            from dds.client.reupload import upload_again
 
             return await upload_again(client, own, term, put.quote_prompt(session, accept=yes))
-        from dds.client._reupload import with_built_versions
+        from dds.client.reupload import with_built_versions
 
         result = await client.recover([*own, *others], term, confirm=confirm)
         return result if contents else await with_built_versions(client, result, term, confirm)

@@ -184,7 +184,7 @@ def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[
 
 def quote_lines(offer: RenewalOffer) -> list[str]:
     from dds.apps.cli.common.ledger_text import duration_text
-    from dds.client._receipts import sources_text
+    from dds.client.receipts import sources_text
 
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)

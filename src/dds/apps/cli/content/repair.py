@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common._read_prompt import read_prompt
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, printable, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.apps.cli.content.repair_views import show_reasons, show_status

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common._health_words import HEALTH_WORDS
+from dds.apps.cli.common.health_words import HEALTH_WORDS
 from dds.apps.cli.common.session import Session, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.primitives.errors import ConfigError, InputError

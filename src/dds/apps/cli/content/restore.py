@@ -20,7 +20,7 @@ from dds.runtime.dates import date_text, span_text
 if TYPE_CHECKING:
     from dds.client.session import ClientSession
     from dds.client.undo.restoring import Restore
-    from dds.storage.client_state._selection import Selection
+    from dds.storage.client_state.selection import Selection
 
 
 def register(app: typer.Typer) -> None:
@@ -128,7 +128,7 @@ def list_removed(session: Session, selection: Selection) -> None:
     from dds.apps.cli.common.ledger_text import table
     from dds.client.undo.removed import Removed, find_removed, put_times
     from dds.client.undo.wording import title
-    from dds.storage.client_state._selection import EVERYTHING
+    from dds.storage.client_state.selection import EVERYTHING
 
     times = dict[str, dict[int, str]]()
 

@@ -91,9 +91,9 @@ def rm(
 
     async def work(client: ClientSession) -> RemovalPlan:
         from dds.apps.cli.common.targets import targets_of
-        from dds.client._removing import remove
         from dds.client.objects.sponsoring import sponsorship_notes
-        from dds.protocol._references import Role
+        from dds.client.removing import remove
+        from dds.protocol.references import Role
 
         found = listed or await targets_of(client).to_erase(contents, which)
         names = found.names if name is None else {cid: {valid_name(name).rstrip("/")} for cid in found.contents}
@@ -182,7 +182,7 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
     """Name each object as the user did, or else by its ContentID. A time would select later removals too."""
     import shlex
 
-    from dds.protocol._references import Role
+    from dds.protocol.references import Role
     from dds.protocol.restoring import reference_of, site_of
 
     if not plan.restorable:
@@ -197,7 +197,7 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
 
 
 def _show_readable(session: Session, plan: RemovalPlan) -> None:
-    from dds.client._receipts import readable_text
+    from dds.client.receipts import readable_text
 
     is_paid = bool(session.open_home().client_config().ledger)
     if text := readable_text(plan, is_paid=is_paid, command=lambda words: command_hint(words, session)):
@@ -243,7 +243,7 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
 
 def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -> list[str]:
     """What will happen, one fact per line."""
-    from dds.client._receipts import refund_text, removal_effects
+    from dds.client.receipts import refund_text, removal_effects
 
     lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
     if erase:

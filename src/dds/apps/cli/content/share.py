@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common._read_prompt import read_prompt
 from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
 from dds.apps.cli.content.put import (
     BACKUP_ADVICE,

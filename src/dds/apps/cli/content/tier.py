@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from dds.apps.cli.common import ledger_session
-from dds.apps.cli.common._read_prompt import read_prompt
+from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
 from dds.apps.cli.content.own_contents import contents_and_path
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt

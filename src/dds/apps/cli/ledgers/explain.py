@@ -24,7 +24,7 @@ from dds.apps.cli.common.ledger_session import (
 )
 from dds.apps.cli.common.ledger_text import Tokens, facts, signed_tokens, table
 from dds.apps.cli.common.session import Session, command, fields, plain
-from dds.ledger_client._standing_text import serving_text, vetting_text
+from dds.ledger_client.standing_text import serving_text, vetting_text
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, account_text, id_text, parse_id
 from dds.primitives.money import format_tokens

@@ -13,7 +13,7 @@ import typer
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, ledger_home, with_ledger
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.ledgers.ledger_blocks import block_progress
-from dds.ledger_client._poll import bond_share
+from dds.ledger_client.poll import bond_share
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, RemoteError, UnavailableError
 from dds.primitives.ids import account_text, id_text, short_id
 from dds.runtime.services import ledger_service

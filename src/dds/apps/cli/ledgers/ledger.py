@@ -18,10 +18,10 @@ from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import duration_text, facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, group
 from dds.apps.cli.ledgers import host_appointment, host_votes, ledger_host, ledger_members, ledger_past
-from dds.apps.cli.ledgers._poll import votes
 from dds.apps.cli.ledgers.ledger_blocks import block_line, block_progress, blocks_to, copy_before, copy_of_file
 from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state, require_no_fork
-from dds.ledger_client._witness_health import WitnessHealth, read_witness_health
+from dds.apps.cli.ledgers.poll import votes
+from dds.ledger_client.witness_health import WitnessHealth, read_witness_health
 from dds.primitives.errors import InputError, IntegrityError
 from dds.primitives.money import format_tokens, short_tokens
 

@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Final
 from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import run_async
-from dds.client._checks.hosts import HostRow as HostRow
-from dds.client._checks.hosts import check_hosts, state_text
-from dds.client._checks.hosts import graded as graded
-from dds.client._checks.hosts import host_rows as host_rows
+from dds.client.checks.hosts import HostRow as HostRow
+from dds.client.checks.hosts import check_hosts, state_text
+from dds.client.checks.hosts import graded as graded
+from dds.client.checks.hosts import host_rows as host_rows
 from dds.primitives.errors import RemoteError
 
 if TYPE_CHECKING:

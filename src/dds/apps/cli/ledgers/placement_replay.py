@@ -20,11 +20,11 @@ from dds.ledger.faults import Refused
 from dds.ledger.genesis import GENESIS_BYTES_MAX, Genesis
 from dds.ledger.machine import MISTAKES, TxResult
 from dds.ledger.records import CONTRACTS, SEGMENTS, Assignment, Holding, Segment, reservation_id
-from dds.ledger.rules._rebalancing import rebalanced
-from dds.ledger.rules._room_moves import widening_begun
 from dds.ledger.rules.funding import Buyer
+from dds.ledger.rules.rebalancing import rebalanced
 from dds.ledger.rules.recovery import CLAIMED
 from dds.ledger.rules.reservations import redrawn, reservations_drawn
+from dds.ledger.rules.room_moves import widening_begun
 from dds.ledger.rules.succession import handed_over
 from dds.ledger.rules.tiering import move_begun
 from dds.ledger.state import State

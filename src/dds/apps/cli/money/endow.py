@@ -23,7 +23,7 @@ from dds.primitives.ids import ID_TEXT_CHARS, id_text
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.protocol._references import Role
+from dds.protocol.references import Role
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -18,7 +18,7 @@ import typer
 from dds.apps.cli.common.ledger_session import WalletOption, YesOption
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint, progress_on, run_async
-from dds.apps.cli.nodes._disks import parse_disk_limit, remind_of_unit, stake_for_capacity
+from dds.apps.cli.nodes.disks import parse_disk_limit, remind_of_unit, stake_for_capacity
 from dds.apps.cli.nodes.node_set import set_capacity
 from dds.primitives.errors import ConfigError, DDSError, DiskFullError, InputError, StorageError, UnavailableError
 from dds.primitives.units import GIB, human_bytes
@@ -60,7 +60,7 @@ def remove_disk(session: Session, directory: DiskArgument) -> None:
 
     The node serves meanwhile, and its capacity is lowered. After an interruption, it goes on by itself.
     """
-    from dds.storage.fragments._disks import FIRST, REMOVING
+    from dds.storage.fragments.disks import FIRST, REMOVING
 
     files, _ = load(session)
     name, place = _find(files, directory, or_removed=True)
@@ -82,7 +82,7 @@ def _result(session: Session, data: dict[str, object], text: str) -> None:
 
 def _find(files: NodeHome, text: str, *, or_removed: bool) -> tuple[str, Path]:
     """Return the disk's name and place."""
-    from dds.storage.fragments._disks import FIRST, added_disks, removed_disks
+    from dds.storage.fragments.disks import FIRST, added_disks, removed_disks
     from dds.storage.fragments.store_identity import check_store
 
     check_store(files)
@@ -97,8 +97,8 @@ def _find(files: NodeHome, text: str, *, or_removed: bool) -> tuple[str, Path]:
 
 def _apply(session: Session, name: str, limit: int | None, wallet: str | None, *, yes: bool) -> None:
     from dds.storage.disk.fileops import disk_errors
-    from dds.storage.fragments._disks import set_limit
-    from dds.storage.fragments._moving import changing_disks
+    from dds.storage.fragments.disks import set_limit
+    from dds.storage.fragments.moving import changing_disks
     from dds.storage.fragments.store_identity import check_store, note_disks
 
     files, config = load(session)
@@ -172,7 +172,7 @@ def _measuring(files: NodeHome, config: NodeConfig) -> Iterator[Iterator[list[Di
 
 
 def _polling(files: NodeHome, network: str) -> Iterator[list[DiskUse]]:
-    from dds.client._own_node import disk_uses
+    from dds.client.own_node import disk_uses
 
     while (disks := run_async(disk_uses(files, network))) is not None:
         yield disks

@@ -6,11 +6,10 @@ import typer
 
 from dds.apps.cli.common.session import command, group
 from dds.apps.cli.nodes import (
-    _alerts,
-    _away,
-    _disks,
-    _page,
+    alerts,
+    away,
     disk_limits,
+    disks,
     node_earnings,
     node_fsck,
     node_init,
@@ -24,6 +23,7 @@ from dds.apps.cli.nodes import (
     node_status,
     node_usage,
     node_workers,
+    page,
 )
 
 
@@ -41,11 +41,11 @@ def app() -> typer.Typer:
     command(made, "workers")(node_workers.workers)
     command(made, "earnings")(node_earnings.earnings)
     command(made, "set")(node_set.set_node)
-    command(made, "page")(_page.page)
-    command(made, "alerts")(_alerts.alerts)
-    command(made, "away")(_away.away)
-    command(made, "move")(_disks.move)
-    command(made, "add-disk")(_disks.add_disk)
+    command(made, "page")(page.page)
+    command(made, "alerts")(alerts.alerts)
+    command(made, "away")(away.away)
+    command(made, "move")(disks.move)
+    command(made, "add-disk")(disks.add_disk)
     command(made, "resize-disk")(disk_limits.resize_disk)
     command(made, "remove-disk")(disk_limits.remove_disk)
     command(made, "fsck")(node_fsck.fsck)

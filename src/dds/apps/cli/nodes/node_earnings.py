@@ -83,7 +83,7 @@ def earnings(
 
 
 async def _totals(files: NodeHome, config: NodeConfig) -> dict[str, Any]:
-    from dds.client._own_node import earnings_of, fresh_health
+    from dds.client.own_node import earnings_of, fresh_health
     from dds.storage.disk.clock import wall_clock_ms
 
     with suppress(DDSError):

@@ -11,7 +11,7 @@ import typer
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
-from dds.apps.cli.nodes._capacity import note_proposal, propose_capacity
+from dds.apps.cli.nodes.capacity import note_proposal, propose_capacity
 from dds.apps.cli.nodes.node_name import initial_names
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.amounts import parse_rate

@@ -18,7 +18,7 @@ from dds.apps.cli.common.ledger_text import parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price, price_now
-from dds.apps.cli.nodes._capacity import is_proposal, prospects_json, tell_prospects
+from dds.apps.cli.nodes.capacity import is_proposal, prospects_json, tell_prospects
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_name import publish_own_name
 from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
@@ -28,10 +28,10 @@ from dds.primitives.ids import account_text, short_id
 from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.node_names import node_label
 from dds.primitives.units import human_bytes
-from dds.protocol._ledger_words import ask_text, node_text, roles_text
-from dds.protocol._offer import affordable_capacity, pool_to_add
-from dds.protocol._offer import bond_needed as bond_needed
-from dds.protocol._offer import pool_needed as pool_needed
+from dds.protocol.ledger_words import ask_text, node_text, roles_text
+from dds.protocol.offer import affordable_capacity, pool_to_add
+from dds.protocol.offer import bond_needed as bond_needed
+from dds.protocol.offer import pool_needed as pool_needed
 
 if TYPE_CHECKING:
     from dds.ledger.records import Node, Operator

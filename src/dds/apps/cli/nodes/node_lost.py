@@ -45,7 +45,7 @@ def lost(
     First check that the disk is mounted. Without an option, shows the current decision.
     """
     from dds.runtime import processes
-    from dds.storage.fragments._disks import MISSING_HINT
+    from dds.storage.fragments.disks import MISSING_HINT
     from dds.storage.fragments.store_identity import HINT, accept_next_store, check_store, journal_copies
     from dds.storage.node_state.loss_decision import LossDecision, read_loss_decision, write_loss_decision
 

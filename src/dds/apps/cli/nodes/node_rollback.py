@@ -13,7 +13,7 @@ from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import human_bytes
-from dds.protocol._verdict import AFTER_ROLLBACK
+from dds.protocol.verdict import AFTER_ROLLBACK
 
 NEXT_STEPS: Final = AFTER_ROLLBACK
 KINDS: Final = {

@@ -17,18 +17,18 @@ from dds.apps.cli.common.ledger_text import parse_price, parse_span
 from dds.apps.cli.common.node_home import load, service_hint
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
-from dds.apps.cli.nodes._capacity import prospects_json
+from dds.apps.cli.nodes.capacity import prospects_json
 from dds.apps.cli.nodes.node_join import tell_worth, with_default_range
 from dds.apps.cli.nodes.node_name import name_node
 from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.apps.cli.nodes.requirements import Requirements
-from dds.ledger_client._witness_health import roles_words
+from dds.ledger_client.witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES, only_archives
 from dds.primitives.amounts import duration_text, parse_monthly, parse_rate
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused
 from dds.primitives.node_names import checked_name, with_name
 from dds.primitives.units import GIB, MIB, human_bytes
-from dds.protocol._ledger_words import ask_text, roles_text
+from dds.protocol.ledger_words import ask_text, roles_text
 
 if TYPE_CHECKING:
     from dds.ledger.records import Node
@@ -208,7 +208,7 @@ def set_capacity(session: Session, capacity_bytes: int) -> None:
 
 
 def _warn_beyond_limits(session: Session, files: NodeHome, capacity_bytes: int) -> None:
-    from dds.client._own_node import disks_of
+    from dds.client.own_node import disks_of
 
     limits = [disk["limit_bytes"] for disk in disks_of(files)]
     if None not in limits and sum(limits) < capacity_bytes:
@@ -217,7 +217,7 @@ def _warn_beyond_limits(session: Session, files: NodeHome, capacity_bytes: int) 
 
 
 def _warn_beyond_disks(session: Session, files: NodeHome, unused_bytes: int) -> None:
-    from dds.client._own_node import disks_of
+    from dds.client.own_node import disks_of
 
     free = [disk["free_bytes"] for disk in disks_of(files)]
     if None not in free and sum(free) < unused_bytes:

@@ -1,10 +1,10 @@
-"""Tells an operator what a node lacks on the ledger; ledger_client/_node_standing.py finds that out."""
+"""Tells an operator what a node lacks on the ledger; ledger_client/node_standing.py finds that out."""
 
 from __future__ import annotations
 
 from dds.apps.cli.common.session import Session, command_hint
-from dds.ledger_client._node_standing import *  # noqa: F403 - their released import path
-from dds.ledger_client._node_standing import NodeStanding as NodeStanding
+from dds.ledger_client.node_standing import *  # noqa: F403 - their released import path
+from dds.ledger_client.node_standing import NodeStanding as NodeStanding
 
 
 def tell_missing(session: Session, found: NodeStanding) -> None:

@@ -22,8 +22,8 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import id_text, short_id
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.protocol._ledger_words import node_text, roles_text
-from dds.protocol._verdict import STATES, Verdict
+from dds.protocol.ledger_words import node_text, roles_text
+from dds.protocol.verdict import STATES, Verdict
 
 if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome
@@ -38,7 +38,7 @@ def status(session: Session) -> None:
 
     Exits with status 4 if the node is not serving.
     """
-    from dds.client._own_node import load_history, verdict_of
+    from dds.client.own_node import load_history, verdict_of
     from dds.runtime import processes
     from dds.storage.disk.clock import wall_clock_ms
     from dds.storage.homes.keyfile import load_or_create_key
@@ -115,7 +115,7 @@ def status(session: Session) -> None:
 
 
 def _disks(files: NodeHome, network: str, *, is_running: bool) -> list[dict[str, Any]]:
-    from dds.client._own_node import disk_uses, disks_of
+    from dds.client.own_node import disk_uses, disks_of
 
     disks = disks_of(files) if files.store_dir.exists() else []
     if is_running and (len(disks) > 1 or any(each["limit_bytes"] for each in disks)):
@@ -135,7 +135,7 @@ def _disk_text(disk: dict[str, Any]) -> str:
 
 
 def _ask(files: NodeHome, network: str) -> dict[str, object]:
-    from dds.client._own_node import fresh_health
+    from dds.client.own_node import fresh_health
 
     try:
         said = run_async(fresh_health(files, network))

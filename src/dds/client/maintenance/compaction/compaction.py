@@ -18,8 +18,8 @@ from typing import Final
 
 from dds.client.discovery.annotations import indexed_keys
 from dds.client.discovery.network import Network
-from dds.client.maintenance.compaction._other_homes import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
-from dds.client.maintenance.compaction._other_homes import (
+from dds.client.maintenance.compaction.other_homes import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
+from dds.client.maintenance.compaction.other_homes import (
     for_each,
     later_manifests,
     learn_manifest,
@@ -37,13 +37,13 @@ from dds.client.maintenance.compaction.usage import (
     survey,
     unmeasured,
 )
-from dds.client.objects._settling import shares_catalog
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
 from dds.client.objects.removal import Release, holders_of, needed_segments
 from dds.client.objects.segment_lock import changing_segments, only_compaction
-from dds.client.payment._headroom import Purpose, storing_for
-from dds.client.payment._holds import holding
+from dds.client.objects.settling import shares_catalog
 from dds.client.payment.books import find_all, read_books
+from dds.client.payment.headroom import Purpose, storing_for
+from dds.client.payment.holds import holding
 from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import require_enough, spread_manifest
@@ -56,10 +56,10 @@ from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.primitives.units import GIB, MIB
-from dds.protocol._erasure import BATCH_MS
-from dds.protocol._keeping import running
-from dds.protocol._replacement import may_replace, paying
 from dds.protocol.compaction import CompactionResult
+from dds.protocol.erasure import BATCH_MS
+from dds.protocol.keeping import running
+from dds.protocol.replacement import may_replace, paying
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import DAY_MS, Need

@@ -30,10 +30,10 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
-from dds.protocol._replacement import Form, form_of, needed_end, obstacle, payers_of, paying
 from dds.protocol.compaction import BACKUP_THRESHOLDS, Candidate, Repack, Terms, Thresholds, plan_repacks
 from dds.protocol.contract_choice import DEFAULT_NAMES
 from dds.protocol.quote import put_quote
+from dds.protocol.replacement import Form, form_of, needed_end, obstacle, payers_of, paying
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.fragments.manifest_order import parse_stored

@@ -24,8 +24,8 @@ from dds.erasure.reed_solomon import decode
 from dds.primitives.errors import IntegrityError, NotEnoughFragments
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import MIB, SLOT_BYTES_MAX
-from dds.protocol._speeds import slow_nodes
 from dds.protocol.download import StripeRead, Stuck, Wanted
+from dds.protocol.speeds import slow_nodes
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FRAME_BODY_BYTES_MAX
 from dds.wire.segment import FragmentRecord, StripeShape

@@ -28,7 +28,7 @@ from dds.client.maintenance.repair.rebuilder import RUN_BYTES_MAX, Rebuilder
 from dds.client.maintenance.repair.rebuilder import AtHand as AtHand
 from dds.client.transfer.restripe import StoredSegment as StoredSegment
 from dds.client.transfer.share import ShareUpload
-from dds.ledger._outages import provisional_contract
+from dds.ledger.outages import provisional_contract
 from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments

@@ -19,7 +19,7 @@ from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import PREDECESSORS, SEGMENTS, Lease
-from dds.ledger.rules._room_widening import blank_record
+from dds.ledger.rules.room_widening import blank_record
 from dds.ledger_client.client import LedgerClient
 from dds.placement.selection import Draw
 from dds.primitives.errors import IntegrityError

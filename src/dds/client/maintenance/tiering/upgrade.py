@@ -44,7 +44,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
-from dds.protocol._replacement import weakest_tier
+from dds.protocol.replacement import weakest_tier
 from dds.protocol.space import Widening
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote

@@ -11,9 +11,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.payment._executor import CONTRACT_EXISTS as CONTRACT_EXISTS
 from dds.client.payment.escrowed.claims import Claim, EscrowClaims
 from dds.client.payment.escrowed.shares import Share, merged, seals_owed, shares_owed, sizes_of, term_cost
+from dds.client.payment.executor import CONTRACT_EXISTS as CONTRACT_EXISTS
 from dds.client.payment.offers import Offer, Spent
 from dds.client.payment.put_payer import Payer
 from dds.client.payment.put_plan import Means

@@ -6,9 +6,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 from msgspec.structs import replace as replace_fields
 
-from dds.client.payment._executor import Executor, Held
 from dds.client.payment.books import read_books
 from dds.client.payment.escrowed.puts import COVER_ATTEMPTS_MAX, NO_ESCROW
+from dds.client.payment.executor import Executor, Held
 from dds.ledger.records import CONTRACTS, Contract
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone

@@ -20,10 +20,10 @@ from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID
-from dds.protocol._references import anchor_reference
 from dds.protocol.group import Group
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.lookup import Lookup, Presence, after_poll
+from dds.protocol.references import anchor_reference
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.rooms import Room

@@ -28,9 +28,9 @@ from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID
-from dds.protocol._keeping import running
-from dds.protocol._references import Role, stated
+from dds.protocol.keeping import running
 from dds.protocol.lookup import Presence
+from dds.protocol.references import Role, stated
 from dds.protocol.terms import MONTH_MS
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState

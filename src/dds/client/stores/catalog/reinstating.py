@@ -1,4 +1,4 @@
-"""Released names. objects/_settling.py does the work."""
+"""Released names. objects/settling.py does the work."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects._settling import keep_promises
 from dds.client.objects.renewal import RenewalResult
+from dds.client.objects.settling import keep_promises
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
-from dds.protocol._keeping import SLACK_EPOCHS
+from dds.protocol.keeping import SLACK_EPOCHS
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.catalog import Entry
 

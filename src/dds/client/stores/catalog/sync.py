@@ -20,11 +20,11 @@ from msgspec.structs import replace
 
 from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.network import Network
-from dds.client.objects._settling import settle, settle_unshared
 from dds.client.objects.expiry import RECOVER
 from dds.client.objects.giving_up import require_lost
 from dds.client.objects.home_terms import LIST_PATIENCE_S, needs_of_home
 from dds.client.objects.segment_lock import only_sync
+from dds.client.objects.settling import settle, settle_unshared
 from dds.client.payment.dependency_offers import CATALOG_WORK
 from dds.client.replicated.expired import unanswered, writing_off
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads

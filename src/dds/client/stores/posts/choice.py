@@ -14,8 +14,8 @@ from typing import Final
 from dds.client.results import PutOptions
 from dds.primitives.cid import CID
 from dds.primitives.units import MIB
-from dds.protocol._references import Role
 from dds.protocol.log_anchor import anchor_bytes
+from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home
 from dds.wire.log import POST_BYTES_MAX

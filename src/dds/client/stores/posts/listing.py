@@ -8,7 +8,7 @@ from dataclasses import replace
 from dds.client.objects.home_terms import HomeTerms, noted_terms
 from dds.client.objects.listing import ContentRow, HomeList, end_order, list_rows
 from dds.client.stores.posts.choice import noted_anchor
-from dds.protocol._references import puts
+from dds.protocol.references import puts
 from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.post_index import PostRow

@@ -22,8 +22,8 @@ from dds.client.stores.posts.choice import ANCHOR_NAME, LABEL, ROOM_BYTES
 from dds.ledger.rent import stripe_count
 from dds.primitives.cid import CID
 from dds.primitives.errors import LogBehind, LogFenced, NotFoundError
-from dds.protocol._post_terms import put_again, reference_in
-from dds.protocol._references import Reference, foremost, united
+from dds.protocol.post_terms import put_again, reference_in
+from dds.protocol.references import Reference, foremost, united
 from dds.protocol.terms import content_end, paid_until_ms
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.post_index import PostRow

@@ -32,7 +32,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.money import AMOUNT_MAX, format_tokens
-from dds.protocol._post_terms import pack_epochs
+from dds.protocol.post_terms import pack_epochs
 from dds.protocol.quote import segments_of, segments_quote
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog

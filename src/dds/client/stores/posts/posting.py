@@ -49,10 +49,10 @@ from dds.placement.policy import Facts
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced, LogFull, NotEnoughNodes, NotFoundError
 from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
-from dds.protocol._references import Reference, Role, anchor_reference, puts
 from dds.protocol.dependency_quote import Dependency, with_dependencies
 from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.quote import packed_bytes_max
+from dds.protocol.references import Reference, Role, anchor_reference, puts
 from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace as replace_fields
 
 from dds.client.discovery.network import Network
-from dds.client.objects._paid import paid_ends
 from dds.client.objects.expiry import RECOVER
+from dds.client.objects.paid import paid_ends
 from dds.client.objects.removal import RemovalPlan, Which, every
 from dds.client.objects.segment_lock import only_packing
 from dds.client.replicated.log.holders import count_denials
@@ -31,7 +31,7 @@ from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog, la
 from dds.client.stores.posts.post_packs import PostPacks
 from dds.client.stores.posts.post_packs import TopUp as TopUp
 from dds.client.stores.posts.reading import read_posts
-from dds.client.write._earlier_copy import refer_to
+from dds.client.write.earlier_copy import refer_to
 from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.ledger_client.spending import separately, spending_limit
 from dds.ledger_client.unattended import unattended
@@ -47,8 +47,8 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.money import AMOUNT_MAX, format_tokens
-from dds.protocol._references import ROUNDING_MS
 from dds.protocol.lookup import Presence
+from dds.protocol.references import ROUNDING_MS
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote

@@ -1,4 +1,4 @@
-// Users' uploads: what visitors are told about them, and the operator's view of them (_moderation.py).
+// Users' uploads: what visitors are told about them, and the operator's view of them (moderation.py).
 
 const PREVIEW_BYTES_MAX = 20 << 20;
 

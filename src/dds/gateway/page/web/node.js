@@ -1,4 +1,4 @@
-// "My node": its health, space, earnings, traffic and audits (_my_node.py).
+// "My node": its health, space, earnings, traffic and audits (my_node.py).
 
 const MY_NODE_MS = 60_000;
 const MONTHS_PLOTTED = 12;

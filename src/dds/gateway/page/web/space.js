@@ -1,4 +1,4 @@
-// The network's space: what each disk holds, could hold and cannot use (protocol/_space_report.py).
+// The network's space: what each disk holds, could hold and cannot use (protocol/space_report.py).
 
 const DISKS_DRAWN_MAX = 100;
 const DISK_PARTS = [["first", "used"], ["passed", "usable"], ["rest", "not usable"]];

@@ -1,4 +1,4 @@
-// "Status": the answers of `dds status`, which the gateway words (client/_checks/summary.py). They name the home's files.
+// "Status": the answers of `dds status`, which the gateway words (client/checks/summary.py). They name the home's files.
 
 const STATUS_MS = 60_000;
 const TOPICS = { until: "Until", room: "Space", nodes: "Nodes", ledger: "Ledger", node: "My node" };

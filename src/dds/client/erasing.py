@@ -1,0 +1,151 @@
+"""Finishes users' removals: withdraws erased objects, and repacks the segments that removed ones shared with others.
+
+The catalog records what is left to do, so a command, the daemon or a gateway can go on. Source: docs/spec/erasure.md.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field, replace
+
+from dds.client.discovery.upkeep import upkeep
+from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
+from dds.client.maintenance.compaction.other_homes import for_each
+from dds.client.objects.erased_segments import limit_erased
+from dds.client.objects.withdrawing import Withdrawal
+from dds.client.payment.headroom import Purpose, storing_for
+from dds.client.reader import silent
+from dds.client.results import Progress
+from dds.client.session import ClientSession
+from dds.ledger_client.spending import quoted
+from dds.primitives.cid import CID
+from dds.primitives.errors import DDSError
+from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.compaction import CompactionResult
+from dds.protocol.erasure import BATCH_MS, PURGE_AFTER_MS, REPACKS_MS_MAX
+from dds.protocol.restoring import as_erased
+from dds.storage.client_state.term_records import unpack_needs
+from dds.wire.catalog import Entry
+
+
+@dataclass(slots=True)
+class Withdrawn:
+    done: list[CID] = field(default_factory=list)
+    staying: dict[CID, str] = field(default_factory=dict)  # those of `done` whose bytes others keep, and why
+    problems: dict[CID, str] = field(default_factory=dict)  # still queued
+    seen: set[CID] = field(default_factory=set)  # those of which this key was found to have stored anything
+    missed: set[NodeID] = field(default_factory=set)
+
+
+@asynccontextmanager
+async def recording(
+    client: ClientSession, contents: Collection[CID], *, erase: bool, wait_ms: int = BATCH_MS
+) -> AsyncIterator[None]:
+    """Wrap a removal, and queue what it leaves to do. `wait_ms`: before an erased object's segments are repacked."""
+    catalog = client.catalog
+    needs, notes = await asyncio.to_thread(
+        lambda: (catalog.terms.needs(list(contents)), {cid: catalog.content(cid) or catalog.posts.get(cid) for cid in contents})
+    )
+    privates = await asyncio.to_thread(catalog.care.privates, contents)
+
+    def record(now_ms: int, is_finished: bool) -> None:
+        for cid, note in notes.items():
+            if (note is not None or is_finished) and not catalog.references(cid):
+                segments = [*needs.get(cid, ()), *catalog.removed.segments(cid)]
+                segments += [at for each in catalog.deleted.of(cid) for at in _segments_of(each.entry)] if erase else []
+                segments += catalog.segments_with(cid) if erase and not segments else []
+                catalog.removed.add(cid, segments, now_ms + (wait_ms if erase else PURGE_AFTER_MS), is_erased=erase)
+                if cid in privates:
+                    catalog.jobs.retire(privates[cid].salt, cid, is_revoked=erase)
+                if erase:
+                    catalog.deleted.add(as_erased(each, catalog.removed.segments(cid)) for each in catalog.deleted.of(cid))
+                    catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))
+
+    is_finished = False
+    try:
+        yield
+        is_finished = True
+    finally:
+        if not catalog.refusal:
+            now_ms = client.network.now_ms()
+            await asyncio.to_thread(catalog.database.batch, "recording a removal", lambda: record(now_ms, is_finished))
+            if erase and await asyncio.to_thread(lambda: any(map(catalog.deleted.of, contents))):
+                client.batching.changed()
+
+
+def _segments_of(entry: Entry) -> list[SegmentID]:
+    return [*unpack_needs(entry.needs or b""), *(SegmentID(at) for at, _ in entry.former)]
+
+
+@upkeep
+@storing_for(Purpose.UPKEEP)
+async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> Withdrawn:
+    """Withdraw the erased objects. One that has been put again is left alone."""
+    catalog, result, logged = client.catalog, Withdrawn(), list[CID]()
+    if not (queued := await asyncio.to_thread(catalog.removed.erasures)):
+        return result
+    if doubts := await client.refresh_catalog():
+        return Withdrawn(problems=dict.fromkeys(queued, doubts[0]))
+
+    async def withdraw(cid: CID) -> None:
+        work = Withdrawal(client.network, catalog, cid, queued[cid])
+        if not await asyncio.to_thread(catalog.references, cid):
+            try:
+                await work.run()
+            except DDSError as error:
+                result.problems[cid] = error.message
+                return
+            await asyncio.to_thread(catalog.removed.add, cid, work.segments, client.network.now_ms() + wait_ms, is_erased=True)
+        result.seen |= {cid} if work.segments or work.is_logged else set()
+        result.missed |= work.missed
+        if work.is_logged:
+            logged.append(cid)
+            return
+        await asyncio.to_thread(catalog.removed.end_erasure, cid, queued[cid])
+        result.done.append(cid)
+        result.staying |= {cid: work.stays} if work.stays else {}
+
+    await for_each(queued, withdraw)
+    problem = "the log of small objects still has it"
+    if again := logged[:]:
+        try:
+            await client.posts.pack()  # which truncates the log
+            logged.clear()
+            await for_each(again, withdraw)
+        except DDSError as error:
+            problem += f": {error.message}"
+    result.problems |= dict.fromkeys(logged, problem)
+    return result
+
+
+@upkeep
+async def purge_due(
+    client: ClientSession,
+    *,
+    bytes_max: int = DAEMON_BYTES_MAX,
+    confirm: Callable[[CompactionResult], bool] = lambda plan: True,
+    progress: Callable[[Progress], None] = silent,
+    only_erased: bool = False,
+) -> CompactionResult:
+    """Repack the segments that are due. Failures are reported in the result."""
+    catalog, network, now_ms = client.catalog, client.network, client.network.now_ms()
+    only_erased = only_erased or not client.home.client_config().auto_compact
+    due = await asyncio.to_thread(catalog.removed.due, now_ms, only_erased=only_erased)
+    if (ledger := network.configured_ledger()) is None:
+        return CompactionResult()
+    result = CompactionResult()
+    compaction = Compaction(network, catalog, ledger, client.home.spool_dir, bytes_max, progress=progress, due=due)
+    try:
+        await limit_erased(network, catalog, ledger)  # first too, so that a repack that fails delays no other erasure
+        if await asyncio.to_thread(catalog.terms.needed, due):
+            async with client.catalog_sync.releasing():
+                with quoted(confirm, may_pay_for_reads=True) as limiting:
+                    result = await compaction.run(due, limiting)
+            await limit_erased(network, catalog, ledger)
+        elif due:
+            await asyncio.to_thread(catalog.removed.settle, due, (), now_ms, now_ms)
+    except DDSError as error:
+        return replace(result, problems=[f"{error.message} ({error.hint})" if error.hint else error.message])
+    return result

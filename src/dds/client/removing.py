@@ -1,0 +1,319 @@
+"""Removes what a user asks to remove, for the command line, Python and the page alike.
+
+Decides which references that means: the names that the user gave, and old versions of sites. What a site, a bucket or a
+gateway's user still needs stays, unless the removal is forced. Source: docs/spec/catalog.md, "References".
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from dds.client.erasing import purge_due, recording, withdraw_queued
+from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
+from dds.client.objects.removal import Erasure, RemovalPlan, StillReadable
+from dds.client.objects.shares import staying_shares
+from dds.client.reader import silent
+from dds.client.receipts import readable_text
+from dds.client.results import Progress
+from dds.client.revoked import revocation_note
+from dds.client.session import ClientSession
+from dds.client.sites.site_parts import SitePart, harm_to_buckets, harm_to_sites, site_parts
+from dds.client.sites.sites import Publication
+from dds.client.takedowns import Earlier, how_to_take_back
+from dds.client.undo.intent import on_purpose
+from dds.client.undo.removed import examine
+from dds.client.uploads.removal import harm_to_owners, record_uploads
+from dds.client.write.local_puts import held_here, notes_of
+from dds.ledger.notice import notice_epochs
+from dds.ledger.params import Params
+from dds.ledger.records import NOTICES, PARAMS, WORKING_KEYS
+from dds.ledger.versions import Rules
+from dds.ledger_client.unattended import unattended
+from dds.primitives.cid import CID, RAW, cid_text, codec_of
+from dds.primitives.errors import DDSError, InputError
+from dds.primitives.text import counted, printable, valid_name
+from dds.protocol.compaction import CompactionResult
+from dds.protocol.erasure import gone_by_ms
+from dds.protocol.histories import Version
+from dds.protocol.references import SHARED_PREFIX, Reference, Role, puts, united, version_of
+from dds.runtime.dates import date_text
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.working_key import working_key_of
+from dds.storage.node_state.erased_copies import drop_copies
+
+CONTENT_IDS_SHOWN_MAX: Final = 3  # a command for more objects gives their names
+
+
+async def remove(
+    client: ClientSession,
+    contents: Sequence[CID],
+    *,
+    how_to_force: str,
+    force: Collection[Role] = (),
+    sites: Collection[str] = (),
+    names: Mapping[CID, Collection[str]] | None = None,
+    warn: Callable[[str], None] = lambda harm: None,
+    confirm: Callable[[RemovalPlan], bool] = lambda plan: True,
+    confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+    progress: Callable[[Progress], None] = silent,
+    erase: bool = False,
+    earlier: Earlier | None = None,
+    repeats: Sequence[Version] = (),
+) -> RemovalPlan:
+    """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
+    only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier. `names`: these
+    objects keep their other names. `earlier`: erased with them, unless something refers to them. `repeats`: versions to drop
+    from their histories, whose objects stay.
+
+    Raises:
+        InputError: an object has no reference that may be removed, or the key has an heir. As `ClientSession.remove`.
+    """
+    # A key with an heir has nothing left to release, so no transaction would fail, and the heir would keep the object.
+    if note := await revocation_note(client.home, client.network.configured_ledger(), has_failed=True):
+        raise InputError("nothing was removed", hint=note)
+    if erase or names:  # an object that only another home lists must not count as removed
+        await client.refresh_catalog(to_list=True)
+    catalog, parts = client.catalog, [each for each in await site_parts(client) if each.content in contents]
+    for part in parts:  # an older release recorded only one reference
+        if part.role != "address":
+            await asyncio.to_thread(catalog.add_reference, part.content, version_of(part.site))
+    doubts = await record_uploads(client, contents)
+    queued = {note.cid: note.references for note in notes_of(await asyncio.to_thread(held_here, client.home))}
+    earlier = earlier or Earlier()
+    unlisted = [cid for cid in earlier.contents if cid not in queued]
+    references = await asyncio.to_thread(
+        lambda: {cid: united([*queued.get(cid, ()), *catalog.references(cid)]) for cid in contents}
+    )
+    going = {cid: _chosen(cid, each, force, sites, (names or {}).get(cid)) for cid, each in references.items()}
+    gone = [cid for cid in contents if len(going[cid]) == len(references[cid])]
+    losing = [each for each in parts if each.content in gone or each.site in {ref.owner for ref in going[each.content]}]
+    harms = {
+        Role.PACK: await asyncio.to_thread(harm_to_buckets, client, gone),
+        Role.VERSION: _harm_to_sites(losing, sites),
+        Role.UPLOAD: harm_to_owners([cid for cid in contents if any(each.role == Role.UPLOAD for each in going[cid])]) + doubts,
+    }
+    if refused := [harm for role, each in harms.items() if role not in force for harm in each]:
+        hint = f"to remove it anyway, {how_to_force}"
+        if live := next((each.site for each in losing if each.role == "live" and Role.VERSION not in force), ""):
+            hint = f"to take back only a part, {how_to_take_back(live)}; {hint}"
+        raise InputError(f"{'; '.join(refused)}; nothing was removed", hint=hint)
+    for harm in (harm for each in harms.values() for harm in each):
+        warn(harm)
+
+    def which(content: CID, reference: Reference) -> bool:
+        if not references[content]:  # only another home has listed it so far
+            return reference.role == Role.PUT
+        return reference.key in {each.key for each in going[content]}
+
+    warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
+    warnings += await asyncio.to_thread(staying_shares, catalog, {*contents, *unlisted} if erase else {*gone})
+    if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
+        warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
+    warnings += [
+        f"the version of {note.name} from {date_text(note.put_ms)} only leaves its history, for good: "
+        "its content stays stored as another version"
+        for _, note in repeats
+    ]
+
+    refunds_root = working_key_of(client.home) is not None
+    stored = await asyncio.to_thread(lambda: {cid: going[cid] for cid in gone if cid not in queued or catalog.references(cid)})
+    readable = None if erase else await asyncio.to_thread(_still_readable, catalog, stored, sites)
+
+    def explained(plan: RemovalPlan) -> RemovalPlan:
+        taken = {cid: [one.name for one in each] for cid, each in going.items()}
+        return replace(plan, names=taken, warnings=warnings, refunds_root=refunds_root, readable=readable)
+
+    listed, plan = (
+        [cid for cid in contents if not erase or references[cid]],
+        RemovalPlan([], 0, 0, 0, 0, None, [], []),
+    )
+    async with recording(client, [*contents, *unlisted], erase=erase, wait_ms=0), on_purpose(client, going):
+        if listed or not (erase or repeats):
+            repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
+            plan = await client.remove(
+                listed,
+                confirm=lambda plan: confirm(explained(plan)),
+                progress=progress,
+                which=which,
+                confirm_repack=repack,
+                is_undoable=True,
+                must_be_undoable=not erase,
+            )
+        elif not confirm(explained(plan)):
+            raise InputError(f"nothing was {'erased' if erase else 'removed'}", hint="pass --yes to confirm")
+        for version in repeats:
+            await asyncio.to_thread(catalog.histories.drop, *version)
+            client.batching.changed()
+        if lost := [each for each in earlier.tombstones if not catalog.deleted.of(CID(each.content))]:
+            await asyncio.to_thread(catalog.deleted.add, lost)  # only a restore point knew their segments
+    plan = explained(plan)
+    if erase:
+        plan = await _erase(client, [*contents, *unlisted], earlier.notes, plan, confirm_repack, progress)
+    return await _with_undo(client, plan)
+
+
+def _harm_to_sites(parts: Sequence[SitePart], whole: Collection[str]) -> list[str]:
+    """A site that the user has named gets one sentence, without the ContentIDs of its parts."""
+    named = sorted({each.site for each in parts if each.site in whole and each.role != "old"})
+    return [
+        *(f"this takes the address and the live version of the site {each}, so the site goes offline" for each in named),
+        *harm_to_sites([each for each in parts if each.site not in whole]),
+    ]
+
+
+async def with_readable_note(
+    client: ClientSession, done: Publication, command: Callable[[str], str] = "dds {}".format
+) -> Publication:
+    """Tell a publisher who withdraws old versions that they stay readable. `command`: as for `readable_text`."""
+    if not (done.withdraws and done.removed and done.removal):
+        return done
+    names = {cid: [version_of(done.site.name).name] for cid in done.removed}
+    readable = StillReadable(True, False, [*map(cid_text, done.removed)])
+    plan = await _with_undo(client, replace(done.removal, names=names, readable=readable))
+    text = readable_text(plan, is_paid=client.network.configured_ledger() is not None, command=command)
+    return replace(done, notes=[*done.notes, text]) if text else done
+
+
+async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
+    deleted = client.catalog.deleted
+    tombstones = await asyncio.to_thread(
+        lambda: [each for cid, names in plan.names.items() for each in deleted.of(cid) if each.entry.name in names]
+    )
+    try:
+        found = await examine(client, tombstones)
+    except DDSError:  # the removal stands
+        return replace(plan, restorable=tombstones)
+    readable = plan.readable and replace(plan.readable, until_ms=max(found.until_ms.values(), default=None))
+    if found.gone and not (found.tombstones or plan.in_log):  # it had expired, and nodes have deleted it
+        readable = None
+    until_ms = min(found.until_ms.values(), default=None)
+    return replace(plan, restorable=found.tombstones, restorable_until_ms=until_ms, readable=readable)
+
+
+def _still_readable(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], sites: Collection[str]) -> StillReadable | None:
+    """`going`: the objects on the network that lose all their references. Call before they are removed."""
+    if not going:
+        return None
+    private = catalog.care.privates(going)
+    others = {cid: each for cid, each in going.items() if not any(one.owner in sites for one in each)}
+    words = [*map(cid_text, others)]
+    if len(others) > CONTENT_IDS_SHOWN_MAX and all(map(puts, others.values())):
+        names = {one.name for each in others.values() for one in puts(each)}
+        is_plain = all(name == printable(name) and not name.startswith("-") for name in names)
+        # The erasure of a name would also take its versions that stay.
+        if is_plain and all(note.cid in going for name in names for note in catalog.called(name)):
+            words = [*sorted(names), "--all-versions"]
+    return StillReadable(len(private) < len(going), bool(private), [*sites, *words])
+
+
+async def _erase(
+    client: ClientSession,
+    contents: Sequence[CID],
+    notes: Sequence[str],
+    plan: RemovalPlan,
+    confirm: Callable[[CompactionResult], bool],
+    progress: Callable[[Progress], None],
+) -> RemovalPlan:
+    await _stop_serving(client, contents)  # first, because the nodes may not answer
+    found, ledger = await withdraw_queued(client, wait_ms=0), client.network.configured_ledger()
+    with unattended(client.catalog.path, "purging removed data"):  # nobody is asked for this quote
+        purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
+    unaware = await _stop_serving(client, contents)  # their parts could be read until the repack
+    kept = await asyncio.to_thread(lambda: {cid: left for cid in contents if (left := client.catalog.references(cid))})
+    whys = found.staying | {cid: f"it stays stored as {', '.join(each.name for each in left)}" for cid, left in kept.items()}
+    known = found.seen | {note.cid for note in plan.contents}
+    withdrawn = [cid for cid in contents if cid in found.done and cid in known and cid not in kept]
+    for cid in set(found.done).intersection(contents) - kept.keys():
+        if cid not in known:
+            whys[cid] = "only another publisher has stored it" if cid in whys else "nodes serve nothing under this ContentID"
+        elif whole := await asyncio.to_thread(_container, client.catalog, cid):
+            whys[cid] = f"it stays stored as a part of {whole}"
+            if len(contents) == 1 and not plan.contents:
+                raise InputError(whys[cid], hint="store a version without it, and then erase each version that has it")
+    staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
+    problems = [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
+    problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
+    staying += [*notes, *unaware]
+    if found.missed:
+        staying.append(f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back")
+    date_ms = None
+    if ledger is None:
+        staying.append("this network has no ledger, so nodes delete nothing")
+    elif not (problems or purged.unpurged) and set(withdrawn) - whys.keys() and (params := await ledger.find(PARAMS)):
+        now_ms = client.network.now_ms()
+        date_ms = gone_by_ms(now_ms, params.grace_ms, await _binding_notice_ms(client, params))
+    return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+
+
+async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
+    """A working key's erasure does not shorten its notice period, or a thief's would."""
+    if client.ledger().upgrade.version < Rules.V10:
+        return 0
+    account = client.network.key.public
+    key, chosen = await client.ledger().find_many([(WORKING_KEYS, account), (NOTICES, account)])
+    return 0 if key is None else notice_epochs(params, chosen, params.epoch_of(client.network.now_ms())) * params.epoch_ms
+
+
+async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[str]:
+    """Tell the home's own servers. Returns a sentence if that fails."""
+    try:
+        await asyncio.to_thread(drop_copies, client.home, (cid for cid in contents if not client.catalog.references(cid)))
+    except DDSError as error:
+        return [f"this home's gateway may serve it for a day, unless you restart it: {error.message}"]
+    return []
+
+
+def _container(catalog: Catalog, cid: CID) -> str:
+    """After a purge, name a listed object that has this block. The catalog knows that only by segment."""
+    for segment in () if catalog.removed.segments(cid) else catalog.segments_with(cid):
+        users = (catalog.content(each) for each in catalog.terms.users([segment])[0][segment] if codec_of(each) != RAW)
+        if note := next(filter(None, users), None):
+            return f"{note.name or cid_text(note.cid)}, or of an object that is stored with it"
+    return ""
+
+
+def _chosen(
+    content: CID,
+    references: Sequence[Reference],
+    force: Collection[Role],
+    sites: Collection[str],
+    names: Collection[str] | None,
+) -> Sequence[Reference]:
+    """Raises InputError if the object does not have one of the `names`."""
+    if missing := {each.removeprefix(SHARED_PREFIX) for each in names or ()} - {each.name for each in references}:
+        raise InputError(f"{cid_text(content)} is not stored as {min(missing)}", hint="list its names with: dds list")
+    named = [each for each in references if each.name in (names or ())]
+    if of_sites := [each for each in references if each.owner in sites]:
+        adopted = [each for each in references if each.name == cid_text(content)]  # a build server's
+        return united([*of_sites, *adopted, *named])
+    if own := puts(references):
+        forced = [each for each in references if each.role != Role.PUT and each.role in force]
+        return united([*(own if names is None else named), *forced])
+    return references
+
+
+def _several_names(going: Mapping[CID, Sequence[Reference]], by_name: Collection[CID]) -> Iterator[str]:
+    for content, references in going.items():
+        if content not in by_name and len(named := puts(references)) > 1:
+            shown = [each.name + (f" (put until {date_text(each.until_ms)})" if each.until_ms else "") for each in named]
+            yield (
+                f"{cid_text(content)} has {len(named):,} names, and this removes all of them: {', '.join(shown)}; "
+                "to remove only one, give that name"
+            )
+
+
+def _last_versions(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], gone: Collection[CID]) -> Iterator[str]:
+    """An unchanged path has its old ContentID when it is put again, so "the old version" may be the only one."""
+    for name in sorted({each.name for content in gone for each in puts(going[content])}):
+        sources = catalog.histories.of(note.cid for note in catalog.called(name))
+        losing = {content for content in sources if any(each.name == name for each in going.get(content, ()))}
+        kept = {path for content in sources.keys() - losing for path in sources[content]}
+        lost = {path for content in losing.intersection(gone) for path in sources[content]} - kept
+        if losing == sources.keys():
+            yield f"this is the last stored version of {name}" if len(losing) == 1 else f"this removes every version of {name}"
+        elif all(sources.values()):  # an object of unknown source may be a version of any path
+            paths = sorted(valid_name(each.path) for each in catalog.histories.named(name) if each.id in lost)
+            yield from (f"this is the last stored version of {path}" for path in paths)

@@ -1,0 +1,218 @@
+"""What a home has promised, what its running operations rely on, and what it may release.
+
+    refs       per object whose name does not say all: its references (protocol/references.py)
+    ref_dates  per such object: when each reference was put, and its promise
+    promises   per object whose recorded end has become earlier: the latest end that it had
+    holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
+    pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
+    unused     per segment that lost a reference: from when it is released, unless something needs it
+
+Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/catalog.md.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, Final
+
+from dds.primitives.cid import CID
+from dds.primitives.ids import SegmentID
+from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.put_jobs import IDLE_MS_MAX, RESUMABLE_SEGMENTS
+from dds.storage.client_state.term_records import DAY_MS, TermRecords
+from dds.storage.disk.database import Database
+from dds.storage.disk.fileops import disk_errors
+from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Promises, Several, decode_entry, decode_promises, decode_several, encode
+from dds.wire.pins import UNRECORDED, join_pins, split_pins
+
+RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored, except drafts, stays paid this long for a repetition
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS refs(cid BLOB PRIMARY KEY, several BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS ref_dates(cid BLOB PRIMARY KEY, promises BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS promises(cid BLOB PRIMARY KEY, until_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS holds(holder TEXT, segment BLOB, pins BLOB, PRIMARY KEY(holder, segment)) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS pins(segment BLOB PRIMARY KEY, pins BLOB) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS unused(segment BLOB PRIMARY KEY, cid BLOB, after_ms INT, is_own INT) WITHOUT ROWID",
+)
+_RAISE: Final = "INSERT INTO promises VALUES ({}) ON CONFLICT(cid) DO UPDATE SET until_ms = max(until_ms, excluded.until_ms)"
+TRIGGERS: Final = (  # they also see what an older release writes
+    "CREATE TRIGGER IF NOT EXISTS promise_kept AFTER UPDATE ON ends WHEN new.ends_ms < old.ends_ms "
+    f"BEGIN {_RAISE.format('old.cid, old.ends_ms')}; END",
+    "CREATE TRIGGER IF NOT EXISTS object_removed AFTER DELETE ON contents "
+    "BEGIN DELETE FROM promises WHERE cid = old.cid; DELETE FROM refs WHERE cid = old.cid; END",
+    "CREATE TRIGGER IF NOT EXISTS refs_removed AFTER DELETE ON refs BEGIN DELETE FROM ref_dates WHERE cid = old.cid; END",
+)
+AFTER_SALVAGE: Final = (  # a lost object may need the segments
+    "DELETE FROM pins",
+    "DELETE FROM holds",
+    "DELETE FROM unused",
+    "DELETE FROM drafts",
+)
+
+
+class KeepingRecords:
+    def __init__(self, db: Database) -> None:
+        self._db, self._terms = db, TermRecords(db, db.run)
+
+    # References
+
+    def several(self, cid: CID) -> Several:
+        """An older release merges an entry without its references. Their absence must not count as their removal."""
+        rows = self._rows("SELECT several FROM refs WHERE cid = ?", cid)
+        return decode_several(rows[0][0]) if rows else self._several_on_network(cid)
+
+    def promises(self, cid: CID) -> Promises:
+        rows = self._rows("SELECT promises FROM ref_dates WHERE cid = ?", cid)
+        return decode_promises(rows[0][0]) if rows else ()
+
+    def set_several(self, cid: CID, several: Several, promises: Promises) -> None:
+        if several or self._several_on_network(cid):
+            self._write("REPLACE INTO refs SELECT cid, ? FROM contents WHERE cid = ?", [(encode(several), cid)])
+            self._write("REPLACE INTO ref_dates SELECT cid, ? FROM contents WHERE cid = ?", [(encode(promises), cid)])
+        else:
+            self._write("DELETE FROM refs WHERE cid = ?", [(cid,)])
+
+    def _several_on_network(self, cid: CID) -> Several:
+        rows = self._rows("SELECT value FROM synced WHERE key = ? AND NOT is_removed", CONTENT_KEY + cid)
+        return (decode_entry(rows[0][0]).references or ()) if rows else ()
+
+    # Promises
+
+    def promised(self, only: Collection[CID] | None = None) -> dict[CID, int]:
+        """Return the latest end that each object was ever recorded with."""
+        found = {cid: end.ends_ms for cid, end in self._terms.ends(only).items()}
+        rows = self._db.run("looking up promises", lambda: self._db.rows_of("SELECT * FROM promises", "cid", only))
+        return found | {cid: max(until_ms, found.get(cid, 0)) for cid, until_ms in rows}
+
+    def promise(self, cid: CID, until_ms: int) -> None:
+        self._write(_RAISE.format("?, ?"), [(cid, until_ms)])
+
+    def limit_promise(self, cid: CID, until_ms: int) -> None:
+        """What is already paid stays promised."""
+        self._write("UPDATE promises SET until_ms = ?2 WHERE cid = ?1 AND until_ms > ?2", [(cid, until_ms)])
+
+    def withdraw_promise(self, cid: CID) -> None:
+        """From now on, the recorded end is the promise."""
+        self._write("DELETE FROM promises WHERE cid = ?", [(cid,)])
+
+    def doubt(self, cid: CID) -> None:
+        """Have the object compared with the ledger before its former segments are released."""
+        self._write("REPLACE INTO unchecked VALUES (?)", [(cid,)])
+
+    def doubted(self) -> list[CID]:
+        return [cid for (cid,) in self._rows("SELECT cid FROM unchecked")]
+
+    def note_checked(self, contents: Iterable[CID], broken: Iterable[CID] = ()) -> None:
+        """The former segments of the `broken` ones may be all that keeps them, and are not released."""
+        self._write("DELETE FROM unused WHERE cid = ?", [(cid,) for cid in broken])
+        self._write("DELETE FROM unchecked WHERE cid = ?", [(cid,) for cid in contents])
+
+    # Holds
+
+    def lock_file(self, holder: str) -> Path:
+        """A hold lasts as long as this file is locked."""
+        directory = self._db.path.with_name("holds")
+        with disk_errors(f"making {directory}"):
+            directory.mkdir(exist_ok=True)
+        return directory / holder
+
+    def hold(self, holder: str, segments: Mapping[SegmentID, Sequence[bytes] | None]) -> None:
+        rows = [(holder, at, None if pins is None else join_pins(pins)) for at, pins in segments.items()]
+        self._write("REPLACE INTO holds VALUES (?, ?, ?)", rows)
+
+    def end_hold(self, holder: str, after_ms: int) -> None:
+        """Its pins become known. What it paid for and no object needs is released after `after_ms`."""
+
+        def end() -> None:
+            rows = self._db.execute("DELETE FROM holds WHERE holder = ? RETURNING segment, pins", (holder,)).fetchall()
+            paid = {segment: pins for segment, pins in rows if pins is not None}
+            known, needed = self.pins(paid), self._terms.needed(paid)
+            self.set_pins({at: [*split_pins(pins), *known.get(at, ())] for at, pins in paid.items() if pins})
+            self.unqueue(needed)
+            self.queue(paid.keys() - needed, after_ms=after_ms)
+
+        self._db.batch("ending a hold", end)
+        with suppress(OSError):
+            self.lock_file(holder).unlink()
+
+    def held(self, now_ms: int) -> set[SegmentID]:
+        """Return what running operations rely on."""
+        self.end_dead_holds(now_ms)
+        return {segment for (segment,) in self._rows("SELECT segment FROM holds")}
+
+    def end_dead_holds(self, now_ms: int) -> None:
+        holder = ""
+        while holder := self._rows("SELECT min(holder) FROM holds WHERE holder > ?", holder)[0][0]:
+            with try_lock(self.lock_file(holder), shared=False) as is_dead:
+                pass
+            if is_dead:
+                self.end_hold(holder, now_ms + RESUMABLE_MS)
+
+    # Pins
+
+    def pins(self, segments: Iterable[SegmentID]) -> dict[SegmentID, list[bytes]]:
+        """Omits the segments without any. Those that the network's catalog has need no row of their own."""
+        query = "SELECT pins FROM pins WHERE segment = ? UNION ALL SELECT value FROM synced WHERE key = ?"
+
+        def look() -> dict[SegmentID, list[bytes]]:
+            rows = ((at, self._db.execute(query, (at, PINS_KEY + at)).fetchall()) for at in segments)
+            return {at: split_pins(found[0][0]) for at, found in rows if found and found[0][0]}
+
+        return self._db.run("looking up pins", look)
+
+    def relied_pins(self, segments: Collection[SegmentID]) -> dict[SegmentID, list[bytes]]:
+        """As `pins`. A segment that is needed and has none dates from before rules 9."""
+        return {at: [UNRECORDED] for at in self._terms.needed(segments)} | self.pins(segments)
+
+    def set_pins(self, pins: Mapping[SegmentID, Sequence[bytes]]) -> None:
+        self._write("REPLACE INTO pins VALUES (?, ?)", [(at, join_pins(each)) for at, each in pins.items()])
+        statement = "DELETE FROM pins WHERE segment = ? AND NOT EXISTS (SELECT 1 FROM synced WHERE key = ?)"
+        self._write(statement, [(at, PINS_KEY + at) for at, each in pins.items() if not each])
+
+    def forget_pins(self, dead: Mapping[SegmentID, Collection[bytes]]) -> None:
+        def forget() -> None:
+            self.set_pins({at: [pin for pin in pins if pin not in dead[at]] for at, pins in self.pins(dead).items()})
+
+        if dead := {at: pins for at, pins in dead.items() if pins}:
+            self._db.batch("deleting pins", forget)
+
+    def pinned(self) -> set[SegmentID]:
+        return {segment for (segment,) in self._rows("SELECT segment FROM pins WHERE length(pins)")}
+
+    # Unused segments
+
+    def queue(self, segments: Iterable[SegmentID], cid: CID | None = None, *, after_ms: int = 0, is_own: bool = True) -> None:
+        """`cid`: the object that needed them. `is_own`: this home has dropped the reference, and not merely heard of it."""
+        statement = (
+            "INSERT INTO unused VALUES (?, ?, ?, ?) ON CONFLICT(segment) DO UPDATE SET cid = coalesce(excluded.cid, cid), "
+            "after_ms = min(after_ms, excluded.after_ms), is_own = is_own OR excluded.is_own"
+        )
+        self._write(statement, [(segment, cid, after_ms, is_own) for segment in segments])
+
+    def queued(self, now_ms: int | None = None) -> dict[SegmentID, bool]:
+        """Return the segments, each with `is_own`: all, or those that are due."""
+        query = "SELECT segment, is_own FROM unused"
+        if_due = " WHERE after_ms <= ? AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
+        if_due += f" AND (after_ms = 0 OR segment NOT IN ({RESUMABLE_SEGMENTS}))"  # a removal does not wait for a job
+        rows = self._rows(query) if now_ms is None else self._rows(query + if_due, now_ms, now_ms - IDLE_MS_MAX)
+        return {segment: bool(is_own) for segment, is_own in rows}
+
+    def replaced_elsewhere(self) -> list[tuple[CID, SegmentID]]:
+        """Return the doubted objects that another home has stored again, with their former segments."""
+        return self._rows("SELECT cid, segment FROM unused JOIN unchecked USING(cid) WHERE NOT is_own")
+
+    def unqueue(self, segments: Iterable[SegmentID]) -> None:
+        self._write("DELETE FROM unused WHERE segment = ?", [(segment,) for segment in segments])
+
+    def has_work(self, now_ms: int) -> bool:
+        self.end_dead_holds(now_ms)
+        return bool(self.queued(now_ms) or self._rows("SELECT min(cid) FROM unchecked")[0][0])
+
+    def _rows(self, query: str, *values: object) -> list[Any]:
+        return self._db.run("looking up what is kept", lambda: self._db.execute(query, values).fetchall())
+
+    def _write(self, statement: str, rows: Sequence[tuple[object, ...]]) -> None:
+        if rows:
+            self._db.write("recording what is kept", lambda: self._db.executemany(statement, rows))
