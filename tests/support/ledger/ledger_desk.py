@@ -20,14 +20,7 @@ from dds.apps.cli.main import run
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger import rent
-from dds.ledger.genesis import (
-    GENESIS_VERSION,
-    RULED_GENESIS_VERSION,
-    Genesis,
-    GenesisAccount,
-    GenesisNode,
-    GenesisOperator,
-)
+from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import CONTRACTS, RESERVATIONS, contract_id, reservation_id
 from dds.ledger_client.client import open_ledger
@@ -109,7 +102,7 @@ class LedgerDesk:
         self.now_ms[0] += count * EPOCH_MS
 
 
-def genesis(rules: int = 1) -> Genesis:
+def genesis() -> Genesis:
     """A creator with money, an operator with three nodes that ask different prices; the first of them is the witness too."""
     nodes = tuple(
         GenesisNode(
@@ -126,25 +119,20 @@ def genesis(rules: int = 1) -> Genesis:
         )
         for number, key in enumerate(NODES)
     )
-    return Genesis(
-        GENESIS_VERSION if rules == 1 else RULED_GENESIS_VERSION,
+    return new_genesis(
         NETWORK,
         Params(genesis_ms=BEGAN_MS, epoch_ms=EPOCH_MS),
         (GenesisAccount(CREATOR.public, CREATOR_TOKENS * TOKEN), GenesisAccount(OPERATOR.public, 500 * TOKEN)),
         (GenesisOperator(OPERATOR.public, 200 * TOKEN, ("region-0",)),),
         nodes,
-        rules,
     )
 
 
 @contextmanager
-def ledger_desk(
-    directory: Path, *, keep_ms: int | None = None, rules: int = 1, began: Genesis | None = None
-) -> Iterator[LedgerDesk]:
+def ledger_desk(directory: Path, *, keep_ms: int | None = None, began: Genesis | None = None) -> Iterator[LedgerDesk]:
     """The creator's home, with the operator's key as its wallet `operator`, connected to a running ledger. `keep_ms`: the host
-    takes checkpoints, when the test has `keeper` do so, and keeps blocks for so long. `rules`: that the ledger begins with.
-    `began`: another beginning."""
-    began = began or genesis(rules)
+    takes checkpoints, when the test has `keeper` do so, and keeps blocks for so long. `began`: another genesis."""
+    began = began or genesis()
     home = Home.open(directory / "home")
     create_key(home.identity_file, CREATOR.seed)
     create_key(home.wallets_dir / "operator.key", OPERATOR.seed)

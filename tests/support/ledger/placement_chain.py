@@ -14,15 +14,7 @@ from dds.apps.cli.ledgers.ledger import block_line
 from dds.apps.cli.ledgers.ledger_replay import Copy
 from dds.ledger import rent
 from dds.ledger.awaited import awaited
-from dds.ledger.genesis import (
-    GENESIS_VERSION,
-    RULED_GENESIS_VERSION,
-    Genesis,
-    GenesisAccount,
-    GenesisNode,
-    GenesisOperator,
-    genesis_bytes,
-)
+from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, genesis_bytes, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import RESERVATIONS, SEGMENTS, Reservation, Segment, contract_id, receipt_contract, reservation_id
 from dds.primitives.hashing import sha256
@@ -56,7 +48,7 @@ SIZE = 1 << 16
 CONTRACT = contract_id(CREATOR.public, "custom")
 
 
-def genesis(rules: int = 1) -> Genesis:
+def genesis() -> Genesis:
     """Eighteen storage nodes of nine operators in three regions; the last two ask too much and have no room."""
     nodes = tuple(
         GenesisNode(
@@ -73,22 +65,20 @@ def genesis(rules: int = 1) -> Genesis:
         )
         for number, key in enumerate(NODES)
     )
-    return Genesis(
-        GENESIS_VERSION if rules == 1 else RULED_GENESIS_VERSION,
+    return new_genesis(
         NETWORK,
         Params(epoch_ms=EPOCH_MS),
         (GenesisAccount(CREATOR.public, 100 * TOKEN),),
         tuple(GenesisOperator(key.public, 200 * TOKEN, ()) for key in OPERATORS),
         nodes,
-        rules,
     )
 
 
 class Chain:
     """Blocks of one transaction each."""
 
-    def __init__(self, rules: int = 1) -> None:
-        self.copy = Copy(genesis(rules))
+    def __init__(self) -> None:
+        self.copy = Copy(genesis())
         self.blocks: list[BlockReply] = []
         self._nonces: dict[bytes, int] = {}
         self.now_ms = 0

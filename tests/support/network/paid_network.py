@@ -28,7 +28,6 @@ from dds.client.results import PutOptions, PutResult
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, STANDINGS, Segment, number_key
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.node.audit.heartbeat import HeartbeatSender
 from dds.node.keep.admission import Admission
@@ -43,7 +42,7 @@ from tests.support.network.node_sites import Site, put, reader, site_key, sites
 WITNESS = NODES[0]
 
 
-def genesis(count: int, rules: int = NEWEST, archive: int = 0, **changes: Any) -> Genesis:
+def genesis(count: int, archive: int = 0, **changes: Any) -> Genesis:
     """The last `archive` of the `count` storing nodes are archive nodes."""
     operators = [SigningKey(bytes([150 + number]) * 32).public for number in range(count + 1)]
     keys = [*(site_key(number) for number in range(count)), WITNESS]
@@ -69,7 +68,6 @@ def genesis(count: int, rules: int = NEWEST, archive: int = 0, **changes: Any) -
         (GenesisAccount(CREATOR.public, 10_000 * TOKEN),),
         tuple(GenesisOperator(account, 10_000 * TOKEN, ()) for account in operators),
         nodes,
-        rules=rules,
     )
 
 
