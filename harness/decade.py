@@ -34,7 +34,6 @@ from harness.sim.decade.scenario import DISK_SPREAD, NODES_PER_OPERATOR, Scenari
 
 YEARS_MIN: Final = 0.1  # shorter runs leave no time to recover between the events
 YEARS_MAX: Final = 100.0
-RULES_MIN: Final = Rules.V3  # released name
 NODES_MAX: Final = 1000
 PROGRESS_S: Final = 10.0
 

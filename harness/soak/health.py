@@ -100,6 +100,3 @@ class Health:
         """Return whether every segment would stay readable if this node failed too."""
         gone = {*at_fault, node}
         return all(held.left(gone) >= held.k for held in self.segments.values() if node in held.holders)
-
-
-Held = SegmentHolders  # released name

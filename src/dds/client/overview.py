@@ -22,7 +22,7 @@ from dds.ledger.records import CHAIN, EARNINGS, NODES, NUMBERS, PARAMS, STANDING
 from dds.ledger_client.space import read_spaces
 from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, UnavailableError
-from dds.primitives.ids import SHORT_ID_CHARS, NodeID, id_text, parse_id, short_id
+from dds.primitives.ids import NodeID, id_text, parse_id, short_id
 from dds.primitives.node_names import with_name
 from dds.primitives.text import and_more
 from dds.primitives.units import KIB
@@ -38,7 +38,6 @@ PAGE_TIMEOUT_S: Final = 3.0
 PAGES_AT_ONCE: Final = 32
 NODES_MAX: Final = 256  # polled per refresh, so that watching does not load a large network
 LOOK_EVERY_S: Final = 15.0  # between polls of the ledger and the home's content
-SHORT_CHARS: Final = SHORT_ID_CHARS  # released name
 FIGURE_MAX: Final = 2.0**62  # a node may report any value
 FINDINGS_MAX: Final = 8
 _FINDING: Final = re.compile(r'dds_node_finding\{code="([a-z-]{1,24})"\}')

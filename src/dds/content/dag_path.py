@@ -126,6 +126,3 @@ def _is_place(name: bytes) -> bool:
 
 def _none(name: bytes) -> NoEntryError:
     return NoEntryError(f"there is no entry {name.decode('utf-8', 'backslashreplace')!r}")
-
-
-Led = FirstLink  # released name

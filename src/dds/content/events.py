@@ -88,6 +88,3 @@ class Close:
 
 Event = OpenDirectory | OpenFile | Data | Symlink | TreeEntry | Unreadable | KeptFile | Missing | Close
 CLOSE = Close()
-
-
-Entry = TreeEntry  # released name

@@ -252,6 +252,3 @@ class EmbeddedEngine:
 
 def _malformed(fault: FormatError) -> Outcome:
     return Outcome(0, fault.code, fault.message)
-
-
-system_time_ms = wall_clock_ms  # released name

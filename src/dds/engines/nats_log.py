@@ -339,6 +339,3 @@ def _named_sequence(error: APIError) -> int:
     """Extract the last sequence from a refusal ("wrong last sequence: 17"); 0 if it has none."""
     found = re.search(r"\d+\s*$", error.description or "")
     return int(found.group()) if found else 0
-
-
-Entry = LogEntry  # released name

@@ -247,9 +247,3 @@ def fields_of(query: str) -> dict[str, str]:
     """The first value of each parameter. The limit on the request line bounds their number."""
     found = parse_qs(query, keep_blank_values=True, errors="replace") if query else {}
     return {name: values[0] for name, values in found.items()}
-
-
-Elsewhere = Redirect  # released name
-
-
-Front = FrontPage  # released name

@@ -7,7 +7,7 @@ import hashlib
 import logging
 import shutil
 from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
 from typing import Final
 
@@ -90,12 +90,6 @@ def as_refusals() -> Iterator[None]:
         raise Refusal(503, "this gateway cannot store anything now", "try again later") from None
 
 
-def declared_bytes(request: web.BaseRequest) -> int:  # released name
-    if request.content_length is None:
-        raise Refusal(411, "an upload needs a Content-Length")
-    return request.content_length
-
-
 async def invite_body(request: web.BaseRequest) -> None:
     """Call it before reading, once everything has been checked that needs no body."""
     if request.version >= HttpVersion11 and request.headers.get("Expect", "").lower() == "100-continue":
@@ -111,10 +105,6 @@ async def read_body(request: web.BaseRequest, bytes_max: int = POST_BYTES_MAX) -
             return body
         body += piece
     raise Refusal(413, f"this body may have at most {bytes_max:,} bytes")
-
-
-def received(request: web.BaseRequest, type_: str, spool: Path) -> AbstractAsyncContextManager[Received]:  # released name
-    return spooled(body_pieces(request), lambda start: type_, spool)
 
 
 @asynccontextmanager

@@ -104,6 +104,3 @@ def disposition(kind: str, name: str) -> str:
     if plain == name:
         return f'{kind}; filename="{name}"'
     return f"{kind}; filename=\"{plain}\"; filename*=UTF-8''{quote(name.encode('utf-8', 'replace'), safe='')}"
-
-
-FOR_GOOD = IMMUTABLE  # released name

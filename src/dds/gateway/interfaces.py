@@ -56,6 +56,3 @@ def refused_by(denylist: DenylistFile) -> Refused:
 
 def nothing_refused(content: CID) -> tuple[int, str] | None:
     return None
-
-
-Door = RouteHandler  # released name

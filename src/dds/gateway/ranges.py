@@ -47,6 +47,3 @@ def read_range(text: str, if_range: str, etag: str, size: int) -> tuple[int, int
     if spans and found is None:
         raise RangeNotSatisfiable(size)
     return found
-
-
-NotInFile = RangeNotSatisfiable  # released name

@@ -81,9 +81,3 @@ def _filled(to: str, values: dict[str, bytes], query: str) -> str:
     names = {field.partition("=")[0] for field in asked}
     merged = "&".join([*(field for field in own.split("&") if field and field.partition("=")[0] not in names), *asked])
     return quote(path + (f"?{merged}" if merged else "") + hash_ + fragment, safe=_SAFE)
-
-
-Turn = RedirectTarget  # released name
-
-
-find_turn = find_redirect  # released name

@@ -122,6 +122,3 @@ def part_of_block(asked: GatewayRequest, made: dict[str, str], block: bytes) -> 
 
 def not_in(form: Form) -> Refusal:
     return Refusal(406, f"this content is not available as {TYPES[form]}", "request it without a format, or with format=raw")
-
-
-Asked = GatewayRequest  # released name

@@ -107,6 +107,3 @@ def _bytes_of(request: Request, entry: Entry) -> int:
     if (how := entry.terms.resolution) is not None:
         around += sum(2 * len(path) + len(before or b"") for path, before in how.files)
     return len(entry.answer.body) + around + 2 * len(request.target) + len(request.host) + len(request.accept)
-
-
-KeptAnswers = ResponseCache  # released name

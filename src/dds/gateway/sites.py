@@ -32,7 +32,6 @@ from dds.primitives.cid import DAG_PB, cid_text, codec_of
 from dds.primitives.errors import NoEntryError
 from dds.runtime.tasks import cancel_all
 
-VARY: Final = f"{headers.COMMON['Vary']}, Accept-Encoding"  # released name
 MOVED_S: Final = 3600  # for which browsers go straight to a page's own origin
 _OF_THE_FILE: Final = ("Content-Disposition", "Content-Encoding", "Content-Type")
 _SELECTING: Final = ("accept", "if-match", "if-none-match", "if-range", "range")

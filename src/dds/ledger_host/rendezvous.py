@@ -65,7 +65,3 @@ class Rendezvous:
             self._save_s = now_s + SAVE_EVERY_S
             with suppress(DDSError):  # a full disk is reported by the next block
                 save_known_nodes(self._file, self.records())
-
-
-def rendezvous_routes(network: str, is_registered: IsRegistered) -> list[Route]:  # released name
-    return Rendezvous(network).routes(is_registered)

@@ -12,8 +12,6 @@ from dds.runtime.workers import Worker
 from dds.storage.homes.home import NodeConfig
 from dds.transport.routes import Route
 
-Job = Callable[[], Awaitable[None]]  # released name
-
 
 async def always() -> bool:
     return True

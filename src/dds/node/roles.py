@@ -416,6 +416,3 @@ def make_meter(node: NodeContext, audits: NodeAudits | None) -> PaidMeter | None
         redeem_epochs=config.settle_epochs,
         sponsored=SponsoredReads(node.key, config.read_price, audits.ledger, node.store, node.pool, wall_clock_ms),
     )
-
-
-make_letting_go = make_garbage_collector  # released name

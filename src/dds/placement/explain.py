@@ -203,6 +203,3 @@ def _full_labels(holders: Sequence[Candidate], rules: SpreadLimits, found: Draw)
     limits["region"] = found.region_limit or rules.per_region
     counts = {rule: Counter(getattr(each, rule) for each in holders) for rule in RULES}
     return {rule: {label for label, count in counts[rule].items() if count >= limits[rule]} for rule in RULES}
-
-
-Place = NodePlace  # released name

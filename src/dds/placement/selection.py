@@ -68,7 +68,6 @@ class SpreadLimits:
         return {"subnet": self.per_subnet, "operator": self.per_operator, "region": self.per_region}
 
 
-Rules = SpreadLimits  # released name
 FATAL_BEND: Final = "its loss alone loses data"  # ledgers record `Bend.describe`, so its words must never change
 
 
@@ -89,10 +88,6 @@ def described_bends(texts: Iterable[str]) -> list[Bend]:
     """The inverse of `Bend.describe`, for reservations from before rules 9, which record only that text."""
     matches = (re.match(r"too few (\w+)s: (\d+) fragments share one \(rule: at most (\d+)", text) for text in texts)
     return [Bend(each[1], int(each[3]), int(each[2])) for each in matches if each]
-
-
-def worst_described(texts: Iterable[str], rule: str) -> int:  # released name
-    return max((each.worst for each in described_bends(texts) if each.rule == rule), default=0)
 
 
 @dataclass(frozen=True, slots=True)

@@ -104,6 +104,3 @@ def _shapes(stripes: Sequence[StripeRun]) -> Iterator[tuple[int, StripeRun]]:
         for _ in range(run.count):
             yield number, run
             number += 1
-
-
-Spot = RecordPosition  # released name

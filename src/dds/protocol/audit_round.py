@@ -445,15 +445,3 @@ def _losses(node: _Node) -> Iterator[tuple[int, bytes, int]]:
     for target, held in node.looked.items():
         if held is LeafOutcome.LOST and target in missing:
             yield node.number, target.segment_id, target.index
-
-
-Held = LeafOutcome  # released name
-
-
-LookAgain = RecheckDue  # released name
-
-
-LookedAgain = Rechecked  # released name
-
-
-MessageCame = MessageReceived  # released name

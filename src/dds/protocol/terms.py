@@ -355,6 +355,3 @@ def refund(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
     size = rent.sponsored_bytes(segment.stripes, entry.stripes)
     due = rent.rent(size, entry.price, max(0, last_epoch_end(books, entry) - settled_before(segment, entry)))
     return max(0, entry.prepaid - due) + entry.reserve
-
-
-Books = LedgerSnapshot  # released name

@@ -126,6 +126,3 @@ def _archived(reads: int, before: Tier | None) -> Recommendation:
 
 def _times(reads: int) -> str:
     return f"{reads / READ:.1f} times in recent weeks"
-
-
-Patience = ArchiveDelay  # released name

@@ -22,7 +22,6 @@ from dds.primitives.units import CHUNK_BYTES, GIB, KIB, MIB, human_bytes
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.frames import KeyRange, NotLoaded, require_each, under
 from dds.protocol.buckets.view import View
-from dds.protocol.references import Role, reference_of
 from dds.wire.buckets import SETTING
 from dds.wire.codec import decode
 from dds.wire.labels import CHECK_BYTES, blob_label, labelled_id
@@ -148,10 +147,6 @@ class Upload:
     digest: str
     blob: Blob
     uploaded_s: int
-
-
-def is_upload(catalog_name: str) -> bool:  # released name
-    return reference_of(catalog_name).role == Role.UPLOAD
 
 
 def subject_of(catalog_name: str) -> str:

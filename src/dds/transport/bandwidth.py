@@ -107,6 +107,3 @@ class Bandwidth:
     def behind(self, is_needed: Callable[[], bool], bytes_per_s: int) -> Bandwidth:
         """Return gates for the node's background work: within these caps, and slower while the node is busy."""
         return Bandwidth(BackgroundGate(self.up, is_needed, bytes_per_s), BackgroundGate(self.down, is_needed, bytes_per_s))
-
-
-GateBehind = BackgroundGate  # released name

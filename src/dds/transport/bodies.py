@@ -78,6 +78,3 @@ class BodyBudget:
             if not future.done():
                 self.used += size
                 future.set_result(None)
-
-
-BodyRoom = BodyBudget  # released name

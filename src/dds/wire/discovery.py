@@ -434,6 +434,3 @@ def unseal(place: DhtPlace, value: bytes) -> tuple[int, bytes] | None:
     except CryptoError:
         return None
     return plain[0], plain[1:]
-
-
-Place = DhtPlace  # released name

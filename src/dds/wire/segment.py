@@ -251,6 +251,3 @@ def _unpack_records(p: _EncodingPayload) -> tuple[tuple[FragmentRecord, ...], ..
             row.append(FragmentRecord(FragmentRoot(root), size, at, leaves))
         rows.append(tuple(row))
     return tuple(rows)
-
-
-Entry = IndexEntry  # released name

@@ -277,6 +277,3 @@ def main() -> None:
 
 if __name__ == "__main__":
     main()
-
-
-Door = CommandListener  # released name

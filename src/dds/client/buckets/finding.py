@@ -140,12 +140,6 @@ class Finder:
         return holders if await holders.find() else None
 
 
-async def read_what_is_left(
-    client: ClientSession, key: LogKey, fetched: Fetched | None = None
-) -> Salvage | None:  # released name
-    return await client.logs.read_what_is_left(key, fetched)
-
-
 def read_commits(secret: bytes, records: Iterable[Logged], *, distrusts: bool = False) -> tuple[list[Commit], int]:
     """Return the readable commits and the number of unreadable ones. Raises UnsupportedVersion for a newer format."""
     commits, unreadable = [], 0

@@ -294,6 +294,3 @@ def paying() -> Iterator[None]:
             raise
         hint = "add tokens to the account ('dds wallet show' prints its ID), or delete objects"
         raise OutOfMoney(f"the buckets cannot be paid for: {error.message}", hint=hint) from None
-
-
-Packs = BucketPacks  # released name

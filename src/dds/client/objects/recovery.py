@@ -69,12 +69,10 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import Need
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
-from dds.wire.ledger import OpenContract, RegisterHeld, ReviveSegment
+from dds.wire.ledger import OpenContract
 from dds.wire.receipts import open_receipt
 
 INSTEAD: Final = STORE_AGAIN
-
-Body = RegisterHeld | ReviveSegment  # released name
 
 
 @dataclass(frozen=True, slots=True)

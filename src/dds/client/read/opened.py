@@ -238,9 +238,3 @@ async def open_ref(held: ReadableContent, ref: Ref, path: str) -> OpenedContent:
 def _is_one_block(cid: CID) -> bool:
     """Whether it is a file with nothing to parse or traverse."""
     return is_kept(cid) and codec_of(cid) == RAW and cid != EMPTY_BLOCK
-
-
-Held = ReadableContent  # released name
-
-
-MODEST_BLOCKS = AHEAD_PAUSE_BLOCKS  # released name

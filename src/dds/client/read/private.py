@@ -211,9 +211,3 @@ class PlainContents:
             return ""
         name = self._open[held.root.cid, key][0].name.decode("utf-8", "surrogateescape")
         return name if is_plain_name(name) else ""
-
-
-GET_SHELF_BYTES = GET_CACHE_BYTES  # released name
-
-
-PLAIN_SHELF_BYTES = PLAIN_CACHE_BYTES  # released name

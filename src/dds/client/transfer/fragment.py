@@ -20,7 +20,6 @@ FETCH_TIMEOUT_S: Final = 20.0  # without progress
 RANGE_S: Final = 0.1  # one range request asks for what the whole link carries in this time
 RANGE_BYTES_MIN: Final = 256 * KIB  # each range costs its connection a round trip
 LIMITED_RANGE_BYTES_MIN: Final = 32 * KIB  # socket buffers take a range at the link's full speed, whatever the rate limit
-JOURNAL_AFTER_S: Final = 0.5  # released name; unused
 REPAIR_HEDGE_S_MIN: Final = 5.0  # nodes hold repair reads back while they serve readers, and no reader waits for a repair
 BULK_BYTES_MIN: Final = 16 * MIB  # downloaded by the operation
 BULK_BYTES_PER_S_MIN: Final = 32 * MIB  # below it CPU does not matter, and an interrupted large request would cost seconds

@@ -10,15 +10,11 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
-from dds.protocol.references import Role, reference_of, stated
+from dds.protocol.references import Role, stated
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES
 from dds.wire.buckets import LABEL_ENDING
 
 LOG_NAME: Final = STORE_NAME + LABEL_ENDING + ANCHOR_ENDING  # in the catalog
-
-
-def is_of_uploads(catalog_name: str) -> bool:  # released name
-    return serves_uploads(*reference_of(catalog_name).key)
 
 
 def serves_uploads(role: Role, owner: str) -> bool:

@@ -551,6 +551,3 @@ def _holders(segment: Segment) -> tuple[NodeID, ...]:
     known = [segment.holders_of(index)[:1] for index in range(segment.record.width)]
     anybody = segment.nodes()[0]
     return tuple(nodes[0] if nodes else anybody for nodes in known)
-
-
-SEGMENTS_IN_VAIN_MAX = UNUSED_SEGMENTS_MAX  # released name

@@ -318,12 +318,3 @@ def _assigned(entry: LedgerSegment) -> list[int]:
 
 def _pays(contract: Contract | None) -> bool:
     return contract is not None and contract.cancelled_epoch < 0
-
-
-Mend = RepairSegment  # released name
-
-
-MENDED_BYTES_FREE = REPAIR_BYTES_FREE  # released name
-
-
-MENDED_TIMES_MAX = REPAIR_SIZE_FACTOR_MAX  # released name

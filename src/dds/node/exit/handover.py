@@ -184,9 +184,3 @@ async def copy_share(new: NewShare, at_hand: AtHand) -> bool:
                 return False
             await new.add({stripe: data})
     return True
-
-
-Handed = HandoverResult  # released name
-
-
-HandingOver = ShareHandover  # released name

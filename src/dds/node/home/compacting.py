@@ -65,6 +65,3 @@ class CompactionJob(Part):
             event(_log, logging.INFO, "compacted", before=result.segments_before, after=result.segments_after)
         for problem in result.problems:
             event(_log, logging.WARNING, "not compacted", why=problem)
-
-
-Compacting = CompactionJob  # released name

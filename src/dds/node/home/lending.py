@@ -60,6 +60,3 @@ class ConnectionLender(Part):
         with socket.socket(socket.AF_UNIX) as listening:
             listening.bind(socket_name(self._home.root, network.key, network.name))
             return await asyncio.start_unix_server(accept, sock=listening.dup(), backlog=socket.SOMAXCONN)
-
-
-Lending = ConnectionLender  # released name

@@ -49,6 +49,3 @@ class PackingJob(Part):
                 except NotFoundError:  # the log has expired
                     return
             event(_log, logging.INFO, "log packed", posts=len(posts))
-
-
-Packing = PackingJob  # released name

@@ -100,6 +100,3 @@ class RenewalJob(Part):
             return RENEW_EVERY_MS
         term_ms = min(parse_epochs(keep.term, self._epoch_ms) for keep in keeps.values()) * self._epoch_ms
         return max(PACE_MS_MIN, term_ms // LOOKS_PER_TERM)
-
-
-Renewing = RenewalJob  # released name

@@ -70,6 +70,3 @@ class ScheduledJob(Worker):
 
 def _jitter(most_ms: int) -> int:
     return secrets.randbelow(2 * most_ms + 1) - most_ms
-
-
-Rounds = ScheduledJob  # released name

@@ -60,6 +60,3 @@ async def releasing(session: HomeSession) -> AsyncIterator[None]:
         return
     async with session.client() as client, client.catalog_sync.releasing():
         yield
-
-
-Syncing = CatalogSyncJob  # released name

@@ -61,6 +61,3 @@ class UpgradeJob(Part):
             event(_log, logging.INFO, "upgraded", contents=len(result.upgraded))
         for content, error in result.failed.items():
             event(_log, logging.WARNING, "not upgraded", content=cid_text(content), error=error)
-
-
-Upgrading = UpgradeJob  # released name

@@ -79,6 +79,3 @@ def _log_expiring(catalog: Catalog, before_ms: int, now_ms: int) -> None:
         from_ms = ends_ms - soon_ms(end.ends_ms - end.since_ms)
         if before_ms < from_ms <= now_ms < ends_ms:
             event(_log, logging.WARNING, "content ends soon", content=cid_text(cid), ends_ms=ends_ms)
-
-
-Watching = HealthCheckJob  # released name

@@ -488,6 +488,3 @@ def parse_hex(text: str, length: int, what: str) -> bytes:
     if len(raw) != length or raw.hex() != text:
         raise InputError(f"not a valid {what}", hint=f"{2 * length} lower-case hexadecimal digits")
     return raw
-
-
-NodeFaces = RouteHooks  # released name

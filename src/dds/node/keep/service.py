@@ -457,6 +457,3 @@ def _signer(encoding: bytes) -> bytes:
 
 def own_encoding(raw: bytes) -> EncodingRecord:
     return decode_encoding(decode(raw, Signed, max_bytes=RECORD_BYTES_MAX + ENVELOPE_BYTES_MAX).payload)
-
-
-Receipted = CommitResult  # released name

@@ -238,6 +238,3 @@ class OriginPacks:
 def _small(job: Job) -> Small:
     assert job.blocks is not None, "copied before it waits"
     return Small(job.id, terms_of(job.saved.put), job.blocks.size_bytes, job.blocks.count, job.saved.created_ms, job.is_urgent)
-
-
-Packs = OriginPacks  # released name

@@ -79,11 +79,6 @@ class Sending:
                 results[job.id] = result_message(result, class_geometry(put.class_name, put.k, put.m).m)
         return results
 
-    async def put_packed(self, job: Job, network: Network, packed: Packed) -> OriginResult:  # released name
-        if not (results := await self.publish_pack([job], network, packed)) and job.failure is not None:
-            raise job.failure
-        return results[job.id]
-
     async def _pack_of(
         self, jobs: Sequence[Job], network: Network, confirm: Confirm = accept
     ) -> tuple[PackPut, list[PackObject]]:

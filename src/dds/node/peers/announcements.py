@@ -129,6 +129,3 @@ def _held_in_slices(store: FragmentStore, first: int, last: int, limit: int) -> 
     ]
     shares = store.shares_between(low, high, limit)
     return [*held, *(Announcement(SEGMENT_PROVIDER.code, segment, str(index)) for segment, index in shares)][:limit]
-
-
-AllHeld = HoldingsAnnouncer  # released name

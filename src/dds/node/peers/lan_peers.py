@@ -33,6 +33,3 @@ class LanDiscovery(Part):
 
     def health(self) -> Mapping[str, object]:
         return {} if self._lan is None else {"lan": len(self._lan.answered)}
-
-
-NodeOnLan = LanDiscovery  # released name

@@ -75,6 +75,3 @@ class PeerRequests:
         if peer is None or not peer.addresses:
             raise PeerUnreachable("no address of this node is known", peer=id_text(node))
         self._client.learn(node, [parse_address(address) for address in peer.addresses])
-
-
-PeerQuestions = PeerRequests  # released name

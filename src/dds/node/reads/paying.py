@@ -28,6 +28,3 @@ class ReadPayer(Part):
 
     async def stop(self) -> None:
         await self._purse.close()
-
-
-PaysForReads = ReadPayer  # released name

@@ -162,6 +162,3 @@ class ContentCounter:
 
     async def save(self) -> None:
         await self._counts.save()
-
-
-KeptCounts = PersistentCounts  # released name

@@ -29,7 +29,6 @@ from dds.protocol.repair.absence import NodeEntries
 from dds.wire.ledger import stripes_hash
 from dds.wire.rooms import room_terms
 
-AWAY_SINCE_RULES: Final = Rules.V2  # released name
 JUDGED_AFTER_EPOCHS: Final = 3  # from a holder's first paid epoch until a missed audit says anything about that share
 
 

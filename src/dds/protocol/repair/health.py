@@ -90,6 +90,3 @@ def judge(
         until_epoch=(epoch // turn_epochs + 1) * turn_epochs,
         stand_ins=stand_ins,
     )
-
-
-Lack = SegmentHealth  # released name

@@ -191,6 +191,3 @@ def write_file_durably(ops: FileOps, path: Path, data: bytes) -> None:
         ops.close(fd)
     ops.rename(temporary, path)
     ops.sync_directory(path.parent)
-
-
-sync_file = platforms.sync_file  # released name

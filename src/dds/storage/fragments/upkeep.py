@@ -77,11 +77,6 @@ class Problem:
     users: tuple[tuple[SegmentID, SegmentRoot, int], ...] = ()
 
 
-def is_short(store: FragmentStore) -> bool:  # released name
-    """Return whether space is so low that paid uploads may soon be refused."""
-    return min(store.stats().free_bytes, store.device_free_bytes()) < store.config.capacity_bytes // SHORT_PART
-
-
 def restart_trash_window(store: FragmentStore, holds: Sequence[HoldKey]) -> None:
     """Restart the trash window of shares that cannot be purged yet, so that they do not block the queue."""
 
@@ -467,6 +462,3 @@ _SCRUBBED: tuple[tuple[str, str, tuple[int, ...]], ...] = (  # kind, next-item q
         (36, 68),
     ),
 )
-
-
-begin_window_anew = restart_trash_window  # released name

@@ -233,6 +233,3 @@ class CheckpointDirectory:
         with disk_errors(f"removing old checkpoints in {self.directory}"):
             for path in self.directory.glob("*.checkpoint" + UNFINISHED) if self.directory.is_dir() else ():
                 path.unlink(missing_ok=True)
-
-
-CheckpointShelf = CheckpointDirectory  # released name

@@ -315,6 +315,3 @@ def _delete(db: Database, where: str, *values: int) -> int:
     rows = db.execute(statement, values).fetchall()
     db.executemany("DELETE FROM posts WHERE batch = ?", [(row,) for row, _ in rows])
     return sum(charged for _, charged in rows)
-
-
-Held = LogState  # released name

@@ -356,9 +356,3 @@ def entries_of(directory_fd: int) -> Iterator[tuple[bytes, int]]:
     with platforms.scandir(directory_fd) as listing:
         names = [os.fsencode(entry.name) for entry in listing]
     return iter([(name, platforms.lstat(name, dir_fd=directory_fd).st_mode) for name in names])
-
-
-Ground = ConflictChecker  # released name
-
-
-Steps = DirectoryCursor  # released name

@@ -368,6 +368,3 @@ def _devnet_names(session: Session, files: NodeHome) -> dict[str, str]:
         if devnet.exists:
             return {member.id: member.name for member in devnet.members()}
     return {}
-
-
-Patient = ExaminedNode  # released name

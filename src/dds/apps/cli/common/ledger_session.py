@@ -464,6 +464,3 @@ def event_data(event: Event) -> dict[str, object]:
     """Convert an event to JSON, omitting fields that do not apply."""
     empty = {"account": "", "contract": "", "segment": "", "evidence": "", "detail": "", "node": -1, "index": -1}
     return {name: value for name, value in fields(event).items() if name not in empty or value != empty[name]}
-
-
-Desk = LedgerSession  # released name

@@ -222,8 +222,3 @@ def log(
 
 def _some(contents: list[str]) -> str:
     return "removed" if not contents else contents[0] + (f" and {len(contents) - 1:,} more" if contents[1:] else "")
-
-
-async def allow_after_put(session: Session, client: ClientSession, content: CID) -> None:  # released name
-    for note in await client.allow_moves(content):
-        session.say(f"note: {note}")

@@ -42,6 +42,3 @@ class SyncScheduler:
 
     async def cancel(self) -> None:
         await cancel_all([] if self._task is None else [self._task])
-
-
-Batching = SyncScheduler  # released name
