@@ -107,7 +107,7 @@ GROUPS: Final = {
     "cache": "admin.cache",
     "key": "admin.key",
     "wallet": "money.wallet",
-    "fund": "ledgers._fund",
+    "fund": "ledgers.fund",
     "contract": "money.contract",
     "stake": "money.stake",
     "market": "money.market",
@@ -115,7 +115,7 @@ GROUPS: Final = {
     "ledger": "ledgers.ledger",
     "job": "content.job",
     "site": "content.site",
-    "catalog": "content._catalog_check",
+    "catalog": "content.catalog_check",
     "policy": "content.policy",
     "tier": "content.tier",
 }
