@@ -1,34 +1,23 @@
-"""A node behind a router is reached: a real miniupnpd in network namespaces, and iroh where nothing can be dialled."""
+"""A node behind a router is reached: a real miniupnpd in network namespaces."""
 
 from __future__ import annotations
 
-import asyncio
 import json
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pytest
 
-from dds.primitives.ids import NodeID, parse_id
-from dds.primitives.keys import SigningKey
-from dds.runtime.ports import free_ports
-from dds.transport.client import PeerClient
-from dds.transport.iroh_link import IrohLink
-from dds.transport.limits import ClientLimits
-from dds.wire.discovery import NODE, SIGNED_RECORD_BYTES_MAX, open_record
 from tests.e2e.devnet_cli import wait_until
 from tests.e2e.node_process import NETWORK, NodeProcess
-from tests.support.isolated import isolated
 from tests.support.network.namespaces import HOME, WAN, Home, home_behind_router, missing
 from tests.support.patience import HANG_S
 
 pytestmark = pytest.mark.e2e
 
 SECONDS_THAT_SHOW_A_RESTART = 6.0  # RFC 6886 allows a router's count 2 s and an eighth
-READER = SigningKey(b"r" * 32)
 ASK = """
 import asyncio, json, sys
 from dds.primitives.ids import NodeID, parse_id
@@ -87,47 +76,3 @@ def test_a_router_that_was_restarted_maps_the_ports_again(home: Home) -> None:
             wait_until(lambda: "dport 4433" in home.rules() and "dport 4434" in home.rules())
         finally:
             keeper.kill()
-
-
-@isolated
-async def test_a_node_that_cannot_be_dialled_is_reached_over_iroh_under_its_own_key() -> None:
-    with TemporaryDirectory() as root, NodeProcess(Path(root, "node"), iroh=True) as node:
-        node_id = NodeID(parse_id(node.state.id))
-        async with node_client() as dialling:
-            dialling.learn(node_id, [("127.0.0.1", int(node.state.address.rpartition(":")[2]))])
-            raw = await dialling.get(node_id, "/v1/node", max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=HANG_S)
-        record = open_record(raw, NODE, NETWORK)
-        assert record.iroh
-        async with node_client() as client:
-            link = IrohLink(READER, lambda asked: record.iroh if asked == node_id else ())
-            await link.start("127.0.0.1")
-            try:
-                client.add_way(link.way_to)  # no address is known: this is the only way
-                assert await client.get(node_id, "/v1/node", max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=HANG_S)
-                pages = [client.get(node_id, "/metrics", max_bytes=1 << 20, timeout_s=HANG_S) for _ in range(8)]
-                assert all(page.startswith(b"#") for page in await asyncio.gather(*pages))
-            finally:
-                await link.stop()
-
-
-@isolated
-async def test_a_node_that_was_killed_and_is_back_is_reached_over_iroh_at_once() -> None:
-    (port,) = free_ports(1)
-    quic_gives_up_s = 30.0
-    with TemporaryDirectory() as root, NodeProcess(Path(root, "node"), iroh=True, iroh_port=port) as node:
-        node_id = node.id
-        async with node_client(ClientLimits(connect_timeout_s=0.6 * quic_gives_up_s)) as client:
-            link = IrohLink(READER, lambda _: (f"127.0.0.1:{port}",))
-            await link.start("127.0.0.1")
-            try:
-                client.add_way(link.way_to)
-                await client.get(node_id, "/v1/node", max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=HANG_S)
-                node.kill()
-                await asyncio.to_thread(node.start)
-                await client.get(node_id, "/v1/node", max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=0.6 * quic_gives_up_s)
-            finally:
-                await link.stop()
-
-
-def node_client(limits: ClientLimits | None = None) -> PeerClient:
-    return PeerClient(READER, network=NETWORK, limits=limits)

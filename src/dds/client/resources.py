@@ -38,7 +38,7 @@ async def open_session(
     try:
         key = _identity(home, catalog)
         known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
-        may_borrow = via_daemon and sys.platform == "linux" and not (config.iroh or config.simulated_rtt_ms)
+        may_borrow = via_daemon and sys.platform == "linux" and not config.simulated_rtt_ms
         daemon = socket_name(home.root, key, config.network) if may_borrow else ""
         async with (
             open_purse(key, config, home, grant) as purse,

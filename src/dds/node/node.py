@@ -257,14 +257,12 @@ class Node:
         self.quota = StagingQuota(
             total_bytes_max=config.capacity_bytes // STAGED_SHARE_OF_CAPACITY, ttl_s=store.config.staged_ttl_ms / 1000
         )
-        self.dht = DHTNode(config.network, is_reachable=not (config.iroh or STORAGE_ROLES.isdisjoint(config.roles)))
+        self.dht = DHTNode(config.network, is_reachable=not STORAGE_ROLES.isdisjoint(config.roles))
         distance = self._distance_s if config.simulated_rtt_ms else None
         purse = make_purse(config, files, key)
         self._client = PeerClient(key, network=config.network, bandwidth=bandwidth, distance=distance, payer=purse)
         self.peers = self._peer_host(seed)
-        self._reach = NodeReach(
-            key, config, files.config_file, self.peers.table, self._client, self._ports, self._addresses_changed
-        )
+        self._reach = NodeReach(config, files.config_file, self.peers.table, self._ports, self._addresses_changed)
         self.announcer = self._announcer(seed)
         repairs = Repairs(store, pool, self._requests_now, wall_clock_ms)
         context = NodeContext(
@@ -308,7 +306,6 @@ class Node:
         self.server.on_caller = made.callers.note
         self._pathfinder = made.pathfinder
         made.server = self.server
-        self._reach.serve_tunnel = self.server.adopt
 
     def _peer_host(self, seed: bytes) -> PeerHost:
         table = PeerTable(self.config.network, self.node_id, seed)
@@ -470,7 +467,7 @@ class Node:
             price=0,
             software=f"dds/{__version__}{self._features()}",
             dht=self._reach.dht_address(),
-            iroh=self._reach.iroh,
+            iroh=self._reach.relay_routes,
             seq=0,  # seq and expires_ms are filled in when it is signed
             expires_ms=0,
         )

@@ -84,15 +84,10 @@ def callers_record(raw: bytes, caller: NodeID, network: str, now_ms: int) -> Nod
     return record
 
 
-def may_dial(resolved: Iterable[str], source: str, *, tunnelled: bool = False) -> bool:
-    """Whether one of a host's resolved addresses is the source of the caller's connection.
-
-    `tunnelled`: remote connections arrive through loopback, so a loopback source proves nothing.
-    """
+def may_dial(resolved: Iterable[str], source: str) -> bool:
+    """Whether one of a host's resolved addresses is the source of the caller's connection."""
     try:
         wanted = _plain(source)
-        if tunnelled and wanted.is_loopback:
-            return False
         return any(_plain(each) == wanted for each in resolved)
     except ValueError:
         return False

@@ -33,7 +33,7 @@ from dds.transport.answer import Answer
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.certificate import host_name
 from dds.transport.connection_pool import ConnectionPool, PooledConnection
-from dds.transport.dialling import Address, AddressBook, Dialler, Distance, WayTo
+from dds.transport.dialling import Address, AddressBook, Dialler, Distance
 from dds.transport.flow import Flow, stall_timeout
 from dds.transport.limits import ERROR_BODY_BYTES_MAX, ClientLimits, Traffic
 from dds.transport.link import Link, Operation, Transfer
@@ -167,10 +167,6 @@ class PeerClient:
     def find_addresses_with(self, find: Callable[[NodeID], Awaitable[None]]) -> None:
         """Await `find` before a request to a node without an address. The request's timeout begins afterwards."""
         self._book.find = find
-
-    def add_way(self, way_to: WayTo) -> None:
-        """Add a fallback transport, for nodes whose addresses all fail or that have none."""
-        self._book.way_to = way_to
 
     @property
     def counters(self) -> dict[NodeID, Traffic]:

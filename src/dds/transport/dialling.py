@@ -26,11 +26,9 @@ from dds.transport.race import WrongGuess, first_of
 from dds.transport.tls_socket import connect, start_tls
 
 Address = tuple[str, int]
-WayTo = Callable[[NodeID], Awaitable["Address | None"]]  # returns the local address of a tunnel to a node
 Distance = Callable[[NodeID], float]  # extra round-trip time to a node, in seconds
 
 NEXT_ADDRESS_S: Final = 0.25  # delay before the next address is tried as well (RFC 8305, section 5)
-TUNNEL_S: Final = 1.0  # the same before a tunnel, which costs more than a slow address
 OVERDUE_S: Final = 2.0  # without a connection: the node may have moved, and callers often give up before the timeout
 CONNECTING_ROUND_TRIPS: Final = 2  # TCP's and TLS 1.3's handshakes
 BACKOFF_FACTOR_MAX: Final = 4  # times the connect timeout, for a host that accepts connections but is slow to complete TLS
@@ -42,7 +40,6 @@ class AddressBook:
 
     def __init__(self, limits: ClientLimits) -> None:
         self._limits = limits
-        self.way_to: WayTo | None = None
         self.on_unreachable: Callable[[NodeID], None] = lambda node: None  # its addresses may be stale
         self.find: Callable[[NodeID], Awaitable[None]] | None = None  # may `learn` a node without an address
         self._addresses: dict[NodeID, tuple[Address, ...]] = {}
@@ -95,17 +92,13 @@ class Dialler:
             await asyncio.sleep(CONNECTING_ROUND_TRIPS * self._distance(node))
         if (direct := await self._connect_directly(node, name)) is not None:
             return direct
-        tunnel = await self._book.way_to(node) if self._book.way_to is not None else None
         accepted = asyncio.Event()
         attempts = [partial(self._reach, name, address, accepted) for address in self._book.known(node)]
         if self._limits.through_relays and (ports := translated_ports(self._book.known(node))):
             attempts.append(partial(self._reach_here, name, ports, accepted))
         pauses_s = [NEXT_ADDRESS_S] * len(attempts)
-        if tunnel is not None:
-            attempts.append(partial(self._reach, name, tunnel, asyncio.Event()))  # its local end always accepts
-            pauses_s.append(TUNNEL_S)
         factor = self._backoff.get(node, 1)
-        timeout_s = factor * self._limits.connect_timeout_s + (TUNNEL_S if tunnel is not None else 0)
+        timeout_s = factor * self._limits.connect_timeout_s
         overdue = asyncio.get_running_loop().call_later(OVERDUE_S, self._book.on_unreachable, node)
         try:
             if not attempts:

@@ -85,7 +85,7 @@ class Endpoint:
 
     @classmethod
     async def open(cls) -> Endpoint:
-        library = await asyncio.to_thread(iroh_link._import_iroh)
+        library = await asyncio.to_thread(iroh_link.import_iroh)
         builder = library.EndpointBuilder()
         builder.apply_minimal()
         builder.alpns([ALPN])
@@ -149,7 +149,7 @@ class DirectPath:
     """The caller's end of a connection. `connect` works while `keep` runs."""
 
     def __init__(self, connection: iroh.Connection) -> None:
-        self._error = iroh_link._import_iroh().IrohError
+        self._error = iroh_link.import_iroh().IrohError
         self._connection = connection
         self._streams = _Tasks()
         self._tags = count()
@@ -206,7 +206,7 @@ class DirectPath:
             async with iroh_link.streams_of(far) as (reader, writer):
                 stream = await self._connection.open_bi()
                 await stream.send().write_all(_TAG.pack(tag))
-                await iroh_link._splice(stream, reader, writer, _gather)
+                await iroh_link.splice(stream, reader, writer, _gather)
             with suppress(self._error):  # what is still queued belongs to an abandoned request
                 await stream.send().reset(0)
             await stream.recv().stop(0)
@@ -218,7 +218,7 @@ class DirectPath:
 
 async def serve(connection: iroh.Connection, address: str, adopt: Adopt) -> None:
     """The node's end of a connection with the caller at the IP `address`. Returns when it has ended."""
-    failure = iroh_link._import_iroh().IrohError
+    failure = iroh_link.import_iroh().IrohError
     streams = _Tasks()
 
     async def carry(stream: iroh.BiStream) -> None:

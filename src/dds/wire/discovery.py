@@ -93,7 +93,7 @@ class NodeRecord(Message, frozen=True):
     price: int  # the ledger's smallest unit per GiB and epoch
     software: str
     dht: str  # `host:port` of its DHT node (UDP), or empty
-    iroh: list[str]  # further routes: the members that relay for it (`relays_of`), and its iroh endpoint (`iroh_routes`)
+    iroh: list[str]  # the members that relay for it (`relays_of`); other URLs and socket addresses are valid, and ignored
     seq: int  # the signer's clock in ms: the newest record of a node replaces the others
     expires_ms: int
 
@@ -213,12 +213,12 @@ def _are_iroh_addresses(addresses: list[str]) -> bool:
 
 
 def is_relay(address: str) -> bool:
-    """Whether this is the URL of an iroh relay, not a socket address."""
+    """Whether this is a URL, not a socket address."""
     return len(address) <= RELAY_CHARS_MAX and _RELAY.fullmatch(address) is not None
 
 
 def relay_route(relay: NodeID) -> str:
-    """How a record names a member that relays for its node. Older releases take it for an iroh relay that does not exist."""
+    """How a record names a member that relays for its node."""
     return f"https://{id_text(relay)}.dds.invalid"
 
 
@@ -229,11 +229,6 @@ def relays_of(record: NodeRecord) -> list[NodeID]:
         with suppress(InputError):
             found.append(NodeID(parse_id(named[1])))
     return found
-
-
-def iroh_routes(record: NodeRecord) -> list[str]:
-    """The node's iroh endpoint: `https://` relays and the `host:port` of its UDP socket; may be empty."""
-    return [route for route in record.iroh if _MEMBER_RELAY.fullmatch(route) is None]
 
 
 def _are_counts(*values: int) -> bool:

@@ -134,7 +134,7 @@ async def test_a_witness_probes_a_node_that_its_table_lacks_or_has_at_an_old_add
         table.offer(expired(moved, addresses=[known.address]), FROM_CALLER, wall_clock_ms() - NODE_LIFETIME_MS)
         assert len(table) == 2
         lookup = AddressLookup(WITNESS, client, table, PeerRequests(client, table, lambda: None), Bandwidth())
-        reach = NodeReach(WITNESS, NodeConfig("witness", NETWORK), tmp_path / "none", table, client, lambda: (1, 1), list)
+        reach = NodeReach(NodeConfig("witness", NETWORK), tmp_path / "none", table, lambda: (1, 1), list)
         reach.looked_up = lookup.found
         prober = Prober(WITNESS, NETWORK, paid.ledger, reach, 1, Registry(), lookup.learn)
         unknown.lies["GET", "/v1/fragments/{root}"] = refuses

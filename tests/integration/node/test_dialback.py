@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import secrets
 import socket
 import threading
@@ -167,16 +166,6 @@ async def test_an_address_that_is_not_where_the_caller_came_from_is_never_dialle
         assert victim.connections == 0
         assert "not tried" in reply.seen[0].problem
         assert reply.seen[1].problem == ""
-
-
-async def test_nobody_who_came_through_a_tunnel_has_a_node_dial_its_own_machine() -> None:
-    """Over iroh everybody comes from 127.0.0.1, and would learn which ports of the node's machine are open."""
-    async with sites(2) as (caller, observer), Victim("127.0.0.1") as victim:
-        observer.host._parts = dataclasses.replace(observer.host._parts, tunnelled=True)
-        caller.addresses = [victim.address]
-        reply = await caller.ask(observer, caller.record())
-        assert victim.connections == 0
-        assert "not tried" in reply.seen[0].problem
 
 
 async def test_names_that_hang_hold_up_neither_the_node_nor_what_else_is_asked(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -33,15 +33,11 @@ READ = "GET", "/v1/fragments/{root}"
 @dataclass
 class Reach:
     site: Site
-    has_iroh: bool = False  # the site has, and the witness has not
 
     def stranger(self, node: NodeID) -> PeerClient:
         client = PeerClient(SigningKey(os.urandom(32)), network=NETWORK)
         client.learn(node, [parse_host_port(self.site.address)])
         return client
-
-    def lacks_way_to(self, node: NodeID) -> bool:
-        return self.has_iroh
 
 
 async def test_only_a_node_that_fails_three_reads_is_found_refusing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -95,10 +91,6 @@ async def test_only_a_node_that_fails_three_reads_is_found_refusing(tmp_path: Pa
         assert not await prober.probe(site.number)
         await site.stop()
         assert await prober.probe(site.number), "a pause is no excuse for a closed port"
-        reach.has_iroh = True
-        assert await prober.probe(site.number), "most readers have no iroh either"
-        prober.rules = Rules.V10
-        assert not await prober.probe(site.number)
 
 
 def test_a_denylist_is_no_excuse_for_three_different_segments() -> None:

@@ -3,16 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from typing import Any
 
-import pytest
-
-from dds.primitives.ids import NodeID
-from dds.transport import iroh_link
-from dds.transport.iroh_link import IrohLink, _splice
+from dds.transport.iroh_link import splice
 from tests.support.patience import HANG_S
-
-NODE = NodeID(b"n" * 32)
 
 
 class Stream:
@@ -56,7 +49,7 @@ async def spliced(stream: Stream, answer: bytes) -> bytes:
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     reader, writer = await asyncio.open_connection(*server.sockets[0].getsockname()[:2])
     async with asyncio.timeout(HANG_S):
-        await _splice(stream, reader, writer)  # type: ignore[arg-type]
+        await splice(stream, reader, writer)  # type: ignore[arg-type]
     assert writer.is_closing()
     server.close()
     return got
@@ -72,21 +65,3 @@ async def test_an_answer_still_comes_when_the_asker_has_ended_its_half() -> None
     stream = Stream(b"question", ends=True)
     await spliced(stream, b"answer" * 100_000)
     assert (stream.got, stream.finished) == (b"answer" * 100_000, True)
-
-
-async def test_a_way_that_could_not_be_opened_is_tried_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(iroh_link, "_import_iroh", lambda: None)
-    link: Any = IrohLink(None, lambda _node: ["127.0.0.1:1"])  # type: ignore[arg-type]
-    link._endpoint = object()
-    start_server = asyncio.start_server
-
-    async def no_more_files(*_args: object, **_kwargs: object) -> None:
-        raise OSError(24, "too many open files")
-
-    monkeypatch.setattr(asyncio, "start_server", no_more_files)
-    assert await link.way_to(NODE) is None  # its other addresses are still tried
-    monkeypatch.setattr(asyncio, "start_server", start_server)
-    way = await link.way_to(NODE)
-    assert way is not None and way[0] == "127.0.0.1"
-    link._close_tunnel(NODE)
-    assert not link._tunnels

@@ -16,7 +16,7 @@ from dds.protocol.reach import (
     other_operators_first,
     published,
 )
-from dds.wire.discovery import NODE, iroh_routes, relay_route, relays_of, sign_record
+from dds.wire.discovery import NODE, relay_route, relays_of, sign_record
 from tests.support.network.discovery_samples import NETWORK, node_id, node_record, signing_key
 
 HERE, ELSEWHERE, NOW_MS = "5.9.1.7", "5.9.2.7", 1_700_000_000_000
@@ -95,9 +95,8 @@ def test_doctor_names_a_relay_on_which_nodes_depend_alone():
     assert check_relays(records[3:]) == []
 
 
-def test_relays_and_iroh_routes_share_a_field_that_older_releases_accept():
+def test_only_members_count_as_relays_among_the_routes_of_a_record():
     named = record(1, OPEN, relays=[2])
     named = replace(named, iroh=[*named.iroh, "https://relay.example.org", OPEN, f"https://{'7' * 52}.dds.invalid"])
     sign_record(signing_key(1), NODE, named)
     assert relays_of(named) == [node_id(2)]
-    assert iroh_routes(named) == ["https://relay.example.org", OPEN]

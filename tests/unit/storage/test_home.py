@@ -284,3 +284,12 @@ def test_a_replaced_file_survives_a_power_cut_under_its_name(tmp_path: Path, mon
     monkeypatch.setattr(FileOps, "sync_directory", lambda _ops, directory: synced.append((directory, path.read_bytes())))
     write_atomic(path, b"new")
     assert synced == [(tmp_path, b"new")]
+
+
+@pytest.mark.parametrize("load", [load_client_config, load_node_config])
+def test_the_keys_of_the_former_iroh_endpoint_are_ignored(load, tmp_path: Path) -> None:
+    path, required = tmp_path / "stored.toml", 'network = "n"\n' + 'name = "n"\n' * (load is load_node_config)
+    path.write_text(required)
+    plain = load(path)
+    path.write_text(required + 'iroh = true\niroh_port = 4002\niroh_relays = ["https://relay.example.org"]\n')
+    assert load(path) == plain

@@ -61,7 +61,6 @@ if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
     from dds.client.discovery.locate import Locator
     from dds.ledger_client.client import LedgerClient
     from dds.placement.selection import Candidate
-    from dds.transport.iroh_link import IrohLink
     from dds.wire.discovery import NodeRecord
 
 log = logging.getLogger(__name__)
@@ -160,7 +159,6 @@ class Network:
         self._transient_failures = 0
         self._refreshed_ms = self.now_ms()
         self._announcing: set[asyncio.Task[None]] = set()
-        self._link: IrohLink | None = None
         self._ledgers: dict[str | LedgerAccess, LedgerClient] = {}
 
     def ledger(self, address: str | LedgerAccess) -> LedgerClient:
@@ -207,17 +205,6 @@ class Network:
         else:
             await self.refresh()
         self.client.watch_unreachable(self._recheck)
-        if self._config.iroh:
-            await self._start_link()
-
-    async def _start_link(self) -> None:
-        """Start the iroh link. The library is optional and 19 MB, so it is imported only here."""
-        from dds.transport.iroh_link import IrohLink
-
-        latest, relays = self._directory.latest, self._config.iroh_relays
-        self._link = IrohLink(self.key, lambda node: record.iroh if (record := latest(node)) else (), relays=relays)
-        await self._link.start(self._config.host)
-        self.client.add_way(self._link.way_to)
 
     @property
     def answered(self) -> set[NodeID]:
@@ -289,8 +276,6 @@ class Network:
                 task.cancel()
             await asyncio.gather(*late, return_exceptions=True)
         await self.connections.close()
-        if self._link is not None:
-            await self._link.stop()
         if self._lan is not None:
             await self._lan.stop()
         await self._guest.stop()

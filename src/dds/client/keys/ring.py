@@ -125,7 +125,7 @@ async def open_as_root(home: Home, root: SigningKey) -> AsyncIterator[Network]:
     known = await asyncio.to_thread(load_known_nodes, home.known_nodes_file)
     network = None
     try:
-        async with open_network(root, replace(home.client_config(), iroh=False), remembered=known) as network:
+        async with open_network(root, home.client_config(), remembered=known) as network:
             yield network
     except UnavailableError as error:
         is_from_backup = not home.identity_file.exists()  # and so are its addresses

@@ -61,8 +61,6 @@ class Reach(Protocol):
 
     def stranger(self, node: NodeID) -> PeerClient: ...
 
-    def lacks_way_to(self, node: NodeID) -> bool: ...
-
 
 class Prober(Part):
     def __init__(
@@ -181,8 +179,6 @@ class Prober(Part):
         """Whether a failure says nothing against the node. A node declares its traffic cap by pausing its intake."""
         if isinstance(error, LocalError):
             return True
-        if self.rules < Rules.V11:
-            return isinstance(error, PeerUnreachable) and self._reach.lacks_way_to(node)
         if not (isinstance(error, PeerRefused) and error.status == CAPPED_STATUS):
             return False
         try:

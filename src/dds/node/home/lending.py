@@ -36,7 +36,7 @@ class ConnectionLender(Part):
     async def run(self) -> None:
         key, config = await asyncio.to_thread(lambda: (self._home.identity(), self._home.client_config()))
         async with PeerClient(key, network=config.network) as client:
-            network = Network(key, replace(config, lan=False, iroh=False), client)
+            network = Network(key, replace(config, lan=False), client)
             try:
                 with closing(await self._listen(network)):
                     with suppress(UnavailableError):  # commands name the addresses themselves

@@ -91,13 +91,8 @@ class HomeSession(Part):
     @asynccontextmanager
     async def client(self) -> AsyncIterator[ClientSession]:
         """The whole client API over this session, for one job. Raises as `network` does."""
-        from dds.client.session import ClientSession, open_client
+        from dds.client.session import ClientSession
 
-        if (await self.config()).iroh:  # an iroh endpoint is named by the home's key, which commands use too: open it briefly
-            async with open_client(self.home) as client:
-                client.network.client.share_limits(self._bandwidth)
-                yield client
-            return
         client = ClientSession(await self.network(), await self.catalog(), self.home)
         try:
             yield client
@@ -117,7 +112,6 @@ class HomeSession(Part):
             bootstrap=tuple(dict.fromkeys((*node.bootstrap, *home.bootstrap))),
             dht_bootstrap=tuple(dict.fromkeys((*node.dht_bootstrap, *home.dht_bootstrap))),
             lan=home.lan and not node.lan,  # the node passes on the peers that it finds
-            iroh=False,
         )
         seeds = [*map(parse_host_port, config.dht_bootstrap), *(parse_node_address(text)[1:] for text in config.bootstrap)]
         is_cut_off = all_loopback([(node.host, 0)]) and not all_loopback(seeds)  # a DHT node on loopback cannot reach them

@@ -71,7 +71,6 @@ class DialbackParts:
     own_record: Callable[[], bytes]
     bandwidth: Bandwidth
     distance: Distance | None = None
-    tunnelled: bool = False  # remote peers also arrive through loopback
     connect_timeout_s: float = CONNECT_TIMEOUT_S
     clock_ms: Callable[[], int] = wall_clock_ms
 
@@ -177,7 +176,7 @@ class DialbackHost(Part):
         resolved = await self._names.resolve(host)
         if resolved is None:
             return "too many names are being looked up here"
-        return "" if may_dial(resolved, source, tunnelled=self._parts.tunnelled) else f"your connection came from {source}"
+        return "" if may_dial(resolved, source) else f"your connection came from {source}"
 
     async def _try(
         self, caller: NodeID, address: str, target: Address, nonce: bytes, byte_count: int, *, through_relays: bool

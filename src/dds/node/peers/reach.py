@@ -1,7 +1,7 @@
 """A node's addresses: configured, of its interfaces, mapped at the router, observed by members, and of its relays.
 
 Keeps the addresses of the node's record, and notices changes. node/pathfinder.py finds the observed ones and the relays,
-port_keeper.py maps ports, and transport/iroh_link.py runs iroh.
+and port_keeper.py maps ports.
 
 Source: docs/spec/discovery.md, "Addresses"; docs/spec/nat.md.
 """
@@ -28,11 +28,10 @@ from dds.runtime.workers import Wait, Worker
 from dds.storage.homes.home import NodeConfig, load_node_config
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
-from dds.wire.discovery import ADDRESSES_MAX, NodeRecord, format_address, iroh_routes, parse_address, relay_route
+from dds.wire.discovery import ADDRESSES_MAX, NodeRecord, format_address, parse_address, relay_route
 
 if TYPE_CHECKING:
     from dds.node.peers.port_keeper import Mapped, PortKeeper
-    from dds.transport.iroh_link import Adopt, IrohLink
 
 log = logging.getLogger("dds.peers")
 
@@ -60,21 +59,19 @@ class NodeReach(Part):
 
     def __init__(
         self,
-        key: SigningKey,
         config: NodeConfig,
         config_file: Path,
         table: PeerTable,
-        client: PeerClient,
         ports: Callable[[], tuple[int, int]],
         changed: Callable[[], None],
     ) -> None:
         """`ports` returns the server's and the DHT's ports, once they listen.
 
         Raises:
-            ConfigError: a configured feature is not installed.
+            ConfigError: an advertised address is invalid.
         """
-        self._key, self._config, self._table, self._changed = key, config, table, changed
-        self._client, self._ports = client, ports
+        self._config, self._table, self._changed = config, table, changed
+        self._ports = ports
         self._config_file, self._config_ns = config_file, _modified_ns(config_file)
         self.advertised = checked_addresses(config.advertised)
         self._hosts = self._interfaces() or [local_host(config.host)]
@@ -87,30 +84,6 @@ class NodeReach(Part):
         self._keeper: PortKeeper | None = None
         self.on_new_address: Callable[[], None] = lambda: None  # what members have observed may be out of date
         self.looked_up: Callable[[NodeID], NodeRecord | None] = lambda node: None  # as `AddressLookup.found`
-        self.serve_tunnel: Adopt = lambda connected, address: connected.close()  # the server's `adopt`, once it exists
-        self._link = self._make_link() if config.iroh else None
-
-    def _make_link(self) -> IrohLink:
-        """Imported here: the library is optional, and 19 MB."""
-        from dds.transport.iroh_link import IrohLink
-
-        return IrohLink(self._key, self._hints, relays=self._config.iroh_relays)
-
-    def _hints(self, node: NodeID) -> list[str]:
-        peer = self._table.get(node)
-        record = self.looked_up(node) or (None if peer is None else peer.record)
-        return [] if record is None else iroh_routes(record)
-
-    async def start(self) -> None:
-        """Make the server reachable, and let the client reach others.
-
-        Raises:
-            ConfigError: the address or a relay cannot be used.
-        """
-        if self._link is not None:
-            await self._link.start(self._config.host, self._config.iroh_port)
-            self._link.serve(self.serve_tunnel)
-            self._client.add_way(self._link.way_to)
 
     def stranger(self, node: NodeID) -> PeerClient:
         """Return an unopened client with a new key that can reach `node`.
@@ -123,17 +96,7 @@ class NodeReach(Part):
             raise PeerUnreachable("no address of this node is known", peer=id_text(node))
         client = PeerClient(SigningKey(os.urandom(32)), network=self._config.network)
         client.learn(node, [parse_address(address) for address in peer.addresses])
-        if self._link is not None:
-            client.add_way(self._link.way_to)
         return client
-
-    def lacks_way_to(self, node: NodeID) -> bool:
-        """Whether `node` is reached over iroh, which this node does not use."""
-        return self._link is None and bool(self._hints(node))
-
-    async def stop(self) -> None:
-        if self._link is not None:
-            await self._link.stop()
 
     def jobs(self) -> Mapping[str, Worker]:
         workers = {"addresses": Worker(self._check, Wait(until=self._has_changed))}
@@ -202,10 +165,10 @@ class NodeReach(Part):
             self._publish()
 
     def use_relays(self, relays: Mapping[NodeID, Mapping[int, str]], missing: Collection[int]) -> None:
-        before = self.addresses(), self.iroh
+        before = self.addresses(), self.relay_routes
         self._relays = relays
         self._missing = missing
-        if before != (self.addresses(), self.iroh):
+        if before != (self.addresses(), self.relay_routes):
             self._publish()
 
     def _mapped(self, mapped: list[Mapped]) -> None:
@@ -277,10 +240,9 @@ class NodeReach(Part):
         return format_address(parse_address([*self._confirmed(), *self._own()][0])[0], self._ports()[1])
 
     @property
-    def iroh(self) -> list[str]:
-        """The further routes of our record."""
-        endpoint = [] if self._link is None else self._link.addresses
-        return [*endpoint[: ADDRESSES_MAX - len(self._relays)], *map(relay_route, self._relays)]
+    def relay_routes(self) -> list[str]:
+        """The relays, as our record names them."""
+        return [*map(relay_route, self._relays)]
 
 
 def _modified_ns(path: Path) -> int | None:

@@ -31,6 +31,7 @@ CONFIG_VERSION: Final = 1  # shared by all TOML files
 SHOWN_CHARS_MAX: Final = 60  # when a message quotes a value
 _HEAD: Final = "# Commented lines show the defaults. Remove the # to change a setting.\n"
 NOT_A_KEY: Final = {"key": False}  # the metadata of a field that is not in the file
+RETIRED_KEYS: Final = frozenset({"iroh", "iroh_port", "iroh_relays"})  # may be in stored files, and have no effect
 C = TypeVar("C")
 
 
@@ -163,6 +164,7 @@ def _convert(path: Path, table: dict[str, Any], kind: type[C]) -> C:
     hints, fields = field_types(record), keys_of(record)
     if "version" not in hints:
         table = {key: value for key, value in table.items() if key != "version"} if _is_known(path, table) else table
+    table = {key: value for key, value in table.items() if key not in RETIRED_KEYS}
     for key in table:
         if key not in hints:
             from difflib import get_close_matches

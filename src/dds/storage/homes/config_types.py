@@ -58,14 +58,6 @@ GenesisHash = Annotated[
 ]
 Port = Annotated[int, msgspec.Meta(ge=0, le=65_535)]
 Memory = Annotated[int, msgspec.Meta(ge=MIB, le=1 << 62, description=f"{SIZE_WORDS}, at least 1 MiB", extra={"text": "size"})]
-Relay = Annotated[
-    str,
-    msgspec.Meta(
-        pattern=r"^https://[a-z0-9.-]{1,100}(:[1-9][0-9]{0,4})?/?\Z",
-        description="the URL of a relay: https://host, in lower case",
-    ),
-]
-Relays = Annotated[tuple[Relay, ...], msgspec.Meta(max_length=2)]
 RoundTrip = Annotated[int, msgspec.Meta(ge=0, le=10_000)]  # milliseconds
 ArchiveDays = Annotated[int, msgspec.Meta(ge=0, le=ARCHIVE_AFTER_DAYS_MAX)]
 Peers = Annotated[tuple[NodeAddress, ...], msgspec.Meta(max_length=BOOTSTRAP_COUNT_MAX)]

@@ -85,7 +85,6 @@ from dds.storage.homes.config_types import (
     Port,
     PublicName,
     Rate,
-    Relays,
     Role,
     RoundTrip,
     Url,
@@ -126,8 +125,6 @@ class ClientConfig:
     reading_deposit: BaseUnits = 0  # base units added when the deposit cannot pay for reads; 0: only free reads
     reading_price_max: BaseUnits = 10_000  # base units per KiB; dearer nodes are skipped
     simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
-    iroh: bool = False  # reach nodes that cannot be dialled over iroh
-    iroh_relays: Relays = ()
     archive: Literal["auto", "16+16", "6+6"] = "auto"  # of class archive; auto: by the archive nodes, from rules 11 on
     lan: bool = False  # discover nodes on the local network, without a bootstrap node
     lan_host: LanHost = ""  # the address of the interface to search on; empty: all
@@ -178,9 +175,6 @@ class NodeConfig:
     bootstrap: Peers = ()
     dht_bootstrap: Hosts = ()
     nat: Literal["off", "auto", "fallback"] = "off"  # ask the router to forward our ports; fallback: only if they are closed
-    iroh: bool = False  # also use iroh, in both directions, where dialling fails
-    iroh_port: Port = 0  # UDP; 0: any free one
-    iroh_relays: Relays = ()  # servers that help two nodes behind routers to meet
     ledger: LedgerAddress = ""  # the ledger host for audits and payment; empty: the node stores for free
     settle_epochs: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 24  # how often the ledger pays out what it has earned
     rules_max: Annotated[int, msgspec.Meta(ge=0, le=1 << 16)] = 0  # the newest ledger rules to accept; 0: all that dds knows

@@ -210,8 +210,6 @@ def _new(known: ClientConfig) -> NodeConfig:
         region=known.region,
         bootstrap=known.bootstrap,
         dht_bootstrap=known.dht_bootstrap,
-        iroh=known.iroh,
-        iroh_relays=known.iroh_relays,
         lan=known.lan,
         simulated_rtt_ms=known.simulated_rtt_ms,
     )

@@ -77,10 +77,6 @@ def init(
         Literal["off", "auto", "fallback"],
         typer.Option(help="Ask the router to forward the ports by NAT-PMP or UPnP: always (auto), or if they are closed."),
     ] = "off",
-    iroh: Annotated[
-        bool, typer.Option("--iroh", help="Also accept connections over iroh, for a machine without an open port.")
-    ] = False,
-    relay: Annotated[list[str] | None, typer.Option(metavar="URL", help="URL of an iroh relay. May be given twice.")] = None,
     ledger: Annotated[
         str | None,
         typer.Option(metavar="NODEID@HOST:PORT", help="Ledger that pays the node; '' for none. [default: from config.toml]"),
@@ -134,8 +130,6 @@ def init(
         ledger_hosts=tuple(each for each in known.ledger_access.hosts if each != paid_by) if is_homes else (),
         ledger_genesis=known.ledger_genesis if is_homes else "",
         nat=nat,
-        iroh=iroh,
-        iroh_relays=tuple(relay or ()),
     )
     config = with_roles(config, roles)
     proposal = ""
@@ -188,7 +182,7 @@ def connect_home(home: Home, config: NodeConfig, node_id: bytes) -> bool:
     host, is_any = config.host, is_wildcard(config.host)
     paying = known if known and known.ledger else config
     made = replace(
-        known or ClientConfig(config.network, region=config.region, iroh=config.iroh, iroh_relays=config.iroh_relays),
+        known or ClientConfig(config.network, region=config.region),
         bootstrap=(f"{id_text(node_id)}@{local_address(host, config.port)}", *config.bootstrap)[:BOOTSTRAP_COUNT_MAX],
         dht_bootstrap=(local_address(host, config.dht_port), *config.dht_bootstrap)[:BOOTSTRAP_COUNT_MAX],
         ledger=paying.ledger,
