@@ -34,7 +34,6 @@ from dds.ledger.records import (
     RENT,
     RESERVATIONS,
     SEGMENTS,
-    UPGRADE,
     WORKING_KEYS,
     Assignment,
     Chain,
@@ -47,7 +46,6 @@ from dds.ledger.records import (
     Segment,
     SponsorEntry,
     Table,
-    Upgrade,
     number_key,
 )
 from dds.ledger.rent import subsidy
@@ -94,11 +92,6 @@ def check_state(entries: Iterable[tuple[bytes, Any]]) -> list[str]:
         return ["there is no chain entry or no parameters: genesis was not applied"]
     checks = (_supply(tables, chain, params), _ranges(tables), _numbering(tables, chain), _segments(tables, chain, params))
     return [problem for check in (*checks, _endowments(tables), _read_funds(tables), _keys(tables)) for problem in check]
-
-
-def _rules(tables: dict[bytes, dict[bytes, Any]]) -> int:
-    upgrade: Upgrade = tables[UPGRADE.prefix].get(b"") or Upgrade()
-    return upgrade.version
 
 
 def _supply(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Params) -> Problems:
@@ -153,7 +146,7 @@ def _segments(tables: dict[bytes, dict[bytes, Any]], chain: Chain, params: Param
     recount = _Recount()
     for key, segment in tables[SEGMENTS.prefix].items():
         _count(segment, recount, tables[RENT.prefix].get(b"") or Rent())
-        for problem in _sponsors(segment, tables[CONTRACTS.prefix], params.sponsors_limit(_rules(tables))):
+        for problem in _sponsors(segment, tables[CONTRACTS.prefix], params.segment_sponsors_max):
             yield f"segment {key.hex()[:16]}: {problem}"
     yield from _node_sums(tables[NODES.prefix].values(), recount)
     yield from _contract_sums(tables, recount)
@@ -172,7 +165,7 @@ def _rates(tables: dict[bytes, dict[bytes, Any]], recount: _Recount, params: Par
         if rate != recount.rates.pop(number, 0):
             yield f"node {number}: earns {rate} an epoch, its assignments pay something else"
         earned += found.due * UNIT + found.due_part + found.missed_part + rate * (clock.clock - found.clock)
-        recount.subsidy_due += subsidy(params, found.rate, _rules(tables))
+        recount.subsidy_due += subsidy(params, found.rate)
     if +recount.rates:
         yield f"nodes {sorted(recount.rates)} earn nothing for what they hold"
     if clock.between * UNIT + recount.owed - earned != clock.rounded:

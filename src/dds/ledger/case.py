@@ -20,8 +20,8 @@ from dds.ledger.excerpt import RecordingBackend, Shown
 from dds.ledger.facts import asked_of
 from dds.ledger.faults import Refused
 from dds.ledger.machine import MISTAKES, Context, apply_block
-from dds.ledger.records import EPOCHS, number_key
-from dds.ledger.rules.upgrade import require_known
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, EPOCHS, number_key
+from dds.ledger.rules.upgrade import require_present
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
 from dds.primitives.errors import FormatError, IntegrityError
@@ -72,7 +72,7 @@ def verify_case(raw: bytes, hosts: Collection[bytes]) -> Verdict:
     Raises:
         FormatError: not an evidence file.
         IntegrityError: it proves nothing.
-        UnsupportedVersion: the file or its rules are newer.
+        UnsupportedVersion: the file is newer, or its block followed other rules.
     """
     case = decode_case(raw)
     head, host = open_head(case.after, case.network)
@@ -104,7 +104,10 @@ def cut_case(tree: BucketTree, network: str, before: bytes, txs: Sequence[bytes]
     base = RecordingBackend(tree)
     state = State(base)
     _apply(state, txs, open_head(after, network)[0], (), {})
-    return Case(CASE_VERSION, network, base.excerpt(before, state.changes()), tuple(txs), after, (), ())
+    changes = state.changes()
+    # The verifier of dds 0.4 looks up the endowment of each contract that gains or loses a sponsorship.
+    state.find_all(ENDOWMENTS, [key[1:] for key in changes if key[:1] == CONTRACTS.prefix])
+    return Case(CASE_VERSION, network, base.excerpt(before, changes), tuple(txs), after, (), ())
 
 
 def cut_challenges(tree: BucketTree, head: bytes, nodes: Iterable[int]) -> Excerpt:
@@ -128,7 +131,7 @@ def loss_votes(txs: Iterable[bytes], network: Networks) -> Iterator[tuple[bytes,
 def _apply(
     state: State, txs: Sequence[bytes], head: Head, votes: Sequence[bytes], challenges: Mapping[int, State]
 ) -> tuple[Slash, ...]:
-    require_known(state.rules)
+    require_present(state)
     block = apply_block(state, txs, Context(head.height, head.time_ms, genesis=head.genesis_hash))
     slashes = [_slash(state, event, b"") for event in block.events if event.name in PURSES]
     reports = [(sender, report) for _, sender, report in loss_votes((*votes, *txs), state.signed_networks)]

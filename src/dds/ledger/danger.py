@@ -1,4 +1,4 @@
-"""When a segment is so endangered that offline holders are replaced without the usual wait (rules 8).
+"""When a segment is so endangered that offline holders are replaced without the usual wait.
 
 Pure, so that the rules, the nodes' checkers and repairers agree. Source: docs/spec/repair.md, "Endangered segments".
 """
@@ -36,14 +36,14 @@ def replaceable_at_once(segment: Segment, missed: Mapping[int, int]) -> set[int]
 
 
 def is_awaited(standing: Standing | None) -> bool:
-    """Whether the segments that can wait do so for this holder. They do not wait for the end of a long rebuild (rules 10)."""
+    """Whether the segments that can wait do so for this holder. They do not wait for the end of a long rebuild."""
     if standing is None or standing.absence is None:
         return False
     return not standing.absence.rebuild_limit or standing.missed_in_row < REBUILD_AWAITED_EPOCHS
 
 
 def can_await_absent(k: int, width: int, left: int) -> bool:
-    """Rules 9: whether two thirds of the parity are `left`, so that holders on an announced absence keep their shares."""
+    """Whether two thirds of the parity are `left`, so that holders on an announced absence keep their shares."""
     return 3 * (width - left) <= width - k
 
 

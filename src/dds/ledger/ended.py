@@ -1,4 +1,4 @@
-"""Rules 8: the ledger remembers the holders of an ended segment for longer than nodes keep its data.
+"""The ledger remembers the holders of an ended segment for longer than nodes keep its data.
 
 The ledger selected those nodes, so a payment may reinstate them (rules/recovery.py), but no others.
 Source: docs/spec/ledger.md, "Reviving".
@@ -13,20 +13,15 @@ from msgspec.structs import replace
 from dds.ledger import queues
 from dds.ledger.records import CONTRACTS, ENDED, RENT, Assignment, Course, Ended, Holding, Rent, Segment, number_key
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.ids import ID_BYTES
 
-REMEMBERED_GRACES: Final = 4  # times `grace_ms`: a node that was offline keeps its share longer
-REMEMBERED_GRACES_V10: Final = 12  # nodes keep expired shares for 60 days
+REMEMBERED_GRACES: Final = 12  # times `grace_ms`: nodes keep expired shares for 60 days
 
 
 def remember_ended(state: State, segment_id: bytes, segment: Segment) -> None:
     """Record `segment` as it was just before its last sponsors left."""
-    if state.rules < Rules.V8:
-        return
     params, clock = state.params, (state.find(RENT) or Rent()).clock
-    graces = REMEMBERED_GRACES_V10 if state.rules >= Rules.V10 else REMEMBERED_GRACES
-    until = clock + 1 + graces * params.grace_ms // params.epoch_ms
+    until = clock + 1 + REMEMBERED_GRACES * params.grace_ms // params.epoch_ms
     contracts = state.find_all(CONTRACTS, [entry.contract for entry in segment.sponsors])
     is_removed = all(
         entry.course == Course.LEAVING or contract is None or contract.cancelled_epoch >= 0
@@ -48,8 +43,6 @@ def remains(segment: Segment) -> Segment:
 
 def forget_ended(state: State, clock: int) -> None:
     """Delete the records that expire when the rent clock reaches `clock`."""
-    if state.rules < Rules.V8:
-        return
     for segment_id in list(queues.take(state, _queue_key(clock), ID_BYTES)):
         if (found := state.find(ENDED, segment_id)) is not None and found.until_clock <= clock:
             state.delete(ENDED, segment_id)

@@ -88,6 +88,3 @@ def _siblings_of(buckets: Collection[int]) -> Iterator[int]:
     for _ in range(PROOF_DEPTH):
         yield from sorted({at ^ 1 for at in level} - level)
         level = {at >> 1 for at in level}
-
-
-Noting = RecordingBackend  # released name

@@ -1,4 +1,4 @@
-"""Rules 11: the end of every node's capacity that new content cannot take, so that a full network can still be kept.
+"""The end of every node's capacity that new content cannot take, so that a full network can still be kept.
 
     new content, moves   up to 99 %
     repairs, repacks     up to 99.5 %
@@ -12,7 +12,6 @@ from __future__ import annotations
 from typing import Final
 
 from dds.ledger.records import Node
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 from dds.wire.ledger import Reserve, ReserveUpkeep
 
@@ -20,18 +19,10 @@ CONTENT_HEADROOM_PPM: Final = 10_000  # of a node's capacity
 REPAIR_HEADROOM_PPM: Final = 5_000  # likewise; repairs after a large loss would otherwise take all
 
 
-def content_headroom_ppm(rules: int) -> int:
-    return CONTENT_HEADROOM_PPM if rules >= Rules.V11 else 0
-
-
-def repair_headroom_ppm(rules: int) -> int:
-    return REPAIR_HEADROOM_PPM if rules >= Rules.V11 else 0
-
-
-def reserved_headroom_ppm(rules: int, body: Reserve) -> int:
+def reserved_headroom_ppm(body: Reserve) -> int:
     if not isinstance(body, ReserveUpkeep):
-        return content_headroom_ppm(rules)
-    return repair_headroom_ppm(rules) if body.is_repack else 0
+        return CONTENT_HEADROOM_PPM
+    return REPAIR_HEADROOM_PPM if body.is_repack else 0
 
 
 def room_bytes(node: Node, headroom_ppm: int) -> int:

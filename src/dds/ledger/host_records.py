@@ -18,16 +18,16 @@ from dds.wire.ledger import Endorsement, HostChange, HostSet
 CHANGE_TAG: Final = b"dds/host-change/v1"
 HOSTS_MIN: Final = {"embedded": 1, "nats": 3, "abci": 4}  # on a replicated ledger, so that any one may fail
 PROPOSAL_EPOCHS: Final = 24 * 30  # until a proposal expires
-OBJECTION_EPOCHS: Final = 24 * 7  # rules 9: until one that is not opposed needs only more than half of the votes
+OBJECTION_EPOCHS: Final = 24 * 7  # until one that is not opposed needs only more than half of the votes
 OBJECTING_PART: Final = 10  # a tenth of the votes oppose a proposal
-FUND: Final = tagged_hash(b"dds/fund/v1")  # rules 9: an account without a key, which only a vote can spend
+FUND: Final = tagged_hash(b"dds/fund/v1")  # an account without a key, which only a vote can spend
 
 
 class Voters(Message, frozen=True):
-    """Each operator's voting weight, ascending by account: its bond, or from rules 9 on the part that it has earned."""
+    """Each operator's voting weight, ascending by account: the part of its bond that it has earned."""
 
     bonds: tuple[tuple[bytes, int], ...] = ()
-    signers: tuple[tuple[bytes, bytes], ...] = ()  # rules 10: for each operator that has an heir, (operator, a key that counts)
+    signers: tuple[tuple[bytes, bytes], ...] = ()  # for each operator that has an heir, (operator, a key that counts)
 
     def signed_by(self, keys: Collection[bytes]) -> set[bytes]:
         """The accounts for which these keys sign outside the ledger."""
@@ -76,8 +76,8 @@ class Proposal(Message, frozen=True):
     ready: tuple[bytes, ...] = ()  # hosts of either generation
     is_decided: bool = False  # final: only the outgoing hosts' signatures are missing
     endorsements: tuple[Endorsement, ...] = ()
-    against: tuple[bytes, ...] = ()  # rules 9: operators
-    objections_end: int = 0  # rules 9: an epoch; 0: it always needs two thirds
+    against: tuple[bytes, ...] = ()  # operators
+    objections_end: int = 0  # an epoch; 0: it always needs two thirds
 
     @property
     def identifier(self) -> bytes:
@@ -97,7 +97,7 @@ class Ballot(Message, frozen=True):
 
 
 class Payout(Message, frozen=True):
-    """Rules 9: a proposed payment from the fund."""
+    """A proposed payment from the fund."""
 
     to: bytes
     amount: int
@@ -117,7 +117,7 @@ class Payouts(Message, frozen=True):
 
 
 def is_by_survivors(change: HostChange, network: str) -> bool:
-    """Rules 9: whether the appointed host has signed too, to start without two thirds. Nobody follows that unasked."""
+    """Whether the appointed host has signed too, to start without two thirds. Nobody follows that unasked."""
     return change.is_appointment and change.hosts.keys <= endorsers(change, network)
 
 

@@ -342,6 +342,3 @@ def _write(state: State, key: bytes, data: bytes) -> None:
         state.put(PAGES, key, Page(data))
     elif state.find(PAGES, key) is not None:
         state.delete(PAGES, key)
-
-
-Held = InventoryItem  # released name

@@ -1,4 +1,4 @@
-"""The entries of working keys (rules 10). records.py has the tables. Source: docs/spec/ledger.md, "Working keys"."""
+"""The entries of working keys. records.py has the tables. Source: docs/spec/ledger.md, "Working keys"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The entries about observed locations (rules 8). A node's location itself is in its own entry. records.py has the tables."""
+"""The entries about observed locations. A node's location itself is in its own entry. records.py has the tables."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the witnesses' votes make of a node's location, and which fragments crowd a subnet (rules 8).
+"""What the witnesses' votes make of a node's location, and which fragments crowd a subnet.
 
 Pure, so that the rules, witnesses and repairers agree. Source: docs/spec/locations.md.
 """

@@ -64,7 +64,6 @@ from dds.ledger.rules import (
     working_keys,
 )
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import (
     ENGINE_BODIES,
@@ -115,7 +114,6 @@ from dds.wire.ledger import (
     Redraw,
     Reencode,
     RefundReads,
-    RegisterDrafts,
     RegisterHeld,
     RegisterNode,
     RegisterSegments,
@@ -127,7 +125,6 @@ from dds.wire.ledger import (
     ReportRollback,
     RequestWithdrawal,
     Reserve,
-    ReserveUpkeep,
     RestoreEncoding,
     RetireNode,
     ReviveSegment,
@@ -160,7 +157,6 @@ from dds.wire.ledger import (
     WithdrawEscrow,
     WitnessReport,
     open_tx,
-    tx_name,
 )
 
 Rule = Callable[[State, Tx, Any], None]  # (state, transaction, its body)
@@ -259,31 +255,6 @@ RULES: Final[dict[type, Rule]] = {
     VotePayout: fund.vote_payout,
 }
 
-BODIES_SINCE: Final[dict[type, int]] = {  # the first rules version that has each body
-    HandOver: Rules.V3,
-    TakeUp: Rules.V3,
-    SealStripes: Rules.V6,
-    Heartbeat: Rules.V7,
-    ReportRefusals: Rules.V7,
-    **dict.fromkeys((SetMoveBudget, AllowMoves, ForbidMoves, VoteMoves, BeginMove, FinishMove), Rules.V7),
-    ReportRollback: Rules.V7,
-    RegisterHeld: Rules.V7,
-    ReviveSegment: Rules.V8,
-    **dict.fromkeys((ProposeHosts, VoteHosts, HostReady, HandOverHosts, AppointHost, ExpelHost), Rules.V8),
-    ReportLocations: Rules.V8,
-    **dict.fromkeys((SponsorReads, ClaimReads, StopReads, RefundReads, EndowContent), Rules.V7),
-    ConvertAnchor: Rules.V8,
-    SetRenewalBudget: Rules.V8,
-    AllowWidening: Rules.V8,
-    BoostSegment: Rules.V8,
-    **dict.fromkeys((PinSegments, ReleaseSegments, WidenRoom, ClaimShare, OpposeHosts, ProposePayout, VotePayout), Rules.V9),
-    **dict.fromkeys((AnnounceAbsence, PauseIntake, Rebalance), Rules.V9),
-    Pay: Rules.V10,
-    **dict.fromkeys((DeclareRebuild, SetNotice, EraseSegments), Rules.V10),
-    **dict.fromkeys((MarkRestorePoint, AddKey, RevokeKey, MoveSegments, RestoreEncoding), Rules.V10),
-    PinDrafts: Rules.V11,
-    NameNode: Rules.V11,
-}
 
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     witnesses.close_epoch,
@@ -292,7 +263,7 @@ EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     locations.count_subnets,
     market.clear,
     emission.grow,
-    voters.recount,
+    voters.count,
     hosts.review,
     fund.review,
     witnesses.open_epoch,
@@ -371,11 +342,6 @@ def apply_raw(state: State, raw: bytes) -> TxResult:
 
 def apply_tx(state: State, tx: Tx) -> TxResult:
     """Apply one transaction whose signature has been verified."""
-    if not _is_known(state, tx):
-        since = _known_since(tx)
-        return TxResult(
-            "rules-to-come", f"{tx_name(tx.body)} requires rules {since} or later, but the ledger uses rules {state.rules}"
-        )
     try:
         _use_nonce(state, tx)
     except Refused as refusal:
@@ -383,10 +349,7 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
         return TxResult(refusal.code, refusal.message)
     paid = state.keep()
     try:
-        if state.rules >= Rules.V10:
-            key_powers.apply_limited(state, tx, RULES[type(tx.body)])
-        else:
-            RULES[type(tx.body)](state, tx, tx.body)
+        key_powers.apply_limited(state, tx, RULES[type(tx.body)])
     except Refused as refusal:
         state.drop()
         return TxResult(refusal.code, refusal.message, tuple(paid))
@@ -399,21 +362,10 @@ def apply_tx(state: State, tx: Tx) -> TxResult:
 def is_used(state: State, tx: Tx) -> bool:
     """Whether the transaction would consume its nonce if applied next; otherwise it belongs in no block."""
     if isinstance(tx.body, ENGINE_BODIES):
-        return _is_known(state, tx)
+        return True
     account = state.find(ACCOUNTS, tx.sender)
     fits = account is not None and account.nonce == tx.nonce and not is_frozen(state, tx.sender)
-    return fits and _is_known(state, tx) and traffic.is_covered(state, tx)
-
-
-def _is_known(state: State, tx: Tx) -> bool:
-    """Whether the current rules have this body. If not, it must change nothing, as on an older release that cannot parse it."""
-    return state.rules >= _known_since(tx)
-
-
-def _known_since(tx: Tx) -> int:
-    if isinstance(tx.body, Pay) and isinstance(tx.body.purchase, ReserveUpkeep | RegisterDrafts):
-        return Rules.V11
-    return max(BODIES_SINCE.get(type(tx.body), Rules.V1), Rules.V1 if tx.fee_rate_max is None else Rules.V10)
+    return fits and traffic.is_covered(state, tx)
 
 
 def _use_nonce(state: State, tx: Tx) -> None:

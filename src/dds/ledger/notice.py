@@ -1,4 +1,4 @@
-"""Rules 10: how long a release takes, and when nodes may delete what nobody pays for.
+"""How long a release takes, and when nodes may delete what nobody pays for.
 
 Pure; rules, nodes and clients share it. The periods are multiples of `grace_ms`, so a network that runs faster shortens all of
 them alike, and no genesis changes. Source: docs/spec/ledger.md, "The notice period".
@@ -31,7 +31,7 @@ def default_notice_epochs(params: Params) -> int:
 
 
 def draft_notice_epochs(params: Params) -> int:
-    """Rules 11: the longest period for what no finished put has needed."""
+    """The longest period for what no finished put has needed."""
     return _scaled_epochs(params, DRAFT_NOTICE_MS)
 
 

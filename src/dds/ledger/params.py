@@ -10,7 +10,6 @@ from typing import Annotated, Final
 from msgspec import Meta
 from msgspec.structs import replace
 
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.wire.codec import Message
@@ -29,7 +28,6 @@ DEVNET_UNSEAT_MS: Final = 30_000
 DEVNET_UNSEAT_EPOCHS_MIN: Final = 6
 GRACE_MS: Final = 7 * 24 * HOUR_MS
 DEVNET_GRACE_MS: Final = HOUR_MS
-UNATTENDED: Final = Rules.V7  # released name
 SHARES: Final = 10**12  # the scale of `emission_rate`, a share of what may still be minted
 
 Ppm = Annotated[int, Meta(ge=0, le=MILLION)]
@@ -51,11 +49,11 @@ class Params(Message, frozen=True):
     # rent
     price_start: Amount = 1_325  # per MiB-epoch: one token per TiB and 30 days
     fee_ppm: Ppm = 20_000  # of the rent
-    fee_burned_ppm: Ppm = 500_000  # of the fee, before rules 7; the rest goes to the treasury
+    fee_burned_ppm: Ppm = 500_000  # only migrations read it
     repair_reserve_ppm: Ppm = 100_000  # of the rent, on top of it; the unspent part is refunded
     collateral_epochs: Number = 1_440  # of its rent, locked for an assignment: 60 days
     reservation_epochs: Number = 24  # until a pending assignment expires
-    sponsors_max: Annotated[int, Meta(ge=1, le=8)] = 8  # per segment, before rules 7
+    sponsors_max: Annotated[int, Meta(ge=1, le=8)] = 8  # unused; it keeps its place in the encoding
     release_epochs: Annotated[int, Meta(ge=2, le=1 << 40)] = 2  # a node keeps a freed share, which may still be audited
 
     # operators
@@ -71,9 +69,9 @@ class Params(Message, frozen=True):
     audit_leaves: Annotated[int, Meta(ge=1, le=64)] = 20  # per node and epoch
     committee_max: Annotated[int, Meta(ge=1, le=64)] = 48  # each witness's vote is a bit in a 64-bit word
     quorum_ppm: Ppm = 666_666  # of the committee, rounded up: 2 of 3, 32 of 48
-    missed_in_row_free: Number = 2  # each further missed epoch is slashed
-    missed_slash_ppm: Ppm = 10_000  # of the assignments' collateral
-    down_epochs: Number = 24  # missed in a row: the assignments are freed
+    missed_in_row_free: Number = 2  # with more, a node cannot announce an absence
+    missed_slash_ppm: Ppm = 10_000  # unused
+    down_epochs: Number = 24  # missed in a row: the holder may be replaced
     down_slash_ppm: Ppm = 250_000
     self_reported_slash_ppm: Ppm = 250_000
     loss_slash_ppm: Ppm = 500_000
@@ -85,7 +83,7 @@ class Params(Message, frozen=True):
     # the split of slashed collateral; the rest is burned
     slash_reporter_ppm: Ppm = 200_000
     slash_repair_ppm: Ppm = 300_000
-    bond_slash_reporter_ppm: Ppm = 200_000
+    bond_slash_reporter_ppm: Ppm = 200_000  # unused
 
     # reputation, in ppm
     reputation_start: Number = 10**9
@@ -104,46 +102,38 @@ class Params(Message, frozen=True):
 
     # endowments
     cost_decline_ppm: Ppm = 5_000  # per year
-    spend_multiple: Number = 3  # times the decline: the most of the pool that a year may spend
+    spend_multiple: Number = 3  # unused
 
     # market
     reference_percentile_ppm: Ppm = 666_667  # of bond-weighted asks are at or below it
     reference_step_ppm: Ppm = 20_000  # per epoch
     price_ceiling_multiple: Number = 3  # times the reference: the highest clearing price
 
-    # since rules 2
+    # long absences, endowments' prices, congestion
     gone_epochs: Number = 24 * 30  # missed in a row, after which a node and all its shares count as lost
     calm_step_ppm: Ppm = 30  # per epoch: how fast the endowments' price cap follows the market, a third per year
 
     traffic_free_bytes: Number = 256 * MIB  # of transactions per epoch without a fee
     traffic_price: Amount = TOKEN // 10_000  # per KiB when an epoch holds twice that; proportional to the excess
 
-    # since rules 3
+    # repair
     repair_turn_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 4  # each holder's turn as repairer
 
-    # since rules 5
+    # scans
     seal_epochs: Number = 24 * 14  # from a segment's registration until its shares in the archive lane are scanned
     scan_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 24 * 14  # each epoch scans one in this many assignments
     scan_shares_max: Annotated[int, Meta(ge=0, le=SCAN_SHARES_MAX)] = 32  # 2 GiB: what a lagging node can seal in time
 
-    # since rules 7
+    # signs of life, witnesses, recovery, sponsors
     offline_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # without a sign of life, then a node is not selected
     unseat_epochs: Annotated[int, Meta(ge=1, le=1 << 40)] = 20  # without reports, then a witness loses its seat
     excused_epochs: Number = 24 * 7  # to earn one excuse for a secret that an outage left unrevealed
     witness_pay_ppm: Ppm = 500  # of the treasury, per judged epoch's committee: a half-life of two months
     recovery_epochs: Number = 24 * 90  # after a reported rollback, in which held segments can be registered again
-    grace_ms: Number = GRACE_MS  # nodes keep ended content this long; the periods of rules 10 scale with it
-    segment_sponsors_max: Annotated[int, Meta(ge=1, le=120)] = 64  # replaces sponsors_max
+    grace_ms: Number = GRACE_MS  # nodes keep ended content this long; the notice periods scale with it
+    segment_sponsors_max: Annotated[int, Meta(ge=1, le=120)] = 64  # per segment
     endowed_term_epochs: Annotated[int, Meta(ge=1, le=1 << 20)] = 24 * 30  # an object's endowment pays per renewal
-    reward_fee_ppm: Ppm = 800_000  # of the fee, burned to back subsidies; replaces fee_burned_ppm
-
-    def sponsors_limit(self, rules: int) -> int:
-        """The most sponsors per segment."""
-        return self.segment_sponsors_max if rules >= Rules.V7 else self.sponsors_max
-
-    def burned_ppm(self, rules: int) -> int:
-        """The burned share of a fee."""
-        return self.reward_fee_ppm if rules >= Rules.V7 else self.fee_burned_ppm
+    reward_fee_ppm: Ppm = 800_000  # of the fee, burned to back subsidies; the rest goes to the treasury
 
     def epoch_of(self, time_ms: int) -> int:
         return max(0, time_ms - self.genesis_ms) // self.epoch_ms

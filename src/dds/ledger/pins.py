@@ -1,4 +1,4 @@
-"""Rules 9: pins tell the homes of one publisher apart, although they pay from the same contracts.
+"""Pins tell the homes of one publisher apart, although they pay from the same contracts.
 
 A home that starts to rely on a segment replaces the pins that its catalog knows by a new one. A release removes the known pins,
 and ends the rent only if none is left. So a home cannot release what it has not heard of, however stale it is.

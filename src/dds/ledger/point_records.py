@@ -1,4 +1,4 @@
-"""The entries of restore points, and the pauses of the rent clock by which they age (rules 10). records.py has the tables."""
+"""The entries of restore points, and the pauses of the rent clock by which they age. records.py has the tables."""
 
 from __future__ import annotations
 

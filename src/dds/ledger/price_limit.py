@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from dds.ledger.months import month_price
 from dds.ledger.params import Params
 from dds.ledger.records import LANES, Contract, Upgrade
-from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.units import GIB
@@ -23,11 +22,6 @@ PRICE_HEADROOM: Final = 2  # times the market price: the default limit of a purc
 PEAK_MULTIPLE: Final = 2  # before rules 11, one filling node could lift the price by this factor for a while
 ROUND_DIGITS: Final = 2  # a number with no more significant digits was probably typed by a person
 TIB: Final = GIB << 10
-
-
-def default_limit(price: int, rules: int) -> int:
-    """The limit of a contract whose publisher names none."""
-    return NO_LIMIT if rules >= Rules.V11 else PRICE_HEADROOM * price
 
 
 def purchase_limit(contract: Contract | None, price: int) -> int:

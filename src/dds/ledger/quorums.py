@@ -1,4 +1,4 @@
-"""Whether enough of an epoch's witnesses agree: by their seats and, from rules 10 on, by their operators' earned votes.
+"""Whether enough of an epoch's witnesses agree: by their seats and by their operators' earned votes.
 
 Pure, so that the rules, repairers and alarms agree. Source: docs/spec/ledger.md, "Earned votes".
 """
@@ -25,7 +25,7 @@ def weight_of(record: EpochRecord, places: int) -> int:
 
 
 def has_most_votes(record: EpochRecord, places: int) -> bool:
-    """Whether these witnesses have over half of the panel's votes. Before rules 10 there is no panel, and any have enough."""
+    """Whether these witnesses have over half of the panel's votes. In an epoch without a panel, any have enough."""
     return not record.panel_weight or 2 * weight_of(record, places) > record.panel_weight
 
 
@@ -65,5 +65,5 @@ def are_majority(record: EpochRecord, places: int) -> bool:
 
 
 def unreadable_in(record: EpochRecord) -> set[int]:
-    """Rules 11: the nodes that most seats and most earned votes could not read from in an open epoch."""
+    """The nodes that most seats and most earned votes could not read from in an open epoch."""
     return {number for number, places in record.unread if are_majority(record, places)}

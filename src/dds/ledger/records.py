@@ -83,7 +83,7 @@ class Node(Message, frozen=True):
 
 
 class NodeName(Message, frozen=True):
-    """Rules 11. It is apart from `Node`, which readers of earlier releases must still be able to decode."""
+    """It is apart from `Node`, so that a name does not change that record's bytes."""
 
     name: str
 
@@ -100,13 +100,13 @@ class Standing(Message, frozen=True):
     windows: int = 0  # downtime: bit i is set if an audit was passed in the i-th last window
     window_epoch: int = 0  # the first epoch of bit 0's window
     windows_judged: int = 0  # bit i: there was a verdict in that window
-    silent: int = 0  # rules 7: judged epochs since its last sign of life
-    refusing_ppm: int = 0  # rules 7: the deficit of its serving score (ledger/rules/serving.py)
-    steady: int = 0  # rules 9: judged epochs since it returned, until its downtime is forgotten (ledger/rules/absence.py)
-    is_paused: bool = False  # rules 9: it has asked for no new shares
-    absence: Absence | None = None  # rules 9: the announced one, until the node is back or overdue
+    silent: int = 0  # judged epochs since its last sign of life
+    refusing_ppm: int = 0  # the deficit of its serving score (ledger/rules/serving.py)
+    steady: int = 0  # judged epochs since it returned, until its downtime is forgotten (ledger/rules/absence.py)
+    is_paused: bool = False  # it has asked for no new shares
+    absence: Absence | None = None  # the announced one, until the node is back or overdue
     past_absences: tuple[tuple[int, int], ...] = ()  # the first and the end epochs of those in the year before it
-    unreadable: int = 0  # rules 11: judged epochs in a row in which it ran, but most witnesses could not read from it
+    unreadable: int = 0  # judged epochs in a row in which it ran, but most witnesses could not read from it
 
 
 class Absence(Message, frozen=True):
@@ -114,11 +114,11 @@ class Absence(Message, frozen=True):
     end_epoch: int
     collateral: int  # locked when it was announced
     has_left: bool = False  # the node has counted as offline since
-    rebuild_limit: int = 0  # rules 10: the latest end of a declared rebuild; 0 for any other absence
+    rebuild_limit: int = 0  # the latest end of a declared rebuild; 0 for any other absence
 
 
 class Seat(Message, frozen=True):
-    """Rules 7: a witness that has not reported lately. Its next report deletes the entry."""
+    """A witness that has not reported lately. Its next report deletes the entry."""
 
     unheard: int = 0  # since its last sign of life, in 1/72 of an epoch (ledger/rules/seats.py)
     has_skipped: bool = False  # it was in a committee meanwhile
@@ -127,7 +127,7 @@ class Seat(Message, frozen=True):
 
 
 class Fines(Message, frozen=True):
-    """Rules 10: what a node has cost its operator's bond (ledger/rules/fines.py)."""
+    """What a node has cost its operator's bond (ledger/rules/fines.py)."""
 
     total: int = 0
     term_end: int = 0  # the epoch in which its last jail term ends; 0: it had none
@@ -162,11 +162,11 @@ class Contract(Message, frozen=True):
     reserved: int = 0  # of the escrow: earmarked for its open reservations
     swept: int = 0  # the number of its oldest reservations that are gone
     endowed: int = 0  # the part of the escrow from its endowment, which may only pay rent
-    renews: bool = False  # rules 2: its sponsorships renew automatically while the escrow lasts
-    widest_m: int = 0  # rules 10: the most losses that a segment stored under it survives, if that is more than m
-    leaving_bytes: int = 0  # rules 10: of `rent_bytes`, this much is under notice and will not be renewed
-    leaving_segments: int = 0  # rules 10: the same, of `segments`
-    has_own_limit: bool = False  # rules 11: `price_max` looks like an old default, but was chosen (price_limit.py)
+    renews: bool = False  # its sponsorships renew automatically while the escrow lasts
+    widest_m: int = 0  # the most losses that a segment stored under it survives, if that is more than m
+    leaving_bytes: int = 0  # of `rent_bytes`, this much is under notice and will not be renewed
+    leaving_segments: int = 0  # the same, of `segments`
+    has_own_limit: bool = False  # `price_max` looks like an old default, but was chosen (price_limit.py)
 
     @property
     def staying_bytes(self) -> int:
@@ -189,12 +189,12 @@ class Reservation(Message, frozen=True):
     fragment_bytes_max: int
     chosen: tuple[int, ...]  # node numbers by index
     spares: tuple[int, ...]  # in order of preference
-    bends: tuple[str, ...] = ()  # before rules 9: descriptions of the spread rules that the selection had to relax
+    bends: tuple[str, ...] = ()  # only in a migrated ledger: `relaxed` as sentences
     loss_tolerance: int = 0
     earmarked: int = 0  # in the contract's escrow, until used or expired
-    asks: tuple[HolderAsk, ...] = ()  # rules 8, class wide: the selected nodes that ask more than `price`
-    relaxed: tuple[tuple[int, int, int], ...] = ()  # rules 9: a spread rule's number, its limit, and the fullest label's count
-    role: str = ""  # rules 10: of its nodes. Set by Pay alone, so it also says that the earmark returns to the account
+    asks: tuple[HolderAsk, ...] = ()  # class wide: the selected nodes that ask more than `price`
+    relaxed: tuple[tuple[int, int, int], ...] = ()  # a spread rule's number, its limit, and the fullest label's count
+    role: str = ""  # of its nodes. Set by Pay alone, so it also says that the earmark returns to the account
 
     def relaxed_rules(self) -> tuple[Bend, ...]:
         numbered = (Bend(RULES[rule], limit, worst) for rule, limit, worst in self.relaxed)
@@ -206,12 +206,12 @@ class Endowment(Message, frozen=True):
     spent_through: int = 0  # the first epoch not yet paid for
     given: int = 0
     spent: int = 0
-    content: bytes = b""  # rules 7: the endowed ContentID; its contract then has no key and is its own publisher
+    content: bytes = b""  # the endowed ContentID; its contract then has no key and is its own publisher
     manifest_key: bytes = b""  # the signer of the manifest that nodes keep
 
 
 class MoveBudget(Message, frozen=True):
-    """Rules 7: the budget for the moves that a publisher has allowed."""
+    """The budget for the moves that a publisher has allowed."""
 
     pool: int = 0
     archive_rent_ppm: int = 0  # the most that archive rent may be, relative to current rent
@@ -220,7 +220,7 @@ class MoveBudget(Message, frozen=True):
 
 
 class RenewalBudget(Message, frozen=True):
-    """Rules 8: how much the ledger may take from an account in any 30 days, to renew what its contracts sponsor."""
+    """How much the ledger may take from an account in any 30 days, to renew what its contracts sponsor."""
 
     limit: int = 0  # 0: its owner has turned it off
     paid: tuple[tuple[int, int], ...] = ()  # by day: the epoch of the last payment, and the day's total
@@ -252,10 +252,10 @@ class EpochRecord(Message, frozen=True):
     revealed: int = 0  # bit i
     beacon: bytes = b""  # the seed of the epoch's challenges
     audited: bytes = b""  # bitmap of the node numbers that had something to prove
-    weights: tuple[int, ...] = ()  # rules 10: by committee position, its operator's earned votes
-    panel_weight: int = 0  # rules 10: those of all drawn operators, seated or not
-    abstained: int = 0  # rules 11, bit i: committee[i] has reported that the nodes could not reach it
-    unread: tuple[tuple[int, int], ...] = ()  # rules 11: node number, the positions that could not read from it; ascending
+    weights: tuple[int, ...] = ()  # by committee position, its operator's earned votes
+    panel_weight: int = 0  # those of all drawn operators, seated or not
+    abstained: int = 0  # bit i: committee[i] has reported that the nodes could not reach it
+    unread: tuple[tuple[int, int], ...] = ()  # node number, the positions that could not read from it; ascending
 
 
 class LossVotes(Message, frozen=True):
@@ -266,7 +266,7 @@ class LossVotes(Message, frozen=True):
 
 
 class Refusals(Message, frozen=True):
-    """Rules 7: which nodes the witnesses of an open epoch could not read from."""
+    """Which nodes the witnesses of an open epoch could not read from."""
 
     reported: int = 0  # bit i: committee[i] has reported
     votes: tuple[tuple[int, int], ...] = ()  # node number, witnesses; ascending
@@ -308,7 +308,7 @@ class Chain(Message, frozen=True):
 
 
 class Rent(Message, frozen=True):
-    """Rules 2: the rent clock, and the money in transit from sponsors to nodes."""
+    """The rent clock, and the money in transit from sponsors to nodes."""
 
     clock: int = 0  # epochs judged by a quorum of witnesses; the others are neither charged nor paid
     between: int = 0  # charged to sponsors but not yet earned; negative if earned but not yet charged
@@ -317,21 +317,21 @@ class Rent(Message, frozen=True):
 
 
 class Verdicts(Message, frozen=True):
-    """Rules 9: when witnesses last reached a verdict."""
+    """When witnesses last reached a verdict."""
 
     last_epoch: int
     resumed_epoch: int = -1  # the first judged epoch after the last outage; -1: there was none
 
 
 class Traffic(Message, frozen=True):
-    """Rules 2: the bytes of this epoch's transactions."""
+    """The bytes of this epoch's transactions."""
 
     epoch: int = 0
     bytes: int = 0
 
 
 class Earning(Message, frozen=True):
-    """Rules 2: a node's earnings. Parts are in 1/(840 x 2^20) of a base unit."""
+    """A node's earnings. Parts are in 1/(840 x 2^20) of a base unit."""
 
     rate: int = 0  # per epoch, for all its assignments
     rate_part: int = 0
@@ -478,7 +478,7 @@ def params_fields(params: Params, rules: int) -> tuple[Any, ...]:
 
 
 def encoded(record: Message) -> bytes:
-    """A record's canonical bytes. Fields added by later rules are omitted while unused, so older records keep their bytes."""
+    """A record's canonical bytes. Trailing fields are omitted while they are unused."""
     if type(record) is Segment:
         return _encoder.encode(segment_fields(record))
     if type(record) is Ended:  # it has no pins, and is no draft
@@ -519,7 +519,7 @@ def _earlier_fields(standing: Standing) -> tuple[Any, ...]:
 
 
 _encoder: Final = msgspec.msgpack.Encoder()
-_FIRST_CONTRACT_FIELDS: Final = 15  # known to rules 1
+_FIRST_CONTRACT_FIELDS: Final = 15  # always encoded
 _PARAMS_SINCE: Final = {1: 52, 2: 56, 3: 57, 4: 57, 5: 60, 6: 60}  # fields by rules; later rules know all
 
 

@@ -12,12 +12,11 @@ from typing import Final
 
 from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import Segment, SponsorEntry
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, mul_div_ceil, mul_div_floor, share_ppm
 from dds.wire.ledger import StripeRun
 from dds.wire.segment import leaf_count_of
 
-SEALED_RENT_PPM: Final = 250_000  # rules 6: the surcharge on the rent of a sealed stripe
+SEALED_RENT_PPM: Final = 250_000  # the surcharge on the rent of a sealed stripe
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +49,7 @@ def quote(params: Params, sizes_by_index: Iterable[int], price: int, epochs: int
 
 
 def more_time(segment: Segment, entry: SponsorEntry, stripes: int, end: int, today: int) -> tuple[int, int]:
-    """Under rules 2: the rent that extends a sponsorship of `stripes` to `end`, and its new price per MiB-epoch.
+    """The rent that extends a sponsorship of `stripes` to `end`, and its new price per MiB-epoch.
 
     Prepaid time keeps its price and added time has today's; nodes earn the weighted mean over all the remaining time.
     """
@@ -80,14 +79,14 @@ def _for_seals(segment: Segment, entry: SponsorEntry, today: int) -> int:
     return mul_div_ceil(sponsored_bytes(segment.stripes, entry.sealed) * today, SEALED_RENT_PPM, MILLION) if entry.sealed else 0
 
 
-def fee_burned(params: Params, fee: int, rules: int = Rules.V1) -> int:
+def fee_burned(params: Params, fee: int) -> int:
     """The burned part of a fee; the rest goes to the treasury."""
-    return share_ppm(fee, params.burned_ppm(rules))
+    return share_ppm(fee, params.reward_fee_ppm)
 
 
-def subsidy(params: Params, pay: int, rules: int) -> int:
+def subsidy(params: Params, pay: int) -> int:
     """The most that emission adds to this much rent: a part of its burned fee."""
-    return pay * params.fee_ppm * params.burned_ppm(rules) * params.subsidy_ppm // MILLION**3
+    return pay * params.fee_ppm * params.reward_fee_ppm * params.subsidy_ppm // MILLION**3
 
 
 def collateral(params: Params, fragment_bytes: int, price: int) -> int:

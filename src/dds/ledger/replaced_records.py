@@ -1,4 +1,4 @@
-"""The encodings that a working key has replaced (rules 10). Source: docs/spec/keys.md, "Replaced encodings"."""
+"""The encodings that a working key has replaced. Source: docs/spec/keys.md, "Replaced encodings"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules 5: the shares that a node must scan in an epoch, in addition to its challenged leaves.
+"""The shares that a node must scan in an epoch, in addition to its challenged leaves.
 
 They are derived from the epoch's frozen state, so a node and its witnesses agree at any time within it. A sealed copy follows
 from node and fragment, and a verdict is still one bit, so the ledger stores nothing extra.
@@ -17,17 +17,14 @@ from dds.ledger.facts import Reader, asked_of, each
 from dds.ledger.inventory import find_held, inventory_root, locate, total_assignments, total_leaves
 from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, audited_room
 from dds.ledger.seals import due_stripes
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import xof_integers
 from dds.primitives.units import MIB, STRIPES_PER_SEGMENT_MAX
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import SegmentFacts, audit_seed, drawn_leaves
 from dds.wire.scan import SCAN_SHARES_MAX
 
-SEALED: Final = Rules.V5  # released name
-BY_BYTES: Final = Rules.V7  # released name
 TARGETS_MAX: Final = 127  # besides a scan: a witness records 128 bits per node
-SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * MIB  # a full share; from rules 7 on, a scan covers `scan_shares_max` times this
+SHARE_BYTES: Final = STRIPES_PER_SEGMENT_MAX * MIB  # a full share; a scan covers `scan_shares_max` times this
 DRAWS_PER_SHARE_MAX: Final = 16  # small shares sampled instead of a full one; witnesses look up each
 
 
@@ -41,7 +38,7 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     asked, upgrade, params = each(
         lambda: asked_of(reader, number, epoch), lambda: reader.find(UPGRADE), lambda: reader.find(PARAMS)
     )
-    if asked is None or upgrade is None or upgrade.version < Rules.V5 or epoch < upgrade.since_epoch + params.seal_epochs:
+    if asked is None or upgrade is None or epoch < upgrade.since_epoch + params.seal_epochs:
         return asked
     wanted = -(-total_assignments(reader, number) // params.scan_epochs)
     draws = min(params.scan_shares_max, wanted)
@@ -51,7 +48,7 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     if not due:
         return asked
     room_bytes = params.scan_shares_max * SHARE_BYTES - sum(map(_scanned_bytes, due.items()))
-    if upgrade.version >= Rules.V7 and room_bytes > 0:
+    if room_bytes > 0:
         filling = draws * params.scan_shares_max * SHARE_BYTES // sum(map(_scanned_bytes, due.items()))
         most = min(wanted, filling, DRAWS_PER_SHARE_MAX * params.scan_shares_max, SCAN_SHARES_MAX)
         further = islice(xof_integers(seed, total_leaves(reader, number)), draws, max(draws, most))

@@ -1,4 +1,4 @@
-"""Rules 6: which stripes of a segment are sealed at a sponsor's request, since when, and at what cost.
+"""Which stripes of a segment are sealed at a sponsor's request, since when, and at what cost.
 
 Pure arithmetic that rules, nodes and clients share. The seals due in an epoch do not change during it: a seal counts from a
 later epoch on, and until the end of the one in which its last sponsor left. Source: docs/spec/ledger.md, "Sealed stripes".
@@ -16,12 +16,10 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.records import Former, Seal, Segment, SponsorEntry
-from dds.ledger.versions import Rules
 from dds.placement.roles import ASN
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import EPOCH_MAX
 
-ON_REQUEST: Final = Rules.V6  # released name
 SEALING_EPOCHS: Final = 1_440  # of a stripe's rent, paid once to its holders for sealing it
 
 

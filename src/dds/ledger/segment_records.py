@@ -1,4 +1,4 @@
-"""The ledger's record of a segment: its holders, its sponsors, and how older rules encode them.
+"""The ledger's record of a segment: its holders, its sponsors, and their canonical encoding.
 
 records.py defines the table of segments, and exports every name here. Source: docs/spec/ledger.md, "State".
 """
@@ -35,7 +35,7 @@ class Assignment(Message, frozen=True):
     bytes: int = 0
     leaf_count: int = 0
     first_epoch: int = 0  # the first epoch that can be paid
-    settled_epoch: int = 0  # the first unsettled epoch
+    settled_epoch: int = 0  # only migrations read it
     collateral: int = 0
     draw: int = 0  # 0: the reservation's; r: the segment's r-th redraw. Its receipt names receipt_contract(reservation, draw)
     expires_epoch: int = 0  # while it is pending
@@ -50,7 +50,7 @@ class Course(IntEnum):
 
 
 class SponsorEntry(Message, frozen=True):
-    """One contract's sponsorship of a segment. From rules 2 on, its epochs are values of the rent clock (`Rent`)."""
+    """One contract's sponsorship of a segment. Its epochs are values of the rent clock (`Rent`)."""
 
     contract: bytes
     stripes: int  # bit s: stripe s
@@ -59,21 +59,21 @@ class SponsorEntry(Message, frozen=True):
     end_epoch: int  # the first unpaid epoch
     prepaid: int  # rent not yet paid out
     reserve: int  # for repairs; refunded at the end
-    subsidy: int = 0  # from its burned fee: what its assignments may still earn from emission
-    subsidy_rate: int = 0  # the subsidy per epoch if every assignment passes
-    carries: tuple[int, ...] = ()  # by index: unpaid fractions of a base unit, in 1/(840 x 2^20); may be empty
-    part: int = 0  # rules 2: the same, for all indices together
-    course: int = Course.PAID  # rules 2
-    sealed: int = 0  # rules 6: the stripes for which it requested sealing
-    ceiling: int = 0  # rules 7: the most that it pays a holder that asks more than `price`; 0: no more than `price`
-    aid: int = 0  # rules 7: money for that from the common repair reserve, to which the rest returns
-    from_pool: int = 0  # rules 7: up to this much of prepaid and reserve is the endowment's, not the publisher's
-    from_account: int = 0  # rules 10: up to this much of the publisher's part came from its account, and returns there
-    has_notice: bool = False  # it was released under rules 10, so its contract counts it as leaving
-    cut_epochs: int = 0  # rules 10: prepaid beyond the end of its notice
-    is_final: bool = False  # rules 10: it has a full notice, or is erased, so its end does not count as an expiry
-    kept_epochs: int = 0  # rules 10, if final: the part of the notice after `end_epoch`, which is unpaid
-    erased_by: int = 0  # rules 10, if erased: the epoch, not a value of the rent clock, in which it ends at the latest
+    subsidy: int = 0  # only migrations read this and the next two
+    subsidy_rate: int = 0
+    carries: tuple[int, ...] = ()
+    part: int = 0  # the fraction of a base unit that it owes, in 1/(840 x 2^20)
+    course: int = Course.PAID
+    sealed: int = 0  # the stripes for which it requested sealing
+    ceiling: int = 0  # the most that it pays a holder that asks more than `price`; 0: no more than `price`
+    aid: int = 0  # money for that from the common repair reserve, to which the rest returns
+    from_pool: int = 0  # up to this much of prepaid and reserve is the endowment's, not the publisher's
+    from_account: int = 0  # up to this much of the publisher's part came from its account, and returns there
+    has_notice: bool = False  # it was released, and its contract counts it as leaving
+    cut_epochs: int = 0  # prepaid beyond the end of its notice
+    is_final: bool = False  # it has a full notice, or is erased, so its end does not count as an expiry
+    kept_epochs: int = 0  # if final: the part of the notice after `end_epoch`, which is unpaid
+    erased_by: int = 0  # if erased: the epoch, not a value of the rent clock, in which it ends at the latest
 
     @property
     def prepaid_end(self) -> int:
@@ -95,14 +95,14 @@ class SponsorEntry(Message, frozen=True):
 
 
 class HolderAsk(Message, frozen=True):
-    """Rules 7: a node that was selected although it asks more than the segment's sponsors pay."""
+    """A node that was selected although it asks more than the segment's sponsors pay."""
 
     node: int
     price: int  # per MiB-epoch
 
 
 class Seal(Message, frozen=True):
-    """Rules 6: stripes of which each holder keeps a sealed copy."""
+    """Stripes of which each holder keeps a sealed copy."""
 
     stripes: int  # bit s: stripe s
     since_epoch: int  # when it was requested
@@ -110,7 +110,7 @@ class Seal(Message, frozen=True):
 
 
 class Successor(Message, frozen=True):
-    """Rules 3: the node that is to take over an index; the holder keeps it until then."""
+    """The node that is to take over an index; the holder keeps it until then."""
 
     index: int
     taker: Assignment  # pending
@@ -118,7 +118,7 @@ class Successor(Message, frozen=True):
 
 
 class Lost(Message, frozen=True):
-    """Rules 3: an index whose holder was released for a fault, until it is repaired or taken back."""
+    """An index whose holder was released for a fault, until it is repaired or taken back."""
 
     index: int
     node: int  # the failed holder
@@ -131,7 +131,7 @@ class Lost(Message, frozen=True):
 
 
 class RoomEntry(Message, frozen=True):
-    """Rules 8: the holders keep a head or a log, and no fragments."""
+    """The holders keep a head or a log, and no fragments."""
 
     room: Room
     since_epoch: int  # audits of later epochs check the room instead of leaves
@@ -143,20 +143,20 @@ class Former(Message, frozen=True):
     segment_root: bytes
     stripes: tuple[StripeRun, ...]
     registered_epoch: int
-    role: str = ""  # rules 5
-    seals: tuple[Seal, ...] = ()  # rules 6
-    room: RoomEntry | None = None  # rules 8
+    role: str = ""
+    seals: tuple[Seal, ...] = ()
+    room: RoomEntry | None = None
 
 
 class MoveVote(Message, frozen=True):
-    """Rules 7: a holder's vote for the segment's other encoding."""
+    """A holder's vote for the segment's other encoding."""
 
     node: int
     epoch: int
 
 
 class Lease(Message, frozen=True):
-    """Rules 7: one holder's right to move a segment, and the nodes that were selected for it."""
+    """One holder's right to move a segment, and the nodes that were selected for it."""
 
     identifier: bytes  # replaces a reservation id in receipts
     segment_id: bytes
@@ -165,11 +165,11 @@ class Lease(Message, frozen=True):
     expires_epoch: int
     chosen: tuple[int, ...]  # node numbers by index
     spares: tuple[int, ...]
-    asks: tuple[HolderAsk, ...] = ()  # rules 8, widening: the selected nodes that ask more than `price`
+    asks: tuple[HolderAsk, ...] = ()  # widening: the selected nodes that ask more than `price`
 
 
 class Tiering(Message, frozen=True):
-    """Rules 7: a publisher's consent that the holders move a segment to the archive and back. Rules 8: or widen it, or
+    """A publisher's consent that the holders move a segment to the archive and back. Or widen it, or
     boost it. During a boost, `after_epochs`, `returns` and `later` hold the consent that it suspends.
     """
 
@@ -180,8 +180,8 @@ class Tiering(Message, frozen=True):
     returns: int = 0  # from the archive, so far
     votes: tuple[MoveVote, ...] = ()
     lease: Lease | None = None  # the latest for this encoding; it may have expired
-    later: tuple[Encoding, ...] = ()  # rules 8: the wider ones after `other`
-    boost_until: int = 0  # rules 8: the epoch in which a boost ends; 0: the consent is of another kind
+    later: tuple[Encoding, ...] = ()  # the wider ones after `other`
+    boost_until: int = 0  # the epoch in which a boost ends; 0: the consent is of another kind
 
     @property
     def widens(self) -> bool:
@@ -194,14 +194,14 @@ class Tiering(Message, frozen=True):
 
 
 class Pins(Message, frozen=True):
-    """Rules 9: one publisher's pins on a segment (pins.py)."""
+    """One publisher's pins on a segment (pins.py)."""
 
     publisher: bytes
     pins: tuple[bytes, ...]
 
 
 class Notice(Message, frozen=True):
-    """Rules 10: the notice period that an account has chosen (notice.py)."""
+    """The notice period that an account has chosen (notice.py)."""
 
     epochs: int
     since_epoch: int
@@ -209,7 +209,7 @@ class Notice(Message, frozen=True):
 
 
 class Lapse(Message, frozen=True):
-    """Rules 10: how long nodes keep the stripes of a sponsorship that has ended."""
+    """How long nodes keep the stripes of a sponsorship that has ended."""
 
     publisher: bytes  # empty: several
     stripes: int
@@ -231,21 +231,21 @@ class Segment(Message, frozen=True):
     redraws: int = 0  # ever made
     role: str = SSN  # of the nodes that may hold it
     former: Former | None = None  # its previous encoding
-    charged: int = -1  # rules 2: the rent clock at the last charge; -1: still in the rules 1 format
-    successors: tuple[Successor, ...] = ()  # rules 3, by index
-    lost: tuple[Lost, ...] = ()  # rules 3, by index
-    drawn: tuple[int, ...] = ()  # rules 4: selected replacements that have sent no receipt, the latest last
-    seals: tuple[Seal, ...] = ()  # rules 6
-    asks: tuple[HolderAsk, ...] = ()  # rules 7
-    tiering: Tiering | None = None  # rules 7
-    room: RoomEntry | None = None  # rules 8
-    pins: tuple[Pins, ...] = ()  # rules 9
-    lapses: tuple[Lapse, ...] = ()  # rules 10
-    draft_of: bytes = b""  # rules 11: the publisher that registered it, until a put that needs it has finished
+    charged: int = -1  # the rent clock at the last charge; -1: it awaits migration
+    successors: tuple[Successor, ...] = ()  # by index
+    lost: tuple[Lost, ...] = ()  # by index
+    drawn: tuple[int, ...] = ()  # selected replacements that have sent no receipt, the latest last
+    seals: tuple[Seal, ...] = ()
+    asks: tuple[HolderAsk, ...] = ()
+    tiering: Tiering | None = None
+    room: RoomEntry | None = None
+    pins: tuple[Pins, ...] = ()
+    lapses: tuple[Lapse, ...] = ()
+    draft_of: bytes = b""  # the publisher that registered it, until a put that needs it has finished
 
 
 class Ended(Message, frozen=True):
-    """Rules 8: the remains of a segment that is no longer paid for."""
+    """The remains of a segment that is no longer paid for."""
 
     segment: Segment  # its encoding, and the node and draw of each last holder
     until_clock: int  # the rent clock at which this record is deleted
@@ -262,7 +262,7 @@ def audited_room(segment: Segment | Former, epoch: int) -> Room | None:
 
 
 def segment_fields(segment: Segment) -> list[Any]:
-    """The fields to encode: those that later rules added are left out while they are empty."""
+    """The fields to encode: trailing ones are left out while they are empty."""
     fields = list(astuple(segment))
     if (former := segment.former) is not None and former.room is None:
         fields[_FORMER] = astuple(former)[: -1 if former.seals else -2 if former.role else -3]
@@ -294,8 +294,8 @@ def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
     return fields[: len(fields) - unused]
 
 
-_FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}  # known to rules 1
-_RATED_FIELDS: Final = 14  # of a segment under rules 2
+_FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}  # of a segment that awaits migration
+_RATED_FIELDS: Final = 14  # always encoded
 _FORMER: Final = Segment.__struct_fields__.index("former")
 _TIERING: Final = Segment.__struct_fields__.index("tiering")
 _LEASE: Final = Tiering.__struct_fields__.index("lease")

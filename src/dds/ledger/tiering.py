@@ -1,5 +1,5 @@
-"""When a segment may move without its publisher: to the archive and back (rules 7), or to a wider encoding, for good
-or as a boost (rules 8). Pure, so that nodes and rules agree.
+"""When a segment may move without its publisher: to the archive and back, or to a wider encoding, for good
+or as a boost. Pure, so that nodes and rules agree.
 
 rules/tiering.py applies these conditions and moves the money. Source: docs/spec/ledger.md, "Tiering".
 """

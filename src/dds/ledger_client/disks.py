@@ -39,7 +39,7 @@ def disk_of(node: Node, standing: Standing, params: Params, role: str = SSN, epo
 
 def is_selectable(node: Node, standing: Standing, chain: Chain, params: Params, rules: int, role: str) -> bool:
     """The conditions of ledger/rules/weights.py that `disk_of` cannot check. The rest show when a reservation is refused."""
-    return not is_suspended(standing, params, chain.epoch) and node.ask_price <= wide_ask_max(chain.lane(role), params, rules)
+    return not is_suspended(standing, params, chain.epoch) and node.ask_price <= wide_ask_max(chain.lane(role), params)
 
 
 async def read_disks(ledger: LedgerClient, role: str = SSN) -> list[Disk]:

@@ -206,7 +206,7 @@ def _uptime(standing: Standing | None, params: Params, epoch: int, rules: int) -
     text = f"online in {percent_text(share)} of its last {counted(judged, 'period')} of {window}; minimum {least}"
     if standing is None or share >= params.downtime_suspend_ppm:
         return Check("uptime", "ok", text if judged else "no downtime so far")
-    until_ms = params.genesis_ms + suspended_until(standing, params, epoch, rules) * params.epoch_ms
+    until_ms = params.genesis_ms + suspended_until(standing, params, epoch) * params.epoch_ms
     found = f"suspended: no new data until {date_text(until_ms)}, because it was {text}"
     return Check("uptime", "fail", found, "keep it running: the suspension ends by itself", {"until_ms": until_ms})
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from dds.erasure.geometry import Geometry
 from dds.ledger.danger import is_in_danger
-from dds.ledger.headroom import repair_headroom_ppm
+from dds.ledger.headroom import REPAIR_HEADROOM_PPM
 from dds.primitives.ids import NodeID
 from dds.primitives.money import share_ppm
 from dds.primitives.text import counted
@@ -40,7 +40,7 @@ class Lack(NamedTuple):
 def lack_of_room(segments: Sequence[Stored], online: Mapping[NodeID, Disk], rules: int) -> Lack:
     """The segments' repairs compete for the room, the weakest first. Those of other objects show only once they have begun."""
     free = {node: disk.size_bytes - disk.used_bytes for node, disk in online.items()}
-    headroom = {node: share_ppm(disk.size_bytes, repair_headroom_ppm(rules)) for node, disk in online.items()}
+    headroom = {node: share_ppm(disk.size_bytes, REPAIR_HEADROOM_PPM) for node, disk in online.items()}
     found = Lack(set(), set())
     for at, (geometry, live, size, holders) in sorted(enumerate(segments), key=lambda each: each[1].live - each[1].geometry.k):
         if live < geometry.k:  # room would not help

@@ -22,13 +22,12 @@ from dds.client.payment.put_terms import TERM, PutTerms
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger.params import Params
 from dds.ledger.pins import pins_of
-from dds.ledger.price_limit import default_limit
+from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger.records import SEGMENTS, Chain, Contract, SponsorEntry
 from dds.ledger.rent import Quote
 from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.spending import spendable
-from dds.placement.roles import storage_role
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -357,8 +356,7 @@ async def deposit_for_reads(submit: Callable[[SigningKey, AnyBody], Awaitable[ob
 
 def new_contract(class_name: str, k: int, m: int, params: Params, chain: Chain, rules: int) -> OpenContract:
     """A contract with the default terms and no money. No option of the command that needs it may end up in it."""
-    limit = default_limit(chain.lane(storage_role(class_name)).price, rules)
-    return OpenContract(class_name, k, m, parse_term(TERM, params.epoch_ms), limit, 0)
+    return OpenContract(class_name, k, m, parse_term(TERM, params.epoch_ms), NO_LIMIT, 0)
 
 
 def _bitmap(stripes: int) -> bytes:

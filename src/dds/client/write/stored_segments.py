@@ -216,7 +216,7 @@ class StoredSegments:
             active = [self._node_ids.get(each.node) if each.state == Holding.ACTIVE else None for each in entry.assignments]
             anybody = next(filter(None, active), None)  # fills a vacant index, so that the others keep their positions
             nodes = () if anybody is None else tuple(each or anybody for each in active)
-            unpaid = self._why_unpaid(entry, chain, paying, params.sponsors_limit(upgrade.version if upgrade else Rules.V1))
+            unpaid = self._why_unpaid(entry, chain, paying, params.segment_sponsors_max)
             if replaced.get(segment_id):
                 unpaid = "has a new encoding, which its owner may still take back"
             return Stored(nodes, len(entry.assignments), len(set(nodes)), unpaid, entry)

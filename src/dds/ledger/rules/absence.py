@@ -1,7 +1,7 @@
-"""Absence (rules 9): how a node announces one, and how it regains its standing after any.
+"""Absence: how a node announces one, and how it regains its standing after any.
 
 An announced absence spares the node's score and collateral. Its shares stay only where segments can wait (ledger/danger.py).
-A node that does not return pays what it would have paid without the announcement. A declared rebuild (rules 10) is an
+A node that does not return pays what it would have paid without the announcement. A declared rebuild is an
 absence of the data. Source: docs/spec/ledger.md, "Absence".
 """
 
@@ -19,7 +19,6 @@ from dds.ledger.rules.operators import managed_node
 from dds.ledger.rules.slashing import take_unlocked
 from dds.ledger.rules.standing import is_offline, is_rebuilding, is_suspended, standing_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.amounts import duration_text
 from dds.primitives.money import share_ppm
 from dds.primitives.units import MIB
@@ -130,10 +129,10 @@ def _reviewed(state: State, number: int, standing: Standing, absence: Absence, e
     return replace(standing, absence=None, past_absences=past)
 
 
-def suspended_until(standing: Standing, params: Params, epoch: int, rules: int) -> int:
+def suspended_until(standing: Standing, params: Params, epoch: int) -> int:
     """The latest epoch in which a suspension ends, if the node runs from now on."""
     length, end = params.downtime_window_epochs, epoch
     while is_suspended(standing, params, end):
         end = (end // length + 1) * length
     waits = STEADY_EPOCHS - standing.steady if standing.steady else STEADY_EPOCHS + 2  # two epochs await their verdicts
-    return min(end, epoch + waits) if rules >= Rules.V9 else end
+    return min(end, epoch + waits)

@@ -1,6 +1,6 @@
 """Selects an epoch's committee: which witness sits for each operator, and in which order.
 
-From rules 10 on, panel.py draws the operators. Source: docs/spec/ledger.md, "Witnesses, audits, the beacon" and "Seats".
+panel.py draws the operators. Source: docs/spec/ledger.md, "Witnesses, audits, the beacon" and "Seats".
 """
 
 from __future__ import annotations
@@ -10,12 +10,11 @@ from enum import Enum, auto
 from typing import Final, NamedTuple
 
 from dds.ledger.quorums import is_judged
-from dds.ledger.records import EPOCHS, SEATS, UPGRADE, NodeStatus, Upgrade, number_key
+from dds.ledger.records import EPOCHS, SEATS, NodeStatus, number_key
 from dds.ledger.rules.panel import draw_panel, sample
 from dds.ledger.rules.seats import WITNESS_ROLE, has_skipped, is_unseated, unheard_max, unheard_of
 from dds.ledger.rules.standing import is_suspended, score_ppm
 from dds.ledger.state import Member, State
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import tagged_hash
 
 CLOSED_AFTER_EPOCHS: Final = 2
@@ -26,8 +25,8 @@ class Committee(NamedTuple):
     """See `EpochRecord`."""
 
     members: tuple[int, ...]
-    weights: tuple[int, ...] = ()
-    panel_weight: int = 0
+    weights: tuple[int, ...]
+    panel_weight: int
 
 
 class _Also(Enum):
@@ -40,39 +39,28 @@ class _Also(Enum):
 
 def draw_committee(state: State, epoch: int, beacon: bytes) -> Committee:
     """Sample one witness per operator, weighted by bond and squared score, without replacement."""
-    panel = draw_panel(state, epoch, beacon) if _has_panel(state, epoch) else None
-    members = list(state.members()) if panel is None else panel.witnesses
-    has_seats = state.rules >= Rules.V7  # older rules must not read seats: their evidence files lack those entries
-    fit = _fit_witnesses(state, epoch, members, _Also.NOBODY if has_seats else _Also.UNSEATED)
-    if panel is not None:
-        reporting = {operator: each for operator, each in fit.items() if not has_skipped(state, each[0])}
-        if 2 * sum(panel.votes[each] for each in reporting) <= sum(panel.votes.values()):
-            # It takes verdicts to end a suspension or an absence, so neither may keep out the votes that those need.
-            fit = _fit_witnesses(state, epoch, members, _Also.SUSPENDED) | reporting
-    fit = fit or _fit_witnesses(state, epoch, members, _Also.UNSEATED)
+    panel = draw_panel(state, epoch, beacon)
+    fit = _fit_witnesses(state, epoch, panel.witnesses, _Also.NOBODY)
+    reporting = {operator: each for operator, each in fit.items() if not has_skipped(state, each[0])}
+    if 2 * sum(panel.votes[each] for each in reporting) <= sum(panel.votes.values()):
+        # It takes verdicts to end a suspension or an absence, so neither may keep out the votes that those need.
+        fit = _fit_witnesses(state, epoch, panel.witnesses, _Also.SUSPENDED) | reporting
+    fit = fit or _fit_witnesses(state, epoch, panel.witnesses, _Also.UNSEATED)
     weights = {number_key(number): weight for number, weight in fit.values()}
     drawn = sample(weights, state.params.committee_max, tagged_hash(_COMMITTEE_TAG, beacon))
     seated = tuple(int.from_bytes(each, "big") for each in drawn)
-    if panel is None:
-        return Committee(seated)
     return Committee(seated, tuple(panel.votes[state.node(each).operator] for each in seated), sum(panel.votes.values()))
-
-
-def _has_panel(state: State, epoch: int) -> bool:
-    """The first committee of rules 10 is drawn just before they take effect."""
-    upgrade = state.find(UPGRADE) or Upgrade()
-    return upgrade.version >= Rules.V10 or (upgrade.next_version >= Rules.V10 and upgrade.next_epoch <= epoch)
 
 
 def _fit_witnesses(state: State, epoch: int, members: Iterable[Member], also: _Also) -> dict[bytes, tuple[int, int]]:
     """By operator: the number of the witness that stands for it, and its weight. That is its first eligible one.
 
-    Rules 9, after an epoch without a quorum: the one heard last. If nobody reported, no absence was counted: they take turns.
+    After an epoch without a quorum: the one heard last. If nobody reported, no absence was counted: they take turns.
     An operator has one seat whichever of its nodes fills it, so this needs no waiting.
     """
     fit: dict[bytes, list[tuple[int, int]]] = {}
     params = state.params
-    may_replace = state.rules >= Rules.V9 and epoch >= CLOSED_AFTER_EPOCHS
+    may_replace = epoch >= CLOSED_AFTER_EPOCHS
     closed = state.find(EPOCHS, number_key(epoch - CLOSED_AFTER_EPOCHS)) if may_replace else None
     is_stalled = may_replace and (closed is None or not is_judged(closed, params))
     for node, operator, standing in members:
@@ -92,10 +80,6 @@ def _fit_witnesses(state: State, epoch: int, members: Iterable[Member], also: _A
         for name, its in fit.items():
             least = min(unheard_of(state, number) for number, _ in its)
             tied = [each for each in its if unheard_of(state, each[0]) == least]
-            fit[name] = tied if _is_at_limit(state, least) else tied[:1]
+            # A silence that has stopped growing no longer tells the living from the dead, so they take turns.
+            fit[name] = tied if least >= unheard_max(params) else tied[:1]
     return {name: its[epoch % len(its)] for name, its in fit.items()}
-
-
-def _is_at_limit(state: State, unheard: int) -> bool:
-    """Rules 10: a silence that has stopped growing no longer tells the living from the dead, so they take turns."""
-    return state.rules >= Rules.V10 and unheard >= unheard_max(state.params)

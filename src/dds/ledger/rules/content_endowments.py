@@ -1,4 +1,4 @@
-"""Rules 7: an endowment for one object.
+"""An endowment for one object.
 
 It is the endowment of a contract without a key. That contract sponsors the listed stripes, and nobody can add others, change it
 or cancel it; renewal.py renews it from the pool. Its id commits to the list, so a donor who derives the list from the object's

@@ -10,12 +10,11 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require
 from dds.ledger.money import credit, debit, refund
-from dds.ledger.price_limit import NO_LIMIT, PRICE_HEADROOM, default_limit, with_own_limit
+from dds.ledger.price_limit import NO_LIMIT, PRICE_HEADROOM, with_own_limit
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, UPGRADE, Contract, contract_id
 from dds.ledger.rules.endowments import give_back
 from dds.ledger.rules.funding import find_contract, living_contract, own_contract, require_escrow
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.money import format_tokens
 from dds.primitives.units import N_MAX
@@ -30,7 +29,7 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
     if old is not None:
         require(old.cancelled_epoch >= 0, "contract-exists", f"a contract for class {body.class_name} already exists")
         endowment = state.find(ENDOWMENTS, identifier)
-        is_endowed = state.rules >= Rules.V2 and endowment is not None and endowment.pool > 0  # endowed segments continue
+        is_endowed = endowment is not None and endowment.pool > 0  # endowed segments continue
         require(
             (old.segments == 0 or is_endowed) and old.reserved == 0,
             "contract-in-use",
@@ -52,11 +51,11 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
         leaving_bytes=old.leaving_bytes if old else 0,
         leaving_segments=old.leaving_segments if old else 0,
         swept=old.swept if old else 0,
-        renews=state.rules >= Rules.V2,
+        renews=True,
     )
-    # Earlier programs send their default limit without saying so. A publisher who wants exactly that one sets it afterwards.
+    # Exactly twice the price stands for no limit. A publisher who wants that limit sets it afterwards.
     price = state.chain.lane(storage_role(body.class_name)).price
-    limit = default_limit(price, state.rules) if body.price_max == PRICE_HEADROOM * price else body.price_max
+    limit = NO_LIMIT if body.price_max == PRICE_HEADROOM * price else body.price_max
     state.put(CONTRACTS, identifier, with_own_limit(opened, limit, state.params, state.find(UPGRADE)))
     state.emit("contract-opened", contract=identifier, detail=body.class_name)
 
@@ -66,8 +65,7 @@ def set_contract(state: State, tx: Tx, body: SetContract) -> None:
     contract = own_contract(state, body.contract, tx.sender)
     contract = with_own_limit(contract, body.price_max, state.params, state.find(UPGRADE))
     state.put(CONTRACTS, body.contract, replace(contract, term_epochs=body.term_epochs))
-    is_limited = body.price_max != NO_LIMIT or state.rules < Rules.V11
-    limit = f"price at most {body.price_max} a MiB-epoch" if is_limited else "no price limit"
+    limit = f"price at most {body.price_max} a MiB-epoch" if body.price_max != NO_LIMIT else "no price limit"
     detail = f"term {body.term_epochs} epochs, {limit}"
     state.emit("contract-changed", contract=body.contract, detail=detail)
 
@@ -75,11 +73,6 @@ def set_contract(state: State, tx: Tx, body: SetContract) -> None:
 def set_renewing(state: State, tx: Tx, body: SetRenewing) -> None:
     """Turn automatic renewal of the contract's sponsorships on or off."""
     contract = own_contract(state, body.contract, tx.sender)
-    require(
-        state.rules >= Rules.V2,
-        "rules-to-come",
-        f"automatic renewal requires rules {Rules.V2}, but the ledger uses rules {state.rules}",
-    )
     state.put(CONTRACTS, body.contract, replace(contract, renews=body.renews))
     state.emit("contract-changed", contract=body.contract, detail="renews itself" if body.renews else "does not renew itself")
 

@@ -1,7 +1,7 @@
 """Emission: the limit on new money, and the scaling of each epoch's subsidies.
 
 The budget for `money.mint` depends only on the epoch: after e epochs, the share 1 - (1 - r)^e of what genesis left below the
-cap may have been minted. So pauses change nothing, and unused budget carries over. settlement.py decides who earns it. Source:
+cap may have been minted. So pauses change nothing, and unused budget carries over. rates.py decides who earns it. Source:
 docs/spec/ledger.md, "Storage pay, fees, emission".
 """
 

@@ -1,4 +1,4 @@
-"""Fines for what a node's key has signed (rules 10), limited so that a stolen key cannot ruin the operator.
+"""Fines for what a node's key has signed, limited so that a stolen key cannot ruin the operator.
 
 They come from that node's part of the bond, and reward nobody: a thief could report itself from any account.
 Source: docs/spec/ledger.md, "Slashing and evidence".

@@ -1,4 +1,4 @@
-"""Rules 9: the network's fund. Anybody fills it by a transfer, and the operators spend it by the vote that chooses hosts.
+"""The network's fund. Anybody fills it by a transfer, and the operators spend it by the vote that chooses hosts.
 
 Source: docs/spec/hosts.md, "The fund".
 """
@@ -15,7 +15,6 @@ from dds.ledger.host_records import FUND, OBJECTION_EPOCHS, PROPOSAL_EPOCHS, Pay
 from dds.ledger.records import PAYOUTS, VOTERS
 from dds.ledger.rules.hosts import voter_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
 from dds.wire.ledger import ProposePayout, Tx, VotePayout
@@ -41,8 +40,8 @@ def vote_payout(state: State, tx: Tx, body: VotePayout) -> None:
 
 
 def review(state: State, _ending: int, beginning: int) -> None:
-    """An epoch step. Under earlier rules it must read nothing: their evidence files have only the entries that they read."""
-    if state.rules >= Rules.V9 and (proposals := _open(state)):
+    """An epoch step."""
+    if proposals := _open(state):
         _settle(state, list(proposals.values()), beginning)
 
 

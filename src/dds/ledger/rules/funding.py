@@ -1,6 +1,6 @@
-"""Paying rent from a contract's escrow or, from rules 10 on, from the account.
+"""Paying rent from a contract's escrow or from the account.
 
-Adds the fee and the repair reserve, distributes the fee, and computes the subsidy that its burned part allows. The callers
+Adds the fee and the repair reserve, and distributes the fee; its burned part backs subsidies. The callers
 (segments.py, sponsors.py) decide which rent is due.
 Source: docs/spec/ledger.md, "Contracts" and "Storage pay, fees, emission".
 """
@@ -17,9 +17,8 @@ from dds.ledger.faults import require
 from dds.ledger.price_limit import in_force
 from dds.ledger.records import CONTRACTS, UPGRADE, Contract
 from dds.ledger.rent import Quote, fee_burned, quote_rent
-from dds.ledger.rules.endowments import spend_due
 from dds.ledger.state import State
-from dds.primitives.money import format_tokens, share_ppm
+from dds.primitives.money import format_tokens
 from dds.wire.ledger import EPOCH_MAX, Pay
 
 
@@ -29,7 +28,6 @@ class Paid:
 
     prepaid: int
     reserve: int
-    subsidy: int  # the most that its assignments may earn from emission
     from_account: int = 0  # the part of prepaid and reserve that returns there
 
 
@@ -135,8 +133,7 @@ def cost_of(state: State, amount: int, reserve: int = 0) -> Quote:
 
 def book_rent(state: State, contract_id: bytes, cost: Quote, segment_id: bytes, *, is_told: bool = True) -> Paid:
     """Distribute a payment that the caller has taken from a balance. Without `is_told`, the caller emits one summary event."""
-    params = state.params
-    burned = fee_burned(params, cost.fee, state.rules)
+    burned = fee_burned(state.params, cost.fee)
     about = {"contract": contract_id, "segment": segment_id}
     if is_told:
         state.emit("rent", amount=cost.rent, detail="paid in advance", **about)
@@ -149,13 +146,11 @@ def book_rent(state: State, contract_id: bytes, cost: Quote, segment_id: bytes, 
         money.burn(state, burned, "fee-burned", detail="half of the fee" if 2 * burned == cost.fee else "of the fee", **about)
     else:
         money.burn(state, burned, "fee-burned")
-    return Paid(cost.rent, cost.reserve, share_ppm(burned, params.subsidy_ppm))
+    return Paid(cost.rent, cost.reserve)
 
 
 def count_sponsored(state: State, contract_id: bytes, segments: int, rent_bytes: int) -> None:
-    """Add to a contract's counts of segments and bytes, after spending what its endowment owes. Both may be negative."""
-    if find_contract(state, contract_id).cancelled_epoch < 0:
-        spend_due(state, contract_id)
+    """Add to a contract's counts of segments and bytes. Both may be negative."""
     contract = find_contract(state, contract_id)
     changed = replace(contract, segments=contract.segments + segments, rent_bytes=contract.rent_bytes + rent_bytes)
     state.put(CONTRACTS, contract_id, changed)

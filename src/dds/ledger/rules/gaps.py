@@ -1,4 +1,4 @@
-"""The gap between a replacement holder's ask and the price that the segment's sponsors pay (rules 7), and who covers it.
+"""The gap between a replacement holder's ask and the price that the segment's sponsors pay, and who covers it.
 
 A segment is repaired at today's asks, whatever its original price. The new holder's ask is stored with the segment, and each
 sponsor pays the difference by rate, like rent, from these funds, spread over its remaining paid time:
@@ -7,9 +7,8 @@ sponsor pays the difference by rate, like rent, from these funds, spread over it
     aid                  from the common repair reserve: at most half of what the failed holder's fault burned, so that a
                          deliberate loss never pays. Unused aid goes back; no publisher gets it
 
-From rules 8 on, the same funds pay a wide segment's first holders that ask more than the market price, and from rules 11 on
-any segment's. If the funds are too small, the sponsor's `ceiling` limits the price that it pays, and the segment is still
-repaired.
+The same funds pay a segment's first holders that ask more than the market price. If the funds are too small, the sponsor's
+`ceiling` limits the price that it pays, and the segment is still repaired.
 Source: docs/spec/ledger.md, "Repairs above the price".
 """
 
@@ -28,7 +27,6 @@ from dds.ledger.months import month_epochs
 from dds.ledger.records import HolderAsk, Holding, Segment, SponsorEntry
 from dds.ledger.rules.settlement import SPLIT, UNIT
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import share_ppm
 from dds.wire.ledger import StripeRun
 
@@ -82,7 +80,7 @@ def with_asks(state: State, segment: Segment, numbers: Collection[int]) -> Segme
 
 
 def asks_above(state: State, price: int, numbers: Collection[int]) -> tuple[HolderAsk, ...]:
-    """Rules 8: the nodes just selected for a new encoding that ask more than its price."""
+    """The nodes just selected for a new encoding that ask more than its price."""
     return tuple(HolderAsk(number, ask) for number in numbers if (ask := state.node(number).ask_price) > price)
 
 
@@ -158,9 +156,7 @@ def _cost(entry: SponsorEntry, claims: Claims, ceiling: int, epochs: int) -> int
 
 
 def _spendable(state: State, segment: Segment, entry: SponsorEntry) -> int:
-    """The part of the reserve that may pay gaps. Rules 11: gaps are common, and must leave money for a grace period."""
-    if state.rules < Rules.V11:
-        return entry.reserve
+    """The part of the reserve that may pay gaps. Gaps are common, and must leave money for a grace period."""
     epochs = min(month_epochs(state.params), max(0, entry.end_epoch - entry.start_epoch))
     paid = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), entry.price, epochs)
     return max(0, entry.reserve - share_ppm(rent.quote_rent(state.params, paid).reserve, GRACE_PPM))

@@ -34,16 +34,15 @@ from dds.ledger.records import (
 from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored
 from dds.ledger.rules.gaps import return_aid
-from dds.ledger.rules.losses import check_challenges, end_unneeded, is_remembered, remember
-from dds.ledger.rules.rates import begin_rate, charge, charge_open_epochs, due_key, is_rated, keep, pay_part, rent_of
+from dds.ledger.rules.losses import check_challenges, end_unneeded, remember
+from dds.ledger.rules.rates import charge, charge_open_epochs, due_key, keep, pay_part, rent_of
 from dds.ledger.rules.renewal import go_on, is_pools_alone
 from dds.ledger.rules.replaced import forget_replaced
-from dds.ledger.rules.settlement import closed_before, put_at, settle, settle_unjudged, with_carry
+from dds.ledger.rules.settlement import closed_before, put_at
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
 from dds.ledger.seals import following_sponsors
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens, share_ppm
 
 FREED = Assignment()
@@ -59,21 +58,13 @@ def touch(state: State, segment_id: bytes) -> Segment:
     """
     segment = state.get(SEGMENTS, segment_id, "no-such-segment", "segment")
     before = segment
-    segment = _paid_up(state, segment_id, segment)
+    segment = charge(state, _end_cancelled(state, segment))
     segment = _end_late_successors(state, segment_id, segment)
     for index in range(len(segment.assignments)):
         segment = _free_if_due(state, segment_id, segment, index)
     segment = check_challenges(state, segment_id, segment)
     segment = _end_sponsors(state, segment_id, segment)
-    if state.rules >= Rules.V2 and not is_rated(segment):
-        segment = begin_rate(state, segment)
     return segment if segment == before else keep(state, segment_id, segment)
-
-
-def _paid_up(state: State, segment_id: bytes, segment: Segment, indices: Sequence[int] | None = None) -> Segment:
-    """End cancelled sponsorships, and pay the holders (all, or those at `indices`) what is due."""
-    segment = _end_cancelled(state, segment)
-    return charge(state, segment) if is_rated(segment) else settle(state, segment_id, segment, indices)
 
 
 def end_due(state: State, clock: int) -> None:
@@ -121,7 +112,7 @@ def release(
     """
     segment = state.get(SEGMENTS, segment_id, "no-such-segment", "segment")
     if segment.assignments[index].state != Holding.FREED:
-        segment = _paid_up(state, segment_id, segment, [index])
+        segment = charge(state, _end_cancelled(state, segment))
         segment = _free(state, segment_id, segment, index, reason, slash_ppm, reporters, evidence)
         keep(state, segment_id, segment)
 
@@ -139,8 +130,7 @@ def release_holders(state: State, segment_id: bytes, segment: Segment, reason: s
     Rent is due to the end of the present epoch, as when a sponsorship ends. Epochs without a verdict are paid in full, or a
     publisher that re-encoded often enough would never pay.
     """
-    rated = is_rated(segment)
-    segment = charge_open_epochs(state, segment) if rated else settle_unjudged(state, segment_id, segment)
+    segment = charge_open_epochs(state, segment)
     for successor in segment.successors:
         segment = _end_successor(state, segment_id, segment, successor, reason)
     segment = end_unneeded(state, segment_id, segment, all_of_them=True)
@@ -206,7 +196,7 @@ def is_excused(state: State, holder: Assignment) -> bool:
 
 
 def release_unrebuilt(state: State, number: int, segment_id: bytes, index: int) -> None:
-    """Rules 10: free a share that a rebuilding node lacks, if it has passed other audits since its declaration.
+    """Free a share that a rebuilding node lacks, if it has passed other audits since its declaration.
 
     Such a node never counts as away, so no repairer could replace it.
     """
@@ -224,7 +214,7 @@ def can_wait(state: State, segment: Segment) -> bool:
 
 def could_have_passed(state: State, holder: Assignment) -> bool:
     """Whether an epoch has closed in which this share could be audited; earlier misses say nothing about it."""
-    return state.rules < Rules.V3 or holder.first_epoch + 1 < closed_before(state)
+    return holder.first_epoch + 1 < closed_before(state)
 
 
 def promise(state: State, number: int, count: int, size: int) -> None:
@@ -298,7 +288,7 @@ def _free(
     """Free an assignment that has been settled. A successor, if there is one, becomes the index's pending assignment."""
     assignment = segment.assignments[index]
     number, slashed = assignment.node, share_ppm(assignment.collateral, slash_ppm)
-    is_lost, withheld = is_remembered(state, segment, assignment, slash_ppm) or reason == EXCUSED, 0
+    is_lost, withheld = (assignment.state == Holding.ACTIVE and slash_ppm > 0) or reason == EXCUSED, 0
     if slashed:
         withheld = take_collateral(
             state,
@@ -318,14 +308,12 @@ def _free(
     if assignment.state == Holding.ACTIVE:
         inventory.set_leaves(state, number, segment_id, index, 0)
     state.emit("freed", amount=kept, node=number, segment=segment_id, index=index, detail=reason, evidence=evidence)
-    sponsors = tuple(with_carry(entry, index, 0) for entry in segment.sponsors)  # the next holder has earned nothing yet
     if is_lost:
         segment = remember(state, segment_id, segment, index, assignment, slash_ppm, withheld)
     taker = next((each.taker for each in segment.successors if each.index == index), FREED)
     return replace(
         segment,
         assignments=put_at(segment.assignments, index, taker),
-        sponsors=sponsors,
         successors=tuple(each for each in segment.successors if each.index != index),
     )
 
@@ -334,12 +322,11 @@ def _free(
 
 
 def _end_cancelled(state: State, segment: Segment) -> Segment:
-    """A cancelled contract pays to the end of the epoch in which it was cancelled, and for at least one epoch."""
+    """A cancelled contract pays until the segment's next touch, which is now."""
     sponsors = []
     for entry in segment.sponsors:
         cancelled = _contract(state, entry).cancelled_epoch
-        last = rent_of(state).clock if is_rated(segment) else max(entry.start_epoch, cancelled) + 1
-        end = entry.end_epoch if cancelled < 0 or is_pools_alone(entry) else min(entry.end_epoch, last)
+        end = entry.end_epoch if cancelled < 0 or is_pools_alone(entry) else min(entry.end_epoch, rent_of(state).clock)
         kept = entry.kept_epochs + entry.end_epoch - end if entry.is_final else 0  # the rest of a notice goes on unpaid
         sponsors.append(entry if end == entry.end_epoch else replace(entry, end_epoch=end, kept_epochs=kept))
     return replace(segment, sponsors=tuple(sponsors))
@@ -347,9 +334,7 @@ def _end_cancelled(state: State, segment: Segment) -> Segment:
 
 def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
     """Remove the sponsors whose last epoch is settled, in order of their ends, and release the unsponsored stripes."""
-    until = closed_before(state)
-    if is_rated(segment):
-        until, segment = segment.charged, _renew(state, segment_id, segment)
+    until, segment = segment.charged, _renew(state, segment_id, segment)
     ended = sorted((entry for entry in segment.sponsors if entry.end_epoch <= until), key=lambda entry: entry.end_epoch)
     if not ended:
         return segment
@@ -372,9 +357,7 @@ def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
 
 
 def _with_lapses(state: State, segment: Segment, ended: Sequence[SponsorEntry]) -> Segment:
-    """Rules 10: record how long nodes keep the stripes of these sponsorships."""
-    if state.rules < Rules.V10:
-        return segment
+    """Record how long nodes keep the stripes of these sponsorships."""
     lapses = segment.lapses
     for entry in sorted(ended, key=lambda each: unpaid_epochs(state.params, each)):  # a publisher's last one counts
         until = kept_until(state.params, entry, state.epoch)
@@ -383,12 +366,12 @@ def _with_lapses(state: State, segment: Segment, ended: Sequence[SponsorEntry]) 
 
 
 def _renew(state: State, segment_id: bytes, segment: Segment) -> Segment:
-    """Renew expired sponsorships where possible. From rules 7 on, collateral follows the price at renewal."""
+    """Renew expired sponsorships where possible. Collateral follows the price at renewal."""
     sponsors = tuple(
         (go_on(state, segment_id, segment, entry) or entry) if entry.end_epoch <= segment.charged else entry
         for entry in segment.sponsors
     )
-    if state.rules >= Rules.V7 and sponsors != segment.sponsors:
+    if sponsors != segment.sponsors:
         segment = replace(segment, price=state.chain.lane(segment.role).price)
     return replace(segment, sponsors=sponsors)
 
@@ -405,14 +388,12 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
     own = entry.account_money
     money.refund(state, contract.publisher, own, "refund", contract=entry.contract, segment=segment_id, detail=detail)
     left -= own
-    if is_rated(segment):
-        left -= return_gift(state, entry.contract, left)
+    left -= return_gift(state, entry.contract, left)
     if contract.cancelled_epoch < 0 and (left or not own):
         state.put(CONTRACTS, entry.contract, replace(contract, escrow=contract.escrow + left))
         state.emit("returned", amount=left, contract=entry.contract, segment=segment_id, detail=detail)
     else:
         money.refund(state, contract.publisher, left, "refund", contract=entry.contract, segment=segment_id, detail=detail)
-    state.set_chain(subsidy_due=state.chain.subsidy_due - entry.subsidy_rate)
 
 
 def resize(state: State, segment_id: bytes, segment: Segment) -> Segment:

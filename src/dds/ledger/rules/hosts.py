@@ -1,4 +1,4 @@
-"""Rules 8: the operators choose the ledger's hosts.
+"""The operators choose the ledger's hosts.
 
     proposed   ProposeHosts, VoteHosts    each operator has one vote, and may move it
     approved   Voters.approve             the new hosts join the engine, and send HostReady
@@ -37,7 +37,6 @@ from dds.ledger.records import ACCOUNTS, BALLOT, HOST_CHANGES, HOSTING, ROLLBACK
 from dds.ledger.rules.seats import schedule_lapses
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.ids import id_text
 from dds.wire.ledger import (
     AppointHost,
@@ -67,7 +66,7 @@ def propose_hosts(state: State, tx: Tx, body: ProposeHosts) -> None:
     require(not is_same, "known-already", "these are the present hosts")
     new, proposals = Proposal(body.hosts, before.hosts, state.epoch + PROPOSAL_EPOCHS), _undecided(state)
     if all(each.identifier != new.identifier for each in proposals):
-        proposals.append(replace(new, objections_end=state.epoch + OBJECTION_EPOCHS) if state.rules >= Rules.V9 else new)
+        proposals.append(replace(new, objections_end=state.epoch + OBJECTION_EPOCHS))
         state.emit("hosts-proposed", account=operator, detail=_words(body.hosts))
     _vote(state, proposals, operator, new.identifier)
 
@@ -89,10 +88,9 @@ def oppose_hosts(state: State, tx: Tx, body: OpposeHosts) -> None:
 
 
 def review(state: State, _ending: int, _beginning: int) -> None:
-    """Rules 9, an epoch step: weights change without any transaction, and a proposal's hosts need their accounts."""
-    if state.rules >= Rules.V9:
-        for each in (state.find(BALLOT) or Ballot()).proposals:
-            _open_accounts(state, each)
+    """An epoch step: weights change without any transaction, and a proposal's hosts need their accounts."""
+    for each in (state.find(BALLOT) or Ballot()).proposals:
+        _open_accounts(state, each)
 
 
 def _open_accounts(state: State, proposal: Proposal) -> None:
@@ -162,14 +160,14 @@ def appoint_host(state: State, _tx: Tx, body: AppointHost) -> None:
     require(change.is_appointment, BAD_HOSTS, "the change is not an appointment")
     _require_next(state, before, change.hosts, is_appointment=True)
     network = plain_name(state.chain.network)
-    is_declared = state.rules >= Rules.V9 and is_by_survivors(change, network)
+    is_declared = is_by_survivors(change, network)
     require(
         is_declared or _voters(state).have_appointed(change, network),
         "not-approved",
         "less than two thirds of the bond have signed it",
     )
     _put_in_force(state, before.hosts, change)
-    if is_declared and state.rules >= Rules.V10:
+    if is_declared:
         schedule_lapses(state, change.hosts.appointed_ms)
     until = state.epoch + state.params.recovery_epochs
     state.put(ROLLBACKS, b"", NumberOf(until))
@@ -206,8 +204,7 @@ def voter_of(state: State, sender: bytes) -> bytes:
         operator = operator_of(state, sender)
     except Refused:
         operator = b""
-    problem = "only a bonded operator that has a node can vote"
-    problem += ", once that node has been in service for a day" if state.rules >= Rules.V9 else ""
+    problem = "only a bonded operator that has a node can vote, once that node has been in service for a day"
     require(_voters(state).bond_of([operator]) > 0, "not-an-operator", problem)
     return operator
 

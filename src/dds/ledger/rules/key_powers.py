@@ -1,4 +1,4 @@
-"""Rules 10: what each kind of transaction may do when a working key sends it.
+"""What each kind of transaction may do when a working key sends it.
 
 Within the notice period, none may destroy stored data, or take or shorten prepaid time, beyond what a revocation repairs.
 Source: docs/spec/ledger.md, "Working keys".

@@ -1,4 +1,4 @@
-"""Rules 10: the ledger remembers the settings that a working key replaces, so that no heir inherits a thief's.
+"""The ledger remembers the settings that a working key replaces, so that no heir inherits a thief's.
 
 Source: docs/spec/ledger.md, "Working keys".
 """
@@ -16,11 +16,10 @@ from dds.ledger.faults import require
 from dds.ledger.key_records import SettingChange, WorkingKey
 from dds.ledger.months import month_epochs
 from dds.ledger.notice import notice_epochs
-from dds.ledger.price_limit import default_limit, with_own_limit
+from dds.ledger.price_limit import NO_LIMIT, with_own_limit
 from dds.ledger.records import BY_PREFIX, CONTRACTS, MOVE_BUDGETS, NOTICES, RENEWAL_BUDGETS, UPGRADE, WORKING_KEYS, contract_id
 from dds.ledger.rules.funding import as_limited
 from dds.ledger.state import State
-from dds.placement.roles import storage_role
 from dds.wire import ledger as wire
 
 CHANGES_MAX: Final = 128  # of one key in a notice period
@@ -82,8 +81,7 @@ def set_back(state: State, account: bytes, key: WorkingKey, since_ms: int) -> No
             found = replace(found, escrow=found.escrow + back)
         before = change.before
         if not before and table is CONTRACTS:
-            limit = default_limit(state.chain.lane(storage_role(found.class_name)).price, state.rules)
-            before = (month_epochs(state.params), limit, True)
+            before = (month_epochs(state.params), NO_LIMIT, True)
         if before:
             found = replace(found, **dict(zip(FIELDS[table], before, strict=True)))
             if table is CONTRACTS:

@@ -1,4 +1,4 @@
-"""Observed locations (rules 8): the witnesses' reports replace the subnet, and perhaps the region, in a node's entry.
+"""Observed locations: the witnesses' reports replace the subnet, and perhaps the region, in a node's entry.
 
 Selection and repair read that entry, so they count what was observed. ledger/locations.py counts the votes, and
 node/audit/locating.py casts them. Source: docs/spec/locations.md.
@@ -19,14 +19,13 @@ from dds.ledger.rules.roster import rooms_of
 from dds.ledger.rules.standing import is_unavailable
 from dds.ledger.rules.witnesses import committee_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.subnet import UNOBSERVED
 from dds.wire.ledger import ReportLocations, Sighting, Tx
 
 
 def survey_of(state: State) -> Survey | None:
     """None while declared subnets count."""
-    return state.find(SURVEY) if state.rules >= Rules.V8 else None
+    return state.find(SURVEY)
 
 
 def report_locations(state: State, tx: Tx, body: ReportLocations) -> None:

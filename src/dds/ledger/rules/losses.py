@@ -1,4 +1,4 @@
-"""Indices that lost their holder through a fault (rules 3): the collateral withheld, and who finally receives it.
+"""Indices that lost their holder through a fault: the collateral withheld, and who finally receives it.
 
 Part of a slash stays with the segment, with three possible outcomes:
 
@@ -20,21 +20,14 @@ from msgspec.structs import replace
 from dds.ledger import inventory, money, rent
 from dds.ledger.records import Assignment, Holding, Lost, NodeStatus, Segment
 from dds.ledger.rules.gaps import aided
-from dds.ledger.rules.rates import is_rated, rent_of
+from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.standing import passes_in, standing_of
 from dds.ledger.state import State
 from dds.ledger.turns import repairer
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, share_ppm
 
-MENDED: Final = Rules.V3  # released name
 SHOWN: Final = "it is back, and has shown it"
 ANSWERED_AFTER: Final = 3  # judged epochs: the present one, the challenge's, and one for the reports
-
-
-def is_remembered(state: State, segment: Segment, assignment: Assignment, slash_ppm: int) -> bool:
-    """Whether releasing a holder with this slash leaves a loss record. Segments in the rules 1 format have no field for one."""
-    return state.rules >= Rules.V3 and is_rated(segment) and assignment.state == Holding.ACTIVE and slash_ppm > 0
 
 
 def remember(
@@ -145,6 +138,3 @@ def _with(segment: Segment, index: int, lost: Lost | None) -> Segment:
 
 def _burn(state: State, segment_id: bytes, index: int, node: int, amount: int) -> None:
     money.burn(state, amount, "slash-burned", node=node, segment=segment_id, index=index, detail="not given back")
-
-
-see_answers = check_challenges  # released name

@@ -1,19 +1,16 @@
-"""The market: from the nodes' asks and one epoch's demand, the next epoch's uniform price in each lane.
+"""The market: from the nodes' asks, the next epoch's uniform price in each lane.
 
 Sets the clearing price and the reference price at each epoch's end. Storage nodes and archive nodes have separate lanes with
-their own asks, demand and prices; a node with both roles sells in both. A purchase takes effect at once, at the current price,
-among the asks at or below it (`weights.screen`); dearer nodes fill in, and gaps.py pays them. From rules 11 on, the price
-follows all nodes' supply (supply_price.py); before, it followed an epoch's demand and the dearest node that a segment needed.
-The publisher's limit is checked at purchase, so no rule here can make anybody pay more.
+their own asks and prices; a node with both roles sells in both. A purchase takes effect at once, at the current price,
+among the asks at or below it (`weights.screen`); dearer nodes fill in, and gaps.py pays them. The price follows all nodes'
+supply (supply_price.py). The publisher's limit is checked at purchase, so no rule here can make anybody pay more.
 Source: docs/spec/ledger.md, "Market".
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from functools import cache
 from itertools import pairwise
 from operator import attrgetter
@@ -21,21 +18,17 @@ from typing import Final
 
 import msgspec
 
-from dds.erasure.geometry import ARCHIVE, STANDARD
 from dds.ledger.params import RATE_DIVISOR, Params
 from dds.ledger.records import LANES, OPERATORS, Lane, Node, NodeStatus, Operator
 from dds.ledger.rules.standing import is_suspended, is_unavailable
 from dds.ledger.rules.supply_price import LAG_PPM, Seller, empty_ask, margin
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, SSN, STORAGE_ROLES
 from dds.primitives.money import AMOUNT_MAX, MILLION, mul_div_ceil, share_ppm
 from dds.primitives.units import MIB
 
-WIDTHS: Final = {SSN: STANDARD.n, ASN: ARCHIVE.n}  # before rules 11, the price admits enough nodes for one segment
 LANE_NAMES: Final = {SSN: "standard", ASN: "archive"}  # for messages
 OFFER_BYTES_MIN: Final = MIB  # a node with space or collateral for less offers nothing
-WIDE_ASK_MULTIPLE: Final = 2  # of the price; by default a full node asks twice as much as an empty one
 PRICE_MIN: Final = 1  # a price of 0 could never rise by a percentage
 
 
@@ -111,18 +104,13 @@ def _storing(roles: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def clear(state: State, ending: int, beginning: int) -> None:
-    """Epoch step: set the new epoch's prices from the ending epoch's demand. Any epochs in between had none."""
+    """Epoch step: set the new epoch's prices. After a pause they move as they would have epoch by epoch."""
     lanes = dict(zip(LANES, state.chain.lanes, strict=True))
-    demands = {role: Demand(lane.demand_bytes, lane.demand_price_max) for role, lane in lanes.items()}
     for first, end in _spans(state, ending + 1, beginning + 1):
         standing = asks_at(state, first)
         for role in LANES:
             offers = [ask for ask in standing if role in ask.roles]
-            if state.rules >= Rules.V11:
-                lanes[role] = _supplied(state.params, lanes[role], offers, sellers_at(state, role, first), end - first)
-            else:
-                lanes[role] = _cleared(state.params, lanes[role], offers, demands[role], WIDTHS[role], end - first)
-        demands = dict.fromkeys(LANES, NO_DEMAND)
+            lanes[role] = _supplied(state.params, lanes[role], offers, sellers_at(state, role, first), end - first)
     for role, before in zip(LANES, state.chain.lanes, strict=True):
         after = lanes[role]
         if (after.price, after.reference) != (before.price, before.reference):
@@ -132,7 +120,7 @@ def clear(state: State, ending: int, beginning: int) -> None:
 
 
 def _supplied(params: Params, lane: Lane, offers: Sequence[Ask], sellers: Sequence[Seller], epochs: int) -> Lane:
-    """Rules 11: the lane after `epochs` epochs with these asks. Without sellers it does not change."""
+    """The lane after `epochs` epochs with these asks. Without sellers it does not change."""
     price, reference = lane.price, lane.reference
     target = percentile_price(offers, params.reference_percentile_ppm)
     holding, lifting = _floor(params, sellers, 0), _floor(params, sellers, LAG_PPM)
@@ -153,22 +141,6 @@ def _floor(params: Params, sellers: Sequence[Seller], lag_ppm: int) -> int:
     return _percentile([price for price, _ in emptied], [bond for _, bond in emptied], share) or PRICE_MIN
 
 
-def _cleared(params: Params, lane: Lane, offers: Sequence[Ask], demand: Demand, width: int, epochs: int) -> Lane:
-    """The lane after `epochs` epochs with these asks, of which only the first has `demand`."""
-    price, reference = lane.price, lane.reference
-    weights = _bonds_behind(offers)
-    target = _percentile_price(offers, weights, params.reference_percentile_ppm)
-    least = _percentile_price(offers, weights, MILLION - params.reference_percentile_ppm) or PRICE_MIN
-    for _ in range(epochs):
-        before = price, reference
-        reference = next_reference(reference, target, params.reference_step_ppm)
-        price = next_price(offers, demand, price, least, ceiling(reference, params), width)
-        demand = NO_DEMAND
-        if (price, reference) == before:
-            break  # a fixed point, until the asks change
-    return Lane(price=price, reference=reference)
-
-
 def _spans(state: State, first: int, end: int) -> Iterator[tuple[int, int]]:
     """Cut [first, end) into ranges of epochs with constant asks.
 
@@ -184,32 +156,17 @@ def _spans(state: State, first: int, end: int) -> Iterator[tuple[int, int]]:
     return pairwise(sorted(cuts))
 
 
-@dataclass(frozen=True, slots=True)
-class Demand:
-    """The bytes reserved in an epoch, and the highest price limit among the buyers."""
-
-    bytes: int
-    price_max: int
-
-
-NO_DEMAND: Final = Demand(0, 0)
-
-
 def ceiling(reference: int, params: Params) -> int:
     """The highest possible clearing price."""
     return min(AMOUNT_MAX, max(PRICE_MIN, reference * params.price_ceiling_multiple))
 
 
-def wide_ask_max(lane: Lane, params: Params, rules: int) -> int:
-    """The highest ask that is selected for a wide segment, and from rules 11 on for any.
+def wide_ask_max(lane: Lane, params: Params) -> int:
+    """The highest ask that is selected for a segment.
 
     If the price had to admit every node that a segment needs, the most expensive of them could set it.
     """
-    if rules >= Rules.V11:
-        return max(lane.price, ceiling(lane.reference, params))
-    if rules < Rules.V8:
-        return lane.price
-    return max(lane.price, min(lane.price * WIDE_ASK_MULTIPLE, ceiling(lane.reference, params)))
+    return max(lane.price, ceiling(lane.reference, params))
 
 
 def percentile_price(offers: Sequence[Ask], share: int) -> int | None:
@@ -217,16 +174,8 @@ def percentile_price(offers: Sequence[Ask], share: int) -> int | None:
 
     An operator's bond is split evenly over its asks, so many nodes behind one bond weigh as much as one.
     """
-    return _percentile_price(offers, _bonds_behind(offers), share)
-
-
-def _bonds_behind(offers: Sequence[Ask]) -> list[int]:
     behind = Counter([ask.operator for ask in offers])
-    return [ask.bond // behind[ask.operator] for ask in offers]
-
-
-def _percentile_price(offers: Sequence[Ask], weights: Sequence[int], share: int) -> int | None:
-    return _percentile([ask.price for ask in offers], weights, share)
+    return _percentile([ask.price for ask in offers], [ask.bond // behind[ask.operator] for ask in offers], share)
 
 
 def _percentile(prices: Sequence[int], weights: Sequence[int], share: int) -> int | None:
@@ -244,24 +193,3 @@ def next_reference(reference: int, target: int | None, step_ppm: int) -> int:
         return reference
     step = max(1, share_ppm(reference, step_ppm))
     return max(PRICE_MIN, reference - step, min(target, reference + step))
-
-
-def next_price(offers: Sequence[Ask], demand: Demand, price: int, least: int, most: int, width: int) -> int:
-    """The uniform price: the highest ask among the cheapest that cover the demand. Without demand it does not change.
-
-    It is never above `most`, nor below `least` or the price that admits `width` nodes (or as many as `most` admits). A price
-    below the asks sells nothing, so no demand would ever show that it is too low. Without asks it does not rise.
-    """
-    wanted = _covering_price(offers, demand.bytes, min(demand.price_max, most)) if demand.bytes else price
-    affordable = bisect_right([ask.price for ask in offers], most)
-    draws = offers[min(width, affordable) - 1].price if affordable else most if offers else PRICE_MIN
-    return min(most, max(PRICE_MIN, wanted, least, draws))
-
-
-def _covering_price(offers: Sequence[Ask], needed: int, most: int) -> int:
-    """The highest ask among the cheapest that together offer `needed` bytes; `most` if all offer too little."""
-    for ask in offers:
-        needed -= ask.free_bytes
-        if needed <= 0:
-            return min(most, ask.price)
-    return most

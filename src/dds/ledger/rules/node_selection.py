@@ -1,6 +1,6 @@
 """Node selection ("draws") within one transaction: builds the candidate set and selects from it.
 
-The candidates are all nodes that can take the fragment now (`weights.py`) or, from rules 2 on and in a large enough network, a
+The candidates are all nodes that can take the fragment now (`weights.py`) or, in a large enough network, a
 sample dealt from the epoch's roster (`roster.py`). `placement/selection.py` selects in both cases. A sampled node's weight is
 the number of times it was sampled, so the picks follow the weights as if all nodes were candidates. If the sample is too small,
 or would relax a spread rule that the network can satisfy, it is enlarged, and finally all nodes are considered.
@@ -23,10 +23,9 @@ from dds.ledger.rules.supply_price import empty_ask
 from dds.ledger.rules.weights import Screened, Wanted, candidate_of, refusal, screen
 from dds.ledger.rules.witnesses import beacon_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing, LeftOut, Reason, count_left_out
 from dds.placement.observed import draw_observed
-from dds.placement.selection import SPARES, Candidate, Draw, SpreadLimits, draw, spares_for, with_heaviest_first
+from dds.placement.selection import Candidate, Draw, SpreadLimits, draw, spares_for, with_heaviest_first
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID
@@ -69,7 +68,7 @@ class Draws:
         state = self._state
         seed = tagged_hash(SEED_TAG, beacon_of(state, state.epoch), identifier)
         dealt = None
-        if state.rules >= Rules.V2 and state.chain.nodes > EVERYBODY_MAX:
+        if state.chain.nodes > EVERYBODY_MAX:
             dealt = self._among_dealt(count, loss_tolerance, seed)
         return replace_fields(dealt or self._among_all(count, loss_tolerance, seed), is_observed=self._is_observed)
 
@@ -86,19 +85,14 @@ class Draws:
             if room_bytes(node, self._wanted.headroom_ppm) < size or node.pool_free < need * (times + 1):
                 yield NodeID(node.node_id)
 
-    def _spares(self, count: int) -> int:
-        return spares_for(count) if self._state.rules >= Rules.V8 else SPARES
-
     # -- among all nodes ------------------------------------------------------------------------------------------------------
 
     def _among_all(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing:
         screened = self._everybody()
-        pool, role = self._cheapest_first(screened.candidates, count, seed), self._wanted.role
-        if self._state.rules >= Rules.V11:
-            pool = with_heaviest_first(pool, count)
+        pool, role = with_heaviest_first(self._cheapest_first(screened.candidates, count, seed), count), self._wanted.role
         try:
             found = self._select(
-                pool, count, SpreadLimits.for_loss_tolerance(loss_tolerance), seed, spares=self._spares(count), held=self._held
+                pool, count, SpreadLimits.for_loss_tolerance(loss_tolerance), seed, spares=spares_for(count), held=self._held
             )
         except NotEnoughNodes:
             others = count_left_out(screened.left_out)
@@ -118,12 +112,10 @@ class Draws:
         """Of the nodes above the price, only those needed to reach `count` keep their weight. The rest get the least, so
         they are selected only for the spread rules and as the last spares. Equal asks are ordered by the seed.
 
-        Rules 11: a node that asks more only because it is fuller keeps its weight, which already follows its free space."""
+        A node that asks more only because it is fuller keeps its weight, which already follows its free space."""
         if self._ask_max <= self._wanted.price:
             return pool
-        asks = {node.node_id: node.ask_price for node in self._state.nodes() if node.ask_price > self._wanted.price}
-        if self._state.rules >= Rules.V11:
-            asks = {node.node_id: node.ask_price for node in self._state.nodes() if empty_ask(node) > self._wanted.price}
+        asks = {node.node_id: node.ask_price for node in self._state.nodes() if empty_ask(node) > self._wanted.price}
         dearer = [each.node_id for each in pool if each.node_id in asks]
         dearer.sort(key=lambda node_id: (asks[node_id], tagged_hash(TIE_TAG, seed, node_id)))
         unneeded = set(dearer[max(0, count - len(pool) + len(dearer)) :])
@@ -133,7 +125,7 @@ class Draws:
 
     def _among_dealt(self, count: int, loss_tolerance: int, seed: bytes) -> Drawing | None:
         """Select from a sample of the roster; None if the samples are insufficient."""
-        spares, role = self._spares(count), self._wanted.role
+        spares, role = spares_for(count), self._wanted.role
         words = WORDS_A_SEAT * (count + spares)
         regions, rules = regions_listed(self._state, role), SpreadLimits.for_loss_tolerance(loss_tolerance)
         for dealt in (words, words * MORE_WORDS):

@@ -1,4 +1,4 @@
-"""Rules 10: an account chooses its notice period, and an erasure limits it.
+"""An account chooses its notice period, and an erasure limits it.
 
 sponsors.py starts a notice, and holding.py ends it. Source: docs/spec/ledger.md, "The notice period".
 """
@@ -18,7 +18,6 @@ from dds.ledger.rules.funding import find_contract
 from dds.ledger.rules.holding import end_erased, touch
 from dds.ledger.rules.rates import keep
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.ids import ID_BYTES
 from dds.wire.ledger import EraseSegments, SetNotice, Tx
 
@@ -70,8 +69,6 @@ def erase_segments(state: State, tx: Tx, body: EraseSegments) -> None:
 
 def end_overdue(state: State, ending: int, beginning: int) -> None:
     """Epoch step: an erasure keeps its date without verdicts, because its publisher has signed it."""
-    if state.rules < Rules.V10:
-        return
     last_queued = ending + 1 + notice_epochs_max(state.params) + LATE_EPOCHS
     for epoch in range(ending + 1, min(beginning, last_queued) + 1):
         for segment_id in list(queues.take(state, _queue_key(epoch), ID_BYTES)):

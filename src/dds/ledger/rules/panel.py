@@ -1,4 +1,4 @@
-"""An epoch's panel (rules 10): the operators whose earned votes count towards its verdicts.
+"""An epoch's panel: the operators whose earned votes count towards its verdicts.
 
 An operator stays on the panel while its witness is silent, unseated or suspended, because a host can cause all three by
 dropping transactions. committee.py seats the panel's witnesses. Source: docs/spec/ledger.md, "Earned votes".

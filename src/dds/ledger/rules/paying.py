@@ -1,4 +1,4 @@
-"""Rules 10: a purchase of storage from the account, on the transaction's own terms.
+"""A purchase of storage from the account, on the transaction's own terms.
 
 It neither spends a contract's escrow nor depends on its term or price limit, so it cannot change how other content is renewed.
 Each purchase follows the rule of the same name. Source: docs/spec/ledger.md, "Payments".

@@ -1,10 +1,10 @@
-"""Liveness (rules 7): signs of life, and what follows when they stop.
+"""Liveness: signs of life, and what follows when they stop.
 
 A holder shows that it is alive by passing audits, a witness by reporting, and any other node by a heartbeat. Only epochs that a
 quorum judged count as silence, so an outage of the ledger counts against nobody. Silence costs no money and no score:
 
     `offline_epochs`   the node is not selected and its ask does not count, until its next sign of life
-    `gone_epochs`      its operator's bond no longer votes. From rules 8 on a node without shares retires, until it is heard
+    `gone_epochs`      its operator's bond no longer votes. A node without shares retires, until it is heard
 
 seats.py handles seats in the committee. Source: docs/spec/ledger.md, "Signs of life".
 """
@@ -23,7 +23,6 @@ from dds.ledger.rules.slashing import fault_node
 from dds.ledger.rules.standing import is_gone, is_offline, standing_of
 from dds.ledger.rules.upgrade import decide
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.wire.ledger import Heartbeat, Tx
 
 SILENT: Final = "retired after a long silence"
@@ -57,8 +56,7 @@ def count_silence(state: State, heard: Collection[int], node_count: int) -> None
                 state.emit("node-offline", node=number, detail=f"no sign of life for {silent} epochs")
     for number in sorted(heard):
         _hear(state, number)
-    if state.rules >= Rules.V8:
-        _retire_gone(state)
+    _retire_gone(state)
     if is_any_gone:
         decide(state)
 

@@ -1,4 +1,4 @@
-"""Rent by rate (rules 2): a node earns the sum of its assignments' rates for each epoch that it passes.
+"""Rent by rate: a node earns the sum of its assignments' rates for each epoch that it passes.
 
 A node's earnings and a segment's charges are computed lazily. Between two changes of a segment both are a rate times epochs, so
 an idle segment needs no work. Time is the rent clock, which stands still in an epoch without a quorum of witnesses.
@@ -14,7 +14,6 @@ that nothing is lost by rounding. Source: docs/spec/ledger.md, "Storage pay, fee
 from __future__ import annotations
 
 from collections import Counter
-from typing import Final
 
 from msgspec.structs import replace
 
@@ -39,13 +38,10 @@ from dds.ledger.records import (
 )
 from dds.ledger.rent import sponsored_bytes, subsidy
 from dds.ledger.rules.gaps import covered, funded, parts, price_for
-from dds.ledger.rules.settlement import SPLIT, UNIT, closed_before
+from dds.ledger.rules.settlement import SPLIT, UNIT
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 from dds.wire.ledger import CollectPay, Tx
-
-RATED: Final = Rules.V2  # released name
 
 
 def is_rated(segment: Segment) -> bool:
@@ -66,7 +62,7 @@ def tick(state: State) -> int:
 
 
 def note_pause(state: State, judged: int) -> None:
-    """Rules 10, before the tick for an epoch: record the epochs before it that had none."""
+    """Before the tick for an epoch: record the epochs before it that had none."""
     before = state.find(PAUSES) or Pauses()
     if (after := before.until(judged, rent_of(state).clock)) != before:
         state.put(PAUSES, b"", after)
@@ -94,8 +90,6 @@ def _move(state: State, amount: int) -> None:
 
 def told_in_epochs(segment: Segment, epoch: int, clock: int) -> Segment:
     """Convert a segment's rent clock values to epochs, for comparison with dates; assumes that future epochs are judged."""
-    if not is_rated(segment):
-        return segment
     ahead = epoch - clock
     sponsors = (
         replace(each, start_epoch=each.start_epoch + ahead, end_epoch=each.end_epoch + ahead) for each in segment.sponsors
@@ -122,7 +116,7 @@ def _held(segment: Segment) -> list[tuple[int, list[int]]]:
 def rates(segment: Segment | None) -> Counter[int]:
     """The segment's payment per epoch to each node, in numerators."""
     found: Counter[int] = Counter()
-    if segment is not None and is_rated(segment):
+    if segment is not None:
         for node, paid in _held(segment):
             found[node] += sum(paid)
     return found
@@ -173,33 +167,6 @@ def pay_part(state: State, entry: SponsorEntry) -> SponsorEntry:
     return replace(entry, prepaid=entry.prepaid - 1, part=0)
 
 
-def begin_rate(state: State, segment: Segment) -> Segment:
-    """Convert a segment that rules 1 have settled to rent by rate, for its remaining epochs and at the price that was paid."""
-    clock, closed = rent_of(state).clock, closed_before(state)
-    sponsors = []
-    for entry in segment.sponsors:
-        left = entry.end_epoch - max(entry.start_epoch, closed)
-        for each, owed in zip(segment.assignments, entry.carries, strict=False):
-            if owed:
-                _owe(state, each.node, owed)
-        state.set_chain(subsidy_due=state.chain.subsidy_due - entry.subsidy_rate)
-        whole, part = divmod(sum(entry.carries), UNIT)
-        _move(state, whole)
-        sponsors.append(
-            replace(
-                entry,
-                start_epoch=clock,
-                end_epoch=clock + left,
-                subsidy=0,
-                subsidy_rate=0,
-                prepaid=entry.prepaid - whole,
-                carries=(),
-                part=part,
-            )
-        )
-    return replace(segment, sponsors=tuple(sponsors), charged=clock)
-
-
 def due_key(clock: int) -> bytes:
     """The key of the queue of segments that are paid until `clock`."""
     return b"u" + number_key(clock)
@@ -207,7 +174,7 @@ def due_key(clock: int) -> bytes:
 
 def _dates(segment: Segment | None) -> set[int]:
     """The clock values at which the segment must be touched again."""
-    if segment is None or not is_rated(segment):
+    if segment is None:
         return set()
     begins = {entry.start_epoch for entry in segment.sponsors if entry.start_epoch > segment.charged}
     shown = {lost.due_clock for lost in segment.lost if lost.due_clock > segment.charged}
@@ -216,17 +183,15 @@ def _dates(segment: Segment | None) -> set[int]:
 
 def keep(state: State, segment_id: bytes, segment: Segment) -> Segment:
     """Store a segment whose sponsors are charged, and update its nodes' rates. Returns the segment as stored."""
-    if is_rated(segment):
-        segment = covered(state, segment)
-        old = state.find(SEGMENTS, segment_id)
-        for clock in sorted(_dates(segment) - _dates(old)):
-            queues.append(state, due_key(clock), segment_id)
-        before, after = rates(old), rates(segment)
-        for node in sorted(before.keys() | after.keys()):
-            if before[node] != after[node]:
-                _change_rate(state, node, after[node] - before[node])
-        if state.rules >= Rules.V10:
-            _count_leaving(state, leaving_bytes(old), leaving_bytes(segment))
+    segment = covered(state, segment)
+    old = state.find(SEGMENTS, segment_id)
+    for clock in sorted(_dates(segment) - _dates(old)):
+        queues.append(state, due_key(clock), segment_id)
+    before, after = rates(old), rates(segment)
+    for node in sorted(before.keys() | after.keys()):
+        if before[node] != after[node]:
+            _change_rate(state, node, after[node] - before[node])
+    _count_leaving(state, leaving_bytes(old), leaving_bytes(segment))
     state.put(SEGMENTS, segment_id, segment)
     return segment
 
@@ -303,7 +268,7 @@ def _change_rate(state: State, number: int, change: int) -> None:
     rate, part = divmod(found.rate * UNIT + found.rate_part + change, UNIT)
     assert rate >= 0, "a node's rate is the sum of its assignments'"
     state.put(EARNINGS, number_key(number), replace(found, rate=rate, rate_part=part))
-    due = subsidy(state.params, rate, state.rules) - subsidy(state.params, found.rate, state.rules)
+    due = subsidy(state.params, rate) - subsidy(state.params, found.rate)
     state.set_chain(subsidy_due=state.chain.subsidy_due + due)
 
 
@@ -322,7 +287,7 @@ def collect_pay(state: State, tx: Tx, body: CollectPay) -> None:
         state.emit("withheld", amount=found.missed, **about)
     chain, params = state.chain, state.params
     backed = chain.burned_for_subsidy * params.subsidy_ppm // MILLION - chain.minted
-    wanted = subsidy(params, found.due, state.rules) * chain.subsidy_scale_ppm // MILLION
+    wanted = subsidy(params, found.due) * chain.subsidy_scale_ppm // MILLION
     money.mint(state, node.payout, max(0, min(wanted, backed, chain.emission_budget)), "subsidy", **about)
     paid = replace(found, due=0, missed=0, since_clock=found.clock, since_passed=found.passed)
     state.put(EARNINGS, number_key(node.number), paid)

@@ -1,4 +1,4 @@
-"""Rebalancing (rules 9): a node that is about as full as the network, or fuller, hands a share to one that is much emptier.
+"""Rebalancing: a node that is about as full as the network, or fuller, hands a share to one that is much emptier.
 
 Only the holder can ask, and the ledger selects the successor. The move costs the sponsors nothing and never narrows the spread.
 A segment moves one share in three weeks at most, so new nodes cannot take over old data much faster than repairs give it to

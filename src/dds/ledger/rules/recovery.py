@@ -48,7 +48,6 @@ from dds.ledger.rules.standing import is_gone, standing_of
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role
 from dds.placement.selection import RULES, SpreadLimits
@@ -158,7 +157,7 @@ def _limits(state: State, segment: Segment, signers: int) -> tuple[dict[str, int
     m, width = segment.loss_tolerance, len(segment.assignments)
     limits = SpreadLimits.for_loss_tolerance(m).by_rule()
     size = rent.stripes_bytes(segment.stripes, 0)
-    draws = Draws(state, Wanted(segment.role, size, segment.price, 1, even_paused=state.rules >= Rules.V10))
+    draws = Draws(state, Wanted(segment.role, size, segment.price, 1, even_paused=True))
     for count in (width, signers):
         try:
             bends = draws.draw(count, m, segment.reservation).found.bends
@@ -173,7 +172,7 @@ def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
     (member,) = state.members_of([number])
     size = rent.stripes_bytes(segment.stripes, index, segment.released)
     # A pause stops new data, and this node has the share already.
-    wanted = Wanted(segment.role, size, member[0].ask_price, 1, even_paused=state.rules >= Rules.V10)
+    wanted = Wanted(segment.role, size, member[0].ask_price, 1, even_paused=True)
     reason = refusal(member, wanted, rent.collateral(state.params, size, segment.price), state.params, state.epoch)
     return "" if reason is None else TEXTS[reason]
 
@@ -182,7 +181,7 @@ def _unfit(state: State, segment: Segment, index: int, number: int) -> str:
 
 
 def claim_share(state: State, tx: Tx, body: ClaimShare) -> None:
-    """Rules 9. As after a receipt, the node locks collateral and is paid only for the audits that it passes."""
+    """As after a receipt, the node locks collateral and is paid only for the audits that it passes."""
     segment_id, index, number, verdicts = (
         body.share.segment_id,
         body.share.index,

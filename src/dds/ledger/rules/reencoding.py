@@ -10,19 +10,16 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from dds.ledger import rent
-from dds.ledger.awaited import members
 from dds.ledger.faults import require
 from dds.ledger.heirs import working_key
 from dds.ledger.records import Reservation, Segment
 from dds.ledger.rules.funding import Buyer, find_contract, own_contract
 from dds.ledger.rules.holding import end_encoding, release_holders, touch_living
-from dds.ledger.rules.rates import is_rated, keep
+from dds.ledger.rules.rates import keep
 from dds.ledger.rules.replaced import former_of, remember_replaced, require_owner, take_remainder
 from dds.ledger.rules.reservations import find_reservation
 from dds.ledger.rules.segments import assign, begin_segment, check_entry
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.wire.ledger import Reencode, SegmentEntry, Tx
 
@@ -47,8 +44,6 @@ def reencode(state: State, tx: Tx, body: Reencode, buyer: Buyer | None = None) -
         end_encoding(state, entry.segment_id, old, reason)
     begun = replace(begin_segment(state, entry, reservation, contract, buyer), former=former_of(state, old), pins=old.pins)
     new = assign(state, entry, begun, reservation)
-    if state.rules < Rules.V9:
-        _check_others_hold(old, new)
     keep(state, entry.segment_id, new)
     if held is not None:
         remember_replaced(state, entry.segment_id, old, new, held)
@@ -68,21 +63,13 @@ def _check_replaceable(state: State, old: Segment, target: bytes, sender: bytes,
         "the segment cannot be re-encoded: another publisher also pays for it",
     )
     contract = find_contract(state, target)
-    was_moved = state.rules >= Rules.V7 and old.role != storage_role(contract.class_name)  # by tiering
-    was_moved |= state.rules >= Rules.V8 and old.former is not None and old.loss_tolerance > contract.m  # by widening
-    was_moved |= state.rules >= Rules.V9 and old.loss_tolerance < contract.m  # or was stored narrower, during an outage
+    was_moved = old.role != storage_role(contract.class_name)  # by tiering
+    was_moved |= old.former is not None and old.loss_tolerance > contract.m  # by widening
+    was_moved |= old.loss_tolerance < contract.m  # or was stored narrower, during an outage
     require(
         may_stay or was_moved or all(entry.contract != target for entry in old.sponsors),
         "same-contract",
         "the contract already sponsors the segment: a different encoding needs a different contract",
-    )
-    everything, paid = (1 << rent.stripe_count(old.stripes)) - 1, 0
-    for entry in old.sponsors:
-        paid |= entry.stripes if is_rated(old) or entry.start_epoch <= now < entry.end_epoch else 0
-    require(
-        not everything & ~paid & ~old.released,
-        "not-paid",
-        f"a stripe is not paid for in epoch {now}, for which its holders must be paid: extend the segment first",
     )
     require(not old.released, "stripe-released", "an unsponsored stripe was released: store the segment again")
 
@@ -92,17 +79,11 @@ def _check_complete(entry: SegmentEntry, reservation: Reservation) -> None:
     require(there == wanted, "not-all-receipts", f"{there} of {wanted} receipts: every index must be stored before a release")
 
 
-def _check_others_hold(old: Segment, new: Segment) -> None:
-    """Before rules 9, no node may be in both encodings."""
-    twice = sorted(members(old) & {each.node for each in new.assignments})
-    require(not twice, "node-twice", f"nodes {twice} hold the segment in its old encoding: use spares")
-
-
 def _tell(state: State, segment_id: bytes, old: Segment, target: bytes) -> None:
     """Emit an event for each contract's history."""
     sources = [entry.contract for entry in old.sponsors]
     detail = f"from {_named(state, sources)} to {_named(state, [target])}"
-    for contract in sources if state.rules >= Rules.V10 and target in sources else (*sources, target):
+    for contract in sources if target in sources else (*sources, target):
         state.emit("segment-reencoded", contract=contract, segment=segment_id, detail=detail)
 
 

@@ -1,4 +1,4 @@
-"""Rules 10: a root gives a segment back the encoding that its revoked key has replaced, free of charge.
+"""A root gives a segment back the encoding that its revoked key has replaced, free of charge.
 
 The sponsorships are the revoked key's again, and MoveSegments passes them on. Source: docs/spec/keys.md, "Replaced encodings".
 """

@@ -1,4 +1,4 @@
-"""What happens when a sponsorship's paid time ends (rules 2): renewal, a grace period, or expiry.
+"""What happens when a sponsorship's paid time ends: renewal, a grace period, or expiry.
 
 No transaction is needed: a segment is renewed one term at a time, at the current price, as long as its contract's escrow pays.
 If the escrow or the price limit does not allow it, the endowment pays, and then the publisher's renewal budget. Failing
@@ -21,7 +21,6 @@ from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.funding import Paid, as_limited, book_rent, cost_of, pay_rent
 from dds.ledger.rules.rates import calm_price, pay_part
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 
 SPREAD: Final = 8  # renewals of one day's puts are spread over an eighth of a term
 
@@ -85,7 +84,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     state.emit("endowment", amount=cost.total, contract=entry.contract, segment=segment_id, detail="for a renewal")
     paid = book_rent(state, entry.contract, cost, segment_id, is_told=False)
     longer = _longer(state, segment_id, segment, own, paid, epochs, price)
-    return replace(longer, from_pool=own.pool_money + paid.prepaid + paid.reserve) if state.rules >= Rules.V7 else longer
+    return replace(longer, from_pool=own.pool_money + paid.prepaid + paid.reserve)
 
 
 def _budgeted(
@@ -101,8 +100,7 @@ def _budgeted(
     if not renewal_budget.draw(state, contract.publisher, cost.total, segment, entry.stripes, **about):
         return None
     paid = book_rent(state, entry.contract, cost, segment_id, is_told=False)
-    if state.rules >= Rules.V10:
-        paid = replace_fields(paid, from_account=paid.prepaid + paid.reserve)
+    paid = replace_fields(paid, from_account=paid.prepaid + paid.reserve)
     return _longer(state, segment_id, segment, entry, paid, epochs, price)
 
 

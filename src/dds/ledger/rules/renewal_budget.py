@@ -1,4 +1,4 @@
-"""Rules 8: an account's standing order to renew whatever its contracts sponsor, within a limit for any 30 days.
+"""An account's standing order to renew whatever its contracts sponsor, within a limit for any 30 days.
 
 The budget holds no money. When neither escrow nor endowment renews a sponsorship, renewal.py asks whether the account pays.
 Large segments leave a little of the balance and of the limit untouched, so that the heads, logs and indexes through which

@@ -1,4 +1,4 @@
-"""Rules 10: the notice period covers an encoding that a working key replaces, since the new one may have other bytes.
+"""The notice period covers an encoding that a working key replaces, since the new one may have other bytes.
 
 The ledger keeps the old holders and the unused rent. reinstating.py leads back to them.
 Source: docs/spec/keys.md, "Replaced encodings".
@@ -23,7 +23,6 @@ from dds.ledger.rules.funding import count_sponsored, find_contract
 from dds.ledger.rules.gaps import return_aid
 from dds.ledger.rules.rates import due_key, grant, pay_part, rent_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 
 KEPT_MAX: Final = 2  # a node stores four encodings of a segment: these, the present one and the next
 OPEN_EPOCHS: Final = 2  # which holders are paid when they are released
@@ -32,12 +31,11 @@ RESTORABLE: Final = "may-be-restored"
 
 def former_of(state: State, old: Segment) -> Former:
     """The parts of an ending encoding that the present epoch's challenges still need."""
-    role = old.role if state.rules >= Rules.V5 else ""
-    return Former(old.segment_root, old.stripes, old.registered_epoch, role, old.seals, old.room)
+    return Former(old.segment_root, old.stripes, old.registered_epoch, old.role, old.seals, old.room)
 
 
 def old_encodings(state: State, segment_id: bytes) -> tuple[OldEncoding, ...]:
-    found = state.find(REPLACED, segment_id) if state.rules >= Rules.V10 else None
+    found = state.find(REPLACED, segment_id)
     return () if found is None else found.encodings
 
 
@@ -104,7 +102,7 @@ def _with_terms(segment: Segment, contract: bytes, end: int) -> Segment:
 
 def after_ended(state: State, segment_id: bytes, new: Segment, sender: bytes) -> Segment:
     """Registering an ID again replaces the encoding with which it ended. Returns the segment to store."""
-    ended = state.find(ENDED, segment_id) if state.rules >= Rules.V10 else None
+    ended = state.find(ENDED, segment_id)
     if ended is None or (new.room is not None and room_of(new) == room_of(ended.segment)):
         require_owner(state, segment_id, sender)
         return new

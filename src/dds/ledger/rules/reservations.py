@@ -9,17 +9,14 @@ Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
-from dataclasses import replace as replace_fields
 from typing import Final
 
 from msgspec.structs import replace
 
-from dds.erasure.geometry import is_wide_contract
 from dds.ledger import money, rent
 from dds.ledger.danger import is_awaited, is_in_danger, needed_shape
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.headroom import repair_headroom_ppm, reserved_headroom_ppm
+from dds.ledger.headroom import REPAIR_HEADROOM_PPM, reserved_headroom_ppm
 from dds.ledger.records import (
     CONTRACTS,
     RESERVATIONS,
@@ -34,15 +31,14 @@ from dds.ledger.records import (
 from dds.ledger.rules.funding import Buyer, find_contract, on_terms, own_contract, require_escrow, require_price
 from dds.ledger.rules.gaps import asks_above, with_asks
 from dds.ledger.rules.holding import AWAY, EXCUSED, can_wait, is_absent, is_excused, promise, release, touch_living
-from dds.ledger.rules.market import ceiling, wide_ask_max
+from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep, rent_of
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.skipped_nodes import has_tried_all, skip_offline, with_drawn
 from dds.ledger.rules.standing import is_vetted, standing_of
-from dds.ledger.rules.weights import Wanted, screen
+from dds.ledger.rules.weights import Wanted
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.placement.roles import storage_role
 from dds.placement.selection import RULES, Draw
@@ -80,20 +76,9 @@ def reservations_drawn(
         require_escrow(contract, rent.quote(state.params, [size] * body.width, price, epochs).total * body.count)
     else:
         epochs = buyer.epochs(rent_of(state).clock + 1)
-    may_fill_in = state.rules >= Rules.V11 or is_wide_contract(contract.class_name)
-    ask_max = wide_ask_max(state.chain.lane(role), state.params, state.rules) if may_fill_in else 0
-    wanted = Wanted(role, size, price, epochs, headroom_ppm=reserved_headroom_ppm(state.rules, body))
-    draws = Draws(state, wanted, ask_max=ask_max, explained=explained)
-    first = reservation_id(body.contract, contract.reservations)
-    try:
-        drawing = draws.draw(body.width, body.loss_tolerance, first)
-    except Refused:
-        if buyer is None or state.rules >= Rules.V11:
-            raise
-        # Rules 10: the price follows the asks only with the next epoch, and nodes raise theirs as a long put fills them.
-        price = _admitting_price(state, wanted, body.width, contract.price_max)
-        draws = Draws(state, replace_fields(wanted, price=price), ask_max=ask_max, explained=explained)
-        drawing = draws.draw(body.width, body.loss_tolerance, first)
+    wanted = Wanted(role, size, price, epochs, headroom_ppm=reserved_headroom_ppm(body))
+    draws = Draws(state, wanted, ask_max=wide_ask_max(state.chain.lane(role), state.params), explained=explained)
+    drawing = draws.draw(body.width, body.loss_tolerance, reservation_id(body.contract, contract.reservations))
     each = rent.quote(state.params, [size] * body.width, price, epochs).total
     if buyer is not None:
         money.debit(state, buyer.account, each * body.count, "held", contract=body.contract)
@@ -118,14 +103,6 @@ def reservations_drawn(
     return drawings
 
 
-def _admitting_price(state: State, wanted: Wanted, width: int, price_max: int) -> int:
-    """The lowest price within the limit at which `width` nodes are eligible; today's if there is none."""
-    most = min(price_max, ceiling(state.chain.lane(wanted.role).reference, state.params))
-    numbers = numbers_of(state, [each.node_id for each in screen(state, wanted, ask_max=most).candidates])
-    asks = sorted(state.node(number).ask_price for number in numbers)
-    return max(wanted.price, asks[width - 1]) if len(asks) >= width else wanted.price
-
-
 def sweep(state: State, contract_id: bytes, *, even_open: bool = False) -> Contract:
     """Close the contract's expired reservations, since nobody else may.
 
@@ -148,7 +125,6 @@ def sweep(state: State, contract_id: bytes, *, even_open: bool = False) -> Contr
 
 def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked: int) -> Reservation:
     chosen, spares = numbers_of(state, found.chosen), numbers_of(state, found.spares)
-    numbered, described = (found.bends, ()) if state.rules >= Rules.V9 else ((), found.bends)
     return Reservation(
         contract=body.contract,
         price=price,
@@ -156,11 +132,10 @@ def _reservation(state: State, body: Reserve, price: int, found: Draw, earmarked
         fragment_bytes_max=body.fragment_bytes_max,
         chosen=chosen,
         spares=spares,
-        bends=tuple(bend.describe(body.loss_tolerance) for bend in described),
         loss_tolerance=body.loss_tolerance,
         earmarked=earmarked,
         asks=asks_above(state, price, chosen + spares),
-        relaxed=tuple((RULES.index(bend.rule), bend.limit, bend.worst) for bend in numbered),
+        relaxed=tuple((RULES.index(bend.rule), bend.limit, bend.worst) for bend in found.bends),
     )
 
 
@@ -267,22 +242,17 @@ def reselect(
     index back itself, so it is selected only if it passes its audits and the others are too few or sent no receipts.
     """
     number = segment.redraws + 1
-    attempts = [(price, False) for price in _prices(state, segment)]
     # One index at a time, so that a paused node never takes the place of a willing one.
-    if state.rules >= Rules.V10 and len(indices) == 1 and _is_in_danger(state, segment):
-        attempts.append((attempts[-1][0], True))
-    *first, last = attempts
-    for attempt in first:
-        with suppress(Refused):
-            drawing = _draw_at(state, segment, indices, leaving, barred, *attempt, explained=explained)
-            break
-    else:
-        drawing = _draw_at(state, segment, indices, leaving, barred, *last, explained=explained)
+    may_use_paused = len(indices) == 1 and _is_in_danger(state, segment)
+    try:
+        drawing = _draw_next(state, segment, indices, leaving, barred, even_paused=False, explained=explained)
+    except Refused:
+        if not may_use_paused:
+            raise
+        drawing = _draw_next(state, segment, indices, leaving, barred, even_paused=True, explained=explained)
     bends = tuple(bend.describe(segment.loss_tolerance) for bend in drawing.found.bends)
     chosen = numbers_of(state, drawing.found.chosen)
-    segment = with_drawn(state, replace(segment, redraws=number), chosen)
-    if state.rules >= Rules.V7:
-        segment = with_asks(state, segment, chosen)
+    segment = with_asks(state, with_drawn(replace(segment, redraws=number), chosen), chosen)
     pending = {}
     for index, drawn in zip(indices, chosen, strict=True):
         pending[index] = _pending(state, segment, index, drawn)
@@ -298,37 +268,22 @@ def _is_in_danger(state: State, segment: Segment) -> bool:
     return is_in_danger(k, width, left)
 
 
-def _prices(state: State, segment: Segment) -> list[int]:
-    """The price limits to try, in order, until enough nodes are found.
-
-    Rules 7: the market price only guarantees enough nodes for one segment, and those may all hold this one already.
-    Rules 11: dearer nodes fill in at the first attempt (`_newcomers`).
-    """
-    if state.rules < Rules.V7:
-        return [segment.price]
-    lane = state.chain.lane(segment.role)
-    if state.rules >= Rules.V11:
-        return [max(segment.price, lane.price)]
-    return sorted({max(segment.price, price) for price in (lane.price, ceiling(lane.reference, state.params))})
-
-
-def _draw_at(
+def _draw_next(
     state: State,
     segment: Segment,
     indices: Sequence[int],
     leaving: Collection[int],
     barred: Collection[int],
-    price: int,
-    even_paused: bool,
     *,
+    even_paused: bool,
     explained: bool,
 ) -> Drawing:
-    """The segment's next selection, among the nodes that ask at most `price`."""
+    """The segment's next selection."""
     number, losers = segment.redraws + 1, {lost.node for lost in segment.lost}
     seed_of = tagged_hash(b"dds/redraw/v1", segment.reservation, number.to_bytes(8, "big"))
 
     def draw_once(out: Collection[int]) -> Drawing:
-        draws = _newcomers(state, segment, indices, leaving, out, price, even_paused, explained=explained)
+        draws = _newcomers(state, segment, indices, leaving, out, even_paused=even_paused, explained=explained)
         return draws.draw(len(indices), segment.loss_tolerance, seed_of)
 
     def draw_without(out: Collection[int]) -> Drawing:
@@ -366,26 +321,23 @@ def _newcomers(
     indices: Sequence[int],
     leaving: Collection[int],
     barred: Collection[int],
-    price: int,
-    even_paused: bool,
     *,
+    even_paused: bool,
     explained: bool,
 ) -> Draws:
     """Prepare a selection in which the present and pending holders count toward every limit."""
     staying = [each.node for at, each in enumerate(segment.assignments) if each.state != Holding.FREED and at not in leaving]
     holders = [*staying, *(each.taker.node for each in segment.successors)]
-    # Rules 4: any term will do except a leaving node's 0, since a segment may be paid for longer than any node offers.
-    paid_epochs = max(0, max(entry.end_epoch for entry in segment.sponsors) - state.epoch)
+    lane = state.chain.lane(segment.role)
     wanted = Wanted(
         role=segment.role,
         fragment_bytes=max(rent.stripes_bytes(segment.stripes, index, segment.released) for index in indices),
-        price=price,
-        term_epochs=1 if state.rules >= Rules.V4 else paid_epochs,
+        price=max(segment.price, lane.price),
+        term_epochs=1,  # any but a leaving node's 0, since a segment may be paid for longer than any node offers
         even_paused=even_paused,
-        headroom_ppm=0 if even_paused else repair_headroom_ppm(state.rules),
+        headroom_ppm=0 if even_paused else REPAIR_HEADROOM_PPM,
     )
-    ask_max = wide_ask_max(state.chain.lane(segment.role), state.params, state.rules) if state.rules >= Rules.V11 else 0
-    return Draws(state, wanted, holders, barred, ask_max=ask_max, explained=explained)
+    return Draws(state, wanted, holders, barred, ask_max=wide_ask_max(lane, state.params), explained=explained)
 
 
 def _pending(state: State, segment: Segment, index: int, number: int) -> Assignment:
@@ -406,6 +358,3 @@ def numbers_of(state: State, node_ids: Sequence[bytes]) -> tuple[int, ...]:
     numbers = tuple(state.node_number(node_id) for node_id in node_ids)
     assert None not in numbers, "candidates are registered"
     return tuple(number for number in numbers if number is not None)
-
-
-draw_anew = reselect  # released name

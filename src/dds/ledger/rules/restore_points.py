@@ -1,4 +1,4 @@
-"""Rules 10: an account's restore points. Its key can overwrite heads and logs, but can only append to these.
+"""An account's restore points. Its key can overwrite heads and logs, but can only append to these.
 
 Source: docs/spec/undo.md, "Restore points".
 """

@@ -1,4 +1,4 @@
-"""Rules 9: holders widen a room without its owner. It is a leased move as in tiering.py, and nobody pays for it.
+"""Holders widen a room without its owner. It is a leased move as in tiering.py, and nobody pays for it.
 
 Each sponsor keeps its end. If its prepaid rent does not cover the wider room until then, its price falls instead.
 Source: docs/spec/rooms.md, "Widening".
@@ -19,7 +19,6 @@ from dds.ledger.rules.holding import release_holders, touch_living
 from dds.ledger.rules.room_widening import Payers, blank_record, census_of, is_movable, is_widening, next_step, sibling_ids
 from dds.ledger.state import State
 from dds.ledger.tiering import open_lease, total_bytes
-from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import Encoding, FinishMove, Tx, WidenRoom, stripe_runs
@@ -55,7 +54,7 @@ def widening_begun(state: State, tx: Tx, body: WidenRoom, *, explained: bool = F
 
 
 def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
-    found = state.find(SEGMENTS, body.segment_id) if state.rules >= Rules.V9 else None
+    found = state.find(SEGMENTS, body.segment_id)
     if found is None or found.tiering is None or not is_widening(found):
         tiering.finish_move(state, tx, body)
         return

@@ -1,4 +1,4 @@
-"""Rules 9: when holders may widen a room, and to what. Pure, so that nodes and rules agree.
+"""When holders may widen a room, and to what. Pure, so that nodes and rules agree.
 
 A room has no fragments, so anybody can derive its next encoding, and it needs no consent.
 Source: docs/spec/rooms.md, "Widening".

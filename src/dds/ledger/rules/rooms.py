@@ -1,4 +1,4 @@
-"""Rules 8: which segments are rooms, whose holders keep a head or a log instead of fragments.
+"""Which segments are rooms, whose holders keep a head or a log instead of fragments.
 
 A room's fragments are never audited, so no segment with data may become one. The ledger verifies that itself: a new room has a
 blank root, and for any other segment it derives the filler. Rent, renewal, repair and handover treat rooms like other segments.

@@ -4,7 +4,7 @@ Each storage role has a roster: the nodes that could be selected for the smalles
 price, with cumulative weights, in pages. A random number below the total weight finds one node in two binary searches, with the
 same probabilities as a scan of all nodes. `node_selection.py` checks whether a sampled node can take the fragment now.
 
-The roster is part of the state, so a host that starts in mid-epoch gets the same samples. Since rules 2.
+The roster is part of the state, so a host that starts in mid-epoch gets the same samples.
 Source: docs/spec/placement.md, "Dealt from the roster".
 """
 
@@ -21,14 +21,12 @@ from dds.ledger.records import LANES, ROSTERS, Node, NodeStatus, Roster
 from dds.ledger.rules.standing import is_suspended, is_unavailable
 from dds.ledger.rules.weights import bond_needs, weigh
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.selection import RULES, Regions, regions_of
 from dds.primitives.hashing import xof_integers
 from dds.primitives.ids import NodeID
 from dds.primitives.money import MILLION
 from dds.primitives.units import N_MAX
 
-SINCE_RULES: Final = Rules.V2  # released name
 EVERYBODY_MAX: Final = 256  # up to this many nodes, examining all is as cheap as sampling
 PAGE_NODES: Final = 512
 REGIONS_MAX: Final = 256  # per roster; the even spread ignores any others
@@ -36,7 +34,7 @@ REGIONS_MAX: Final = 256  # per roster; the even spread ignores any others
 
 def prepare(state: State, _ending: int, beginning: int) -> None:
     """Epoch step: build the new epoch's rosters. Its prices are already set."""
-    if state.rules < Rules.V2 or state.chain.nodes <= EVERYBODY_MAX:
+    if state.chain.nodes <= EVERYBODY_MAX:
         return
     params, needs = state.params, bond_needs(state)
     for role in LANES:

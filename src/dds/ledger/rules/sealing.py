@@ -1,4 +1,4 @@
-"""Rules 6: a sponsor pays for each holder to keep a sealed, node-specific copy of some stripes.
+"""A sponsor pays for each holder to keep a sealed, node-specific copy of some stripes.
 
 Decides who may request it and where the money goes. ledger/seals.py computes the cost.
 Source: docs/spec/ledger.md, "Sealed stripes".
@@ -16,7 +16,6 @@ from dds.ledger.rules.rates import grant, keep
 from dds.ledger.rules.sponsors import sponsored
 from dds.ledger.seals import following_sponsors, seal_cost
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.roles import ASN
 from dds.wire.ledger import SealStripes, Tx
 
@@ -44,7 +43,7 @@ def seal_stripes(state: State, tx: Tx, body: SealStripes, buyer: Buyer | None = 
         price=cost.price,
         prepaid=entry.prepaid + cost.rent,
         reserve=entry.reserve + paid.reserve,
-        from_pool=entry.pool_money if state.rules >= Rules.V10 else entry.from_pool,
+        from_pool=entry.pool_money,
         from_account=entry.account_money + (0 if buyer is None else cost.rent + paid.reserve),
     )
     keep(state, body.segment_id, following_sponsors(replace(segment, sponsors=tuple(sponsors)), state.epoch))

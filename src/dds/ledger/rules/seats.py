@@ -1,4 +1,4 @@
-"""Witnesses' seats (rules 7): how a witness loses its seat by not reporting, how it regains it, and what a report earns.
+"""Witnesses' seats: how a witness loses its seat by not reporting, how it regains it, and what a report earns.
 
 Only waiting can tell dead witnesses from partitioned ones. So the fewer of a committee still report, the more slowly the
 others' absence counts. With the default `unseat_epochs`, they lose their seats after
@@ -7,7 +7,7 @@ others' absence counts. With the default `unseat_epochs`, they lose their seats 
     160 epochs   while more than a third does
     720 epochs   while anybody does
 
-From rules 10 on, only reports with most of the earned votes unseat anybody.
+Only reports with most of the earned votes unseat anybody.
 Losing a seat carries no other penalty. Source: docs/spec/ledger.md, "Seats".
 """
 
@@ -23,7 +23,6 @@ from dds.ledger.params import Params
 from dds.ledger.quorums import has_most_votes, weight_of
 from dds.ledger.records import LAPSES, SEATS, EpochRecord, NodeStatus, NumberOf, Seat, number_key
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import share_ppm
 
 WITNESS_ROLE: Final = "witness"
@@ -62,7 +61,7 @@ def steps_of(reports: int, seats: int) -> int:
 
 
 def steps_in(record: EpochRecord) -> int:
-    """`steps_of` this epoch. Rules 10: two halves rarely have equal votes, so a slight lead counts like a minority."""
+    """`steps_of` this epoch. Two halves rarely have equal votes, so a slight lead counts like a minority."""
     reports = record.reported.bit_count()
     is_slight = 0 < 100 * weight_of(record, record.reported) <= EVEN_PERCENT_MAX * record.panel_weight
     return MINORITY_STEPS if is_slight and 2 * reports == len(record.committee) else steps_of(reports, len(record.committee))
@@ -109,7 +108,7 @@ def hear(state: State, number: int) -> None:
 
 
 def schedule_lapses(state: State, appointed_ms: int) -> None:
-    """Rules 10, when survivors go on without a majority: witnesses that do not follow them in time stop counting."""
+    """When survivors go on without a majority: witnesses that do not follow them in time stop counting."""
     resumed = max(state.epoch, state.params.epoch_of(appointed_ms))  # the appointment's block has the old ledger's time
     for node in state.nodes():
         if WITNESS_ROLE in node.roles and state.find(LAPSES, number_key(node.number)) is None:
@@ -117,7 +116,7 @@ def schedule_lapses(state: State, appointed_ms: int) -> None:
 
 
 def cancel_lapse(state: State, number: int) -> None:
-    if state.rules >= Rules.V10 and state.find(LAPSES, number_key(number)) is not None:
+    if state.find(LAPSES, number_key(number)) is not None:
         state.delete(LAPSES, number_key(number))
 
 

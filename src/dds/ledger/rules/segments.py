@@ -39,14 +39,13 @@ from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.settlement import put_at
 from dds.ledger.segment_records import Pins
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import short_id
 from dds.primitives.units import STRIPES_PER_SEGMENT_MAX
 from dds.wire.ledger import AddReceipts, RegisterDrafts, RegisterSegments, ReportLoss, SegmentEntry, Tx, stripes_hash
 from dds.wire.receipts import Receipt, open_receipt
-from dds.wire.rooms import room_named, room_terms
+from dds.wire.rooms import room_terms
 from dds.wire.seal import plain_name
 
 
@@ -62,8 +61,7 @@ def _register(state: State, tx: Tx, entry: SegmentEntry, buyer: Buyer | None, *,
     check_entry(state, entry, reservation)
     require_new(state, entry.segment_id)
     segment = begin_segment(state, entry, reservation, contract, buyer)
-    if state.rules >= Rules.V9:
-        segment = with_pins(segment, tx.sender, [first_pin(entry.reservation)])
+    segment = with_pins(segment, tx.sender, [first_pin(entry.reservation)])
     if is_draft and not _is_still_kept(state, entry.segment_id):
         segment = replace(segment, draft_of=tx.sender)
     total = rent.sponsored_bytes(segment.stripes, segment.sponsors[0].stripes)
@@ -138,8 +136,7 @@ def paid_segment(
         state, reservation.contract, rent.rent(total, reservation.price, contract.term_epochs), entry.segment_id, buyer=buyer
     )
     count_sponsored(state, reservation.contract, 1, total)
-    rated = state.rules >= Rules.V2
-    begins = (rent_of(state).clock if rated else state.epoch) + 1
+    begins = rent_of(state).clock + 1
     sponsor = SponsorEntry(
         contract=reservation.contract,
         stripes=sponsored,
@@ -148,11 +145,8 @@ def paid_segment(
         end_epoch=begins + contract.term_epochs,
         prepaid=paid.prepaid,
         reserve=paid.reserve,
-        subsidy=0 if rated else paid.subsidy,
-        subsidy_rate=0 if rated else paid.subsidy // contract.term_epochs,
         from_account=paid.from_account,
     )
-    state.set_chain(subsidy_due=state.chain.subsidy_due + sponsor.subsidy_rate)
     return Segment(
         segment_root=entry.segment_root,
         encoding_hash=entry.encoding_hash,
@@ -165,8 +159,8 @@ def paid_segment(
         sponsors=(sponsor,),
         registered_epoch=state.epoch,
         role=role,
-        charged=begins - 1 if rated else -1,
-        pins=(Pins(contract.publisher, ()),) if state.rules >= Rules.V9 else (),
+        charged=begins - 1,
+        pins=(Pins(contract.publisher, ()),),
     )
 
 
@@ -239,12 +233,9 @@ def add_receipts(state: State, tx: Tx, body: AddReceipts) -> None:
 
 def receipt_of(state: State, raw: bytes) -> Receipt:
     try:
-        receipt = open_receipt(raw, plain_name(state.chain.network))
+        return open_receipt(raw, plain_name(state.chain.network))
     except DDSError as error:
         raise Refused("bad-receipt", f"invalid receipt: {error}") from None
-    is_known = state.rules >= Rules.V8 or room_named(receipt.contract) is None
-    require(is_known, "bad-receipt", "invalid receipt: a receipt has malformed fields")
-    return receipt
 
 
 def _signer(state: State, receipt: Receipt) -> int:

@@ -1,7 +1,7 @@
-"""Whether a node serves readers (rules 7): the witnesses' reports of refusals, and what follows from them.
+"""Whether a node serves readers: the witnesses' reports of refusals, and what follows from them.
 
 Witnesses read as ordinary readers do (node/audit/probing.py). A refusal counts only if a majority of the committee reports it
-in one epoch, and the node cannot contest it. It lowers the node's weight in selections. From rules 11 on, if that majority
+in one epoch, and the node cannot contest it. It lowers the node's weight in selections. If that majority
 also has most of the earned votes, the node misses the epoch as if it were off.
 Source: docs/spec/ledger.md, "Serving readers".
 """
@@ -12,20 +12,17 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import quorums
 from dds.ledger.facts import was_audited
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.quorums import are_majority, seat_majority, unreadable_in
 from dds.ledger.records import EPOCHS, REFUSALS, STANDINGS, EpochRecord, Refusals, Standing, number_key
 from dds.ledger.rules.standing import is_gone, is_unreadable
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.wire.ledger import ReportRefusals, Tx
 
 FALL_PART: Final = 8  # a refusal takes an eighth of the serving score: half of it in 5 epochs
 RISE_PART: Final = 64  # any other judged epoch restores 1/64 of the deficit: half of it in 44 epochs
-WITNESSES_MIN: Final = quorums.WITNESSES_MIN  # released name
 
 
 def serving_ppm(standing: Standing) -> int:
@@ -48,19 +45,16 @@ def report_refusals(state: State, tx: Tx, body: ReportRefusals) -> None:
     votes = dict(before.votes)
     votes |= {node: votes.get(node, 0) + 1 for node in body.nodes}
     state.put(REFUSALS, key, Refusals(before.reported | bit, tuple(sorted(votes.items()))))
-    if state.rules >= Rules.V11:
-        unread = dict(record.unread)
-        unread |= {node: unread.get(node, 0) | bit for node in body.nodes}
-        state.put(EPOCHS, key, replace(record, unread=tuple(sorted(unread.items()))))
+    unread = dict(record.unread)
+    unread |= {node: unread.get(node, 0) | bit for node in body.nodes}
+    state.put(EPOCHS, key, replace(record, unread=tuple(sorted(unread.items()))))
 
 
 def judge_reading(state: State, epoch: int, record: EpochRecord) -> tuple[set[int], set[int]]:
-    """Rules 11: count a judged epoch. Returns the nodes that were unreadable, and those whose recovery is disputed.
+    """Count a judged epoch. Returns the nodes that were unreadable, and those whose recovery is disputed.
 
     It takes a majority to end a finding, too. Otherwise one witness's restart could reset the wait for a replacement.
     """
-    if state.rules < Rules.V11:
-        return set(), set()
     named, found, doubted = dict(record.unread), unreadable_in(record), set()
     for node, _, standing in [each for each in state.members() if each[2].unreadable or each[0].number in found]:
         number, count = node.number, 0
@@ -91,7 +85,7 @@ def close_refusals(state: State, epoch: int, record: EpochRecord, *, is_judged: 
     changing = [(node.number, each) for node, _, each in state.members() if each.refusing_ppm or node.number in refusing]
     for number, standing in changing:
         is_off = standing.missed_in_row > 0 and not standing.unreadable
-        is_down = state.rules >= Rules.V9 and (is_off or standing.absence is not None)
+        is_down = is_off or standing.absence is not None
         if number in refusing and not is_down:
             after = standing.refusing_ppm + serving_ppm(standing) // FALL_PART
             detail = f"epoch {epoch}: {refusing[number]} of {len(record.committee)} witnesses could not read from it"

@@ -1,4 +1,4 @@
-"""The nodes that later selections for a segment skip because they are probably offline (rules 4).
+"""The nodes that later selections for a segment skip because they are probably offline.
 
 Selection favours the regions with the fewest fragments of a segment, which is where nodes have just failed. Audits do not
 detect an offline node that holds nothing, so the segment records the selected nodes that never sent a receipt. Being skipped
@@ -16,11 +16,8 @@ from msgspec.structs import replace
 from dds.ledger.records import Segment
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 
-SINCE_RULES: Final = Rules.V4  # released name
-LOSERS_SINCE_RULES: Final = Rules.V6  # released name
 REMEMBERED_MAX: Final = 32  # nodes per segment
 
 
@@ -30,8 +27,6 @@ def skip_offline(state: State, segment: Segment, first: Drawing, draw_without: C
     A node that only missed an audit may be back, so no spread rule is relaxed to avoid it. For a node that sent no receipt, one
     is: a fragment in a crowded region is better than none.
     """
-    if state.rules < Rules.V4:
-        return first
     numbers = {each.node_id: number for each in first.pool if (number := state.node_number(each.node_id)) is not None}
     pool, chosen = set(numbers.values()), {numbers[each] for each in first.found.chosen}
     spare = len(pool) - len(chosen)
@@ -48,12 +43,10 @@ def skip_offline(state: State, segment: Segment, first: Drawing, draw_without: C
 
 def has_tried_all(state: State, segment: Segment, drawing: Drawing) -> bool:
     """Whether the selection had to reuse a node that once sent no receipt; failed holders then get another chance."""
-    return state.rules >= Rules.V6 and any(state.node_number(each) in segment.drawn for each in drawing.found.chosen)
+    return any(state.node_number(each) in segment.drawn for each in drawing.found.chosen)
 
 
-def with_drawn(state: State, segment: Segment, numbers: Sequence[int]) -> Segment:
+def with_drawn(segment: Segment, numbers: Sequence[int]) -> Segment:
     """Record newly selected nodes; holding.py removes each when its receipt arrives."""
-    if state.rules < Rules.V4:
-        return segment
     earlier = (number for number in segment.drawn if number not in numbers)
     return replace(segment, drawn=(*earlier, *numbers)[-REMEMBERED_MAX:])

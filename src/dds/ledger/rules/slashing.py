@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dds.ledger.money import burn, credit
 from dds.ledger.records import NOBODY, OPERATORS, Node, NodeStatus, Operator, Unbonding
 from dds.ledger.state import State
-from dds.primitives.money import MILLION, mul_div_ceil, share_ppm
+from dds.primitives.money import share_ppm
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,34 +69,6 @@ def take_collateral(
     return amount - _pay_reporters(state, node.operator, _reporters_part(state, amount), reporters, cause)
 
 
-def take_bond(
-    state: State,
-    operator: bytes,
-    ppm: int,
-    reporters: Sequence[bytes],
-    *,
-    reason: str,
-    evidence: bytes,
-    node: int = NOBODY,
-) -> None:
-    """Slash `ppm` of an operator's bond, including what is unbonding, rounded up. `node` is the offender."""
-    found = state.find(OPERATORS, operator)
-    if found is not None:
-        stake = found.bond + sum(part.amount for part in found.unbonding)
-        amount = mul_div_ceil(stake, ppm, MILLION)
-        _take_stake(state, operator, found, amount, reporters, Cause(reason, evidence, node))
-
-
-def take_for_miss(state: State, number: int, *, reason: str) -> None:
-    """Slash for one more missed epoch: a share of the node's locked collateral, but paid from unlocked funds.
-
-    The free pool pays first, then the operator's bond, so that each assignment's collateral is unchanged. There is no
-    reporter's reward, since that would pay those who could have caused the miss.
-    """
-    due = mul_div_ceil(state.node(number).pool_locked, state.params.missed_slash_ppm, MILLION)
-    take_unlocked(state, number, due, reason=reason)
-
-
 def take_unlocked(state: State, number: int, due: int, *, reason: str) -> None:
     """Slash an amount from a node's free pool, and the rest from its operator's bond."""
     node = state.node(number)
@@ -108,11 +80,16 @@ def take_unlocked(state: State, number: int, due: int, *, reason: str) -> None:
 
 
 def take_stake(state: State, operator: bytes, due: int, cause: Cause) -> int:
-    """Burn up to `due` of an operator's bond, including what is unbonding. Returns the amount taken."""
+    """Burn up to `due` of an operator's bond, and then of its latest unbonding parts. Returns the amount taken."""
     found = state.find(OPERATORS, operator) or Operator()
     stake = found.bond + sum(part.amount for part in found.unbonding)
     amount = min(due, stake)
-    _take_stake(state, operator, found, amount, (), cause)
+    if amount:
+        bond = max(0, found.bond - amount)
+        unbonding = _shortened(found.unbonding, amount - (found.bond - bond))
+        state.put(OPERATORS, operator, replace(found, bond=bond, unbonding=unbonding))
+        cause.emit(state, "slash-bond", amount)
+        _burn(state, amount, cause)
     return amount
 
 
@@ -157,18 +134,6 @@ def _share_collateral(state: State, operator: bytes, amount: int, reporters: Seq
 
 def _reporters_part(state: State, amount: int) -> int:
     return share_ppm(amount, state.params.slash_reporter_ppm)
-
-
-def _take_stake(state: State, operator: bytes, found: Operator, amount: int, reporters: Sequence[bytes], cause: Cause) -> None:
-    """Slash the bond first, then the latest unbonding parts; pay the reporters and burn the rest."""
-    if not amount:
-        return
-    bond = max(0, found.bond - amount)
-    unbonding = _shortened(found.unbonding, amount - (found.bond - bond))
-    state.put(OPERATORS, operator, replace(found, bond=bond, unbonding=unbonding))
-    cause.emit(state, "slash-bond", amount)
-    paid = _pay_reporters(state, operator, share_ppm(amount, state.params.bond_slash_reporter_ppm), reporters, cause)
-    _burn(state, amount - paid, cause)
 
 
 def _shortened(parts: tuple[Unbonding, ...], amount: int) -> tuple[Unbonding, ...]:

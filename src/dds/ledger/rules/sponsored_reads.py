@@ -1,4 +1,4 @@
-"""Rules 7: a sponsor pays for everybody's reads of one object.
+"""A sponsor pays for everybody's reads of one object.
 
 No rule can tell a real read from an invented one, because a reader's key is free. So the rules ask for no readers' signatures,
 and bound the claims instead: only the object's holders and the edges that the sponsor names can claim, each from its own slot,

@@ -1,6 +1,6 @@
 """A segment's sponsors: joining, pinning, leaving, extending and settling.
 
-Decides what a sponsor pays and for which epochs. A stripe's rent is split among its sponsors epoch by epoch (settlement.py),
+Decides what a sponsor pays and for which epochs. A stripe's rent is split among its sponsors epoch by epoch (rates.py),
 but each prepays as if it were alone and is refunded the others' share at its end. So no assignment goes unpaid because another
 sponsor left. Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
@@ -15,7 +15,6 @@ from dds.ledger.heirs import working_key
 from dds.ledger.notice import draft_notice_epochs, notice_epochs
 from dds.ledger.pins import pins_of, with_pins
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, NOTICES, SEGMENTS, Contract, Course, Segment, SponsorEntry
-from dds.ledger.rules.endowments import spend_due
 from dds.ledger.rules.funding import (
     Buyer,
     count_sponsored,
@@ -27,32 +26,25 @@ from dds.ledger.rules.funding import (
     require_price,
 )
 from dds.ledger.rules.holding import touch, touch_living
-from dds.ledger.rules.rates import is_rated, keep, missing_rent
+from dds.ledger.rules.rates import keep, missing_rent
 from dds.ledger.rules.replaced import require_owner
-from dds.ledger.rules.settlement import carried, closed_before
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens
 from dds.wire.ledger import ExtendSegments, KnownPins, PinDrafts, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
 
 
 def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
-    """Join for the contract's term from the next epoch on. An existing sponsor adds stripes and restarts its term.
-
-    If a stripe's last sponsor ended with the previous epoch, the term starts now, so that its holders are not left unpaid.
-    """
+    """Join for the contract's term from the next epoch on. An existing sponsor adds stripes and restarts its term."""
     join(state, own_contract(state, body.contract, tx.sender), body)
 
 
 def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = None) -> None:
     """Like `sponsor`, with the term and price limit of `contract`."""
     segment = touch_living(state, body.segment_id)
-    stripes, begins = int.from_bytes(body.stripes, "little"), state.epoch + 1
+    stripes, begins = int.from_bytes(body.stripes, "little"), segment.charged + 1
     check_stripes(segment, stripes)
-    today, rated = state.chain.lane(segment.role).price, is_rated(segment)
-    begins = segment.charged + 1 if rated else begins
-    # Under rules 1 the price never falls below the segment's; otherwise rejoining would keep an old price forever.
-    segment = replace(segment, price=today if rated else max(segment.price, today))
+    today = state.chain.lane(segment.role).price
+    segment = replace(segment, price=today)
     at = _find(segment, body.contract)
     end = begins + contract.term_epochs
     if buyer is not None:
@@ -65,9 +57,8 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
     if at is None:
         require_place(state, segment)
         require_owner(state, body.segment_id, contract.publisher)
-        if state.rules >= Rules.V9 and contract.publisher not in (sponsoring := publishers_of(state, segment)):
+        if contract.publisher not in (sponsoring := publishers_of(state, segment)):
             segment = with_pins(segment, contract.publisher, (), sponsoring)
-        begins -= 1 if not rated and stripes & ~_paid_after(segment, state.epoch) else 0
         new = SponsorEntry(body.contract, stripes, segment.price, begins, begins, prepaid=0, reserve=0)
         segment, at = replace(segment, sponsors=(*segment.sponsors, new)), len(segment.sponsors)
         count_sponsored(state, body.contract, 1, rent.sponsored_bytes(segment.stripes, stripes))
@@ -76,11 +67,7 @@ def join(state: State, contract: Contract, body: Sponsor, buyer: Buyer | None = 
         count_sponsored(state, body.contract, 0, rent.sponsored_bytes(segment.stripes, more))
     entry = segment.sponsors[at]
     end = max(entry.end_epoch, begins + contract.term_epochs if buyer is None else max(end, entry.start_epoch + 1))
-    if rated:
-        paid = _more_time(state, body.segment_id, segment, entry, entry.stripes | stripes, end, buyer)
-    else:
-        wanted = replace(entry, stripes=entry.stripes | stripes, price=max(entry.price, segment.price))
-        paid = _paid_until(state, body.segment_id, segment, wanted, end)
+    paid = _more_time(state, body.segment_id, segment, entry, entry.stripes | stripes, end, buyer)
     _keep(state, body.segment_id, segment, at, paid)
     about = {"contract": body.contract, "segment": body.segment_id}
     if buyer is not None and entry.end_epoch > entry.start_epoch and paid.stripes == entry.stripes:
@@ -96,7 +83,7 @@ def _covers(entry: SponsorEntry, stripes: int, end: int) -> bool:
 def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
     """End a sponsorship with the present epoch, or with its first one if that is still to come: every sponsor pays something.
 
-    From rules 10 on, the notice period follows. The remainder is refunded when the last epoch is closed.
+    The notice period follows, and the remainder is refunded at its end.
     """
     require_ascending(body.segments, "segments")
     own_contract(state, body.contract, tx.sender)
@@ -107,16 +94,11 @@ def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
 def _leave(state: State, contract_id: bytes, segment_id: bytes) -> None:
     segment, at = sponsored(state, contract_id, segment_id)
     entry = segment.sponsors[at]
-    present = max(entry.start_epoch, segment.charged if is_rated(segment) else state.epoch)
-    if state.rules >= Rules.V10:
-        if entry.course != Course.LEAVING:  # a repetition changes nothing, even if the account's period has changed
-            _keep(state, segment_id, segment, at, entry := _with_notice(state, segment, entry, present + 1))
-        detail = f"ends in {entry.end_epoch - segment.charged} epochs"
-        state.emit("unsponsored", contract=contract_id, segment=segment_id, detail=detail)
-        return
-    end, course = min(entry.end_epoch, present + 1), Course.LEAVING if is_rated(segment) else entry.course
-    _keep(state, segment_id, segment, at, replace(entry, end_epoch=end, course=int(course)))
-    state.emit("unsponsored", contract=contract_id, segment=segment_id, detail="ends with this epoch")
+    present = max(entry.start_epoch, segment.charged)
+    if entry.course != Course.LEAVING:  # a repetition changes nothing, even if the account's period has changed
+        _keep(state, segment_id, segment, at, entry := _with_notice(state, segment, entry, present + 1))
+    detail = f"ends in {entry.end_epoch - segment.charged} epochs"
+    state.emit("unsponsored", contract=contract_id, segment=segment_id, detail=detail)
 
 
 def _with_notice(state: State, segment: Segment, entry: SponsorEntry, begins: int) -> SponsorEntry:
@@ -133,7 +115,7 @@ def _with_notice(state: State, segment: Segment, entry: SponsorEntry, begins: in
 
 
 def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:
-    """Rules 11: it ends a draft for good. So a program that knows nothing of drafts never leaves an object in one."""
+    """A pin ends a draft for good. Only PinDrafts leaves it one."""
     require_ascending([each.segment_id for each in body.segments], "segments")
     for known in body.segments:
         segment = _replace_pins(state, tx.sender, known, body.pin)
@@ -165,7 +147,7 @@ def publishers_of(state: State, segment: Segment) -> set[bytes]:
 
 
 def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
-    """Extend at the last clearing price, so that no old price lasts forever; under rules 1, at least at the sponsor's own."""
+    """Extend at the last clearing price, so that no old price lasts forever."""
     require_ascending(body.segments, "segments")
     contract = living_contract(state, body.contract)
     endowed = state.find(ENDOWMENTS, body.contract) is not None
@@ -174,26 +156,19 @@ def extend_segments(state: State, tx: Tx, body: ExtendSegments) -> None:
         "not-the-publisher",
         "only the publisher can extend a contract that has no endowment",
     )
-    if contract.publisher != tx.sender:
-        spend_due(state, body.contract)
-        contract = find_contract(state, body.contract)
     for segment_id in body.segments:
         segment, at = sponsored(state, body.contract, segment_id)
         entry = segment.sponsors[at]
         require(  # its prepaid rent would make this free, and the escrow would then renew it
-            state.rules < Rules.V7 or entry.course != Course.LEAVING or contract.publisher == tx.sender,
+            entry.course != Course.LEAVING or contract.publisher == tx.sender,
             "not-the-publisher",
             "only the publisher can extend a sponsorship that it has ended",
         )
-        today = state.chain.lane(segment.role).price
-        price = today if is_rated(segment) else max(entry.price, today)
+        price = state.chain.lane(segment.role).price
         require_price(contract, price)
         end = entry.end_epoch + body.epochs
         require_end(end)
-        if is_rated(segment):
-            longer = _more_time(state, segment_id, segment, entry, entry.stripes, end)
-        else:
-            longer = _paid_until(state, segment_id, segment, replace(entry, price=price), end)
+        longer = _more_time(state, segment_id, segment, entry, entry.stripes, end)
         _keep(state, segment_id, replace(segment, price=max(segment.price, price)), at, longer)
         detail = f"for {body.epochs} more epochs, at {price} a MiB-epoch"
         state.emit("extended", contract=body.contract, segment=segment_id, detail=detail)
@@ -228,7 +203,7 @@ def _more_time(
     if entry.cut_epochs and working_key(state, find_contract(state, entry.contract).publisher):
         end = max(end, entry.prepaid_end)  # or a release and a short renewal would drop the prepaid time
     amount, price = rent.more_time(segment, entry, stripes, end, state.chain.lane(segment.role).price)
-    if state.rules >= Rules.V10 and rent.is_prepaid(entry, stripes, end):
+    if rent.is_prepaid(entry, stripes, end):
         amount = missing_rent(segment, entry, end)
     paid = pay_rent(state, entry.contract, amount, segment_id, buyer=buyer)
     return replace(
@@ -248,29 +223,8 @@ def staying(entry: SponsorEntry, end: int) -> SponsorEntry:
     return replace(paid, has_notice=False, cut_epochs=0, is_final=False, kept_epochs=0, erased_by=0)
 
 
-def _paid_until(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, end: int) -> SponsorEntry:
-    """Prepay `entry`, with its stripes and price, until `end`: the cost of its unsettled epochs, minus its balance.
-
-    Its old subsidy continues for its original epochs; any unearned part of it lapses.
-    """
-    since = max(entry.start_epoch, closed_before(state))
-    cost = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), entry.price, end - since) + carried(entry)
-    paid = pay_rent(state, entry.contract, max(0, cost - entry.prepaid), segment_id)
-    subsidy = min(entry.subsidy, entry.subsidy_rate * max(0, entry.end_epoch - since)) + paid.subsidy
-    rate = subsidy // (end - since)
-    state.set_chain(subsidy_due=state.chain.subsidy_due - entry.subsidy_rate + rate)
-    return replace(
-        entry,
-        end_epoch=end,
-        prepaid=entry.prepaid + paid.prepaid,
-        reserve=entry.reserve + paid.reserve,
-        subsidy=subsidy,
-        subsidy_rate=rate,
-    )
-
-
 def require_place(state: State, segment: Segment) -> None:
-    most = state.params.sponsors_limit(state.rules)
+    most = state.params.segment_sponsors_max
     require(len(segment.sponsors) < most, "too-many-sponsors", f"a segment may have at most {most} sponsors")
 
 
@@ -279,14 +233,6 @@ def check_stripes(segment: Segment, stripes: int) -> None:
     require(stripes > 0, "no-stripes", "at least one stripe must be sponsored")
     require(stripes >> count == 0, "no-such-stripe", f"the segment has {count} stripes")
     require(not stripes & segment.released, "stripe-released", "an unsponsored stripe was released: store it again")
-
-
-def _paid_after(segment: Segment, epoch: int) -> int:
-    """The stripes (bits) that still have a sponsor when `epoch` begins."""
-    paid = 0
-    for entry in segment.sponsors:
-        paid |= entry.stripes if entry.end_epoch > epoch else 0
-    return paid
 
 
 def sponsored(state: State, contract_id: bytes, segment_id: bytes) -> tuple[Segment, int]:

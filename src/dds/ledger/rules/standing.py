@@ -15,9 +15,8 @@ from msgspec.structs import replace
 
 from dds.ledger.params import Params
 from dds.ledger.records import RUNS_MAX, STANDINGS, Node, NodeStatus, Run, Standing, number_key
-from dds.ledger.rules.slashing import fault_node, take_for_miss
+from dds.ledger.rules.slashing import fault_node
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 
 VERDICT: Final = 10**6  # added to a counter per verdict
@@ -62,27 +61,27 @@ def is_suspended(standing: Standing, params: Params, epoch: int) -> bool:
 
 
 def is_offline(standing: Standing, params: Params) -> bool:
-    """Whether for too long it has given no sign of life (rules 7, presence.py), or could not be read (rules 11)."""
+    """Whether for too long it has given no sign of life (presence.py), or could not be read."""
     return standing.silent >= params.offline_epochs or standing.unreadable >= params.offline_epochs
 
 
 def is_unreadable(standing: Standing) -> bool:
-    """Rules 11: whether the node runs, but readers cannot use it (serving.py)."""
+    """Whether the node runs, but readers cannot use it (serving.py)."""
     return standing.unreadable >= UNREADABLE_EPOCHS_MIN
 
 
 def is_unavailable(standing: Standing, params: Params) -> bool:
-    """Whether it is offline, or has said that it takes no new shares (rules 9)."""
+    """Whether it is offline, or has said that it takes no new shares."""
     return is_offline(standing, params) or standing.is_paused or standing.absence is not None
 
 
 def is_rebuilding(standing: Standing) -> bool:
-    """Rules 10: whether its absence is a declared rebuild."""
+    """Whether its absence is a declared rebuild."""
     return standing.absence is not None and standing.absence.rebuild_limit > 0
 
 
 def is_gone(standing: Standing, params: Params) -> bool:
-    """Rules 7: whether it has been offline so long that its operator's bond no longer votes."""
+    """Whether it has been offline so long that its operator's bond no longer votes."""
     return standing.silent >= max(1, params.gone_epochs)
 
 
@@ -120,7 +119,7 @@ def record_passes(state: State, numbers: Sequence[int], epoch: int, scale_ppm: i
 
 
 def record_miss(state: State, number: int, epoch: int) -> None:
-    """Record a missed epoch, which is not paid. A long run of misses faults the node; rules 1 also slash from the third on."""
+    """Record a missed epoch, which is not paid. Only a long run of misses faults the node."""
     params = state.params
     before = standing_of(state, number)
     missed = before.missed_in_row + 1
@@ -128,18 +127,13 @@ def record_miss(state: State, number: int, epoch: int) -> None:
     state.put(STANDINGS, number_key(number), after if before.absence is None else replace(before, missed_in_row=missed))
     reason = f"audit of epoch {epoch} missed, {missed} in a row"
     state.emit("withheld", node=number, detail=reason)
-    if state.rules >= Rules.V2:  # downtime costs only the lost pay and the replacement (reservations.py)
-        if missed >= params.gone_epochs and not is_rebuilding(before) and state.node(number).status != NodeStatus.FAULTED:
-            fault_node(state, number, params.loss_slash_ppm, f"gone for {missed} epochs", since=epoch + 1)
-    elif missed >= params.down_epochs and state.node(number).status != NodeStatus.FAULTED:
-        fault_node(state, number, params.down_slash_ppm, f"down for {missed} epochs", since=epoch + 1)
-    elif missed > params.missed_in_row_free:
-        take_for_miss(state, number, reason=reason)
+    if missed >= params.gone_epochs and not is_rebuilding(before) and state.node(number).status != NodeStatus.FAULTED:
+        fault_node(state, number, params.loss_slash_ppm, f"gone for {missed} epochs", since=epoch + 1)
 
 
 def is_away(state: State, number: int) -> bool:
-    """Whether the node has missed enough audits to be replaced, though it may return (rules 2)."""
-    return state.rules >= Rules.V2 and standing_of(state, number).missed_in_row >= state.params.down_epochs
+    """Whether the node has missed enough audits to be replaced, though it may return."""
+    return standing_of(state, number).missed_in_row >= state.params.down_epochs
 
 
 def forgive_misses(state: State, number: int) -> None:

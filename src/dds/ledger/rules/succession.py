@@ -1,10 +1,10 @@
-"""Handing an index to a successor, and taking a lost one back (rules 3).
+"""Handing an index to a successor, and taking a lost one back.
 
 Decides who may request a successor and who may take back a lost index. A successor is selected like any holder, but from the
-leaving operator only if no other has a node (rules 9).
+leaving operator only if no other has a node.
 Until its receipt arrives, the holder is audited and paid as before; holding.py then releases it. Only one
 selection is open at a time, and the next is allowed after it expires, so nobody can repeat the selection until a favoured node
-comes up. From rules 8 on anybody may request successors for the silent holders of an endangered segment (ledger/danger.py),
+comes up. Anybody may request successors for the silent holders of an endangered segment (ledger/danger.py),
 and for holders that crowd a subnet (ledger/locations.py).
 Source: docs/spec/ledger.md, "Handover and repair".
 """
@@ -31,7 +31,6 @@ from dds.ledger.rules.rates import keep
 from dds.ledger.rules.reservations import reselect
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.wire.ledger import HandOver, Loss, TakeUp, Tx
 
@@ -58,8 +57,6 @@ def handed_over(state: State, tx: Tx, body: HandOver, *, explained: bool = False
     try:
         segment, drawing, drawn = select(barred=holders | siblings)
     except Refused:
-        if state.rules < Rules.V9:
-            raise
         segment, drawing, drawn = select(barred=holders)
     new = [Successor(index, pending, forced.get(index, False)) for index, pending in drawn.items()]
     for index in body.indices:
@@ -85,8 +82,6 @@ def _crowded(state: State, sender: bytes, segment: Segment, indices: Sequence[in
 
 
 def _urgent(state: State, segment: Segment) -> set[int]:
-    if state.rules < Rules.V8:
-        return set()
     held = {index: each.node for index, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE}
     return replaceable_at_once(segment, {index: standing_of(state, node).missed_in_row for index, node in held.items()})
 

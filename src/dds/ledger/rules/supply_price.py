@@ -1,4 +1,4 @@
-"""Rules 11: a lane's price, from the supply of all its nodes. market.py applies it, within the ceiling.
+"""A lane's price, from the supply of all its nodes. market.py applies it, within the ceiling.
 
 The price is the higher of two, and a node with the default range of asks can raise neither by joining or by filling up:
 

@@ -1,8 +1,8 @@
-"""Tiering without the publisher (rules 7): its consent and budget, the holders' votes, the lease, and the move.
+"""Tiering without the publisher: its consent and budget, the holders' votes, the lease, and the move.
 
     AllowMoves     the publisher names the segment's other encoding by its hashes, so no mover can substitute anything
-    AllowWidening  rules 8: the same for wider encodings, one way and in order, paid by the renewal budget
-    BoostSegment   rules 8: the same for one wider encoding, at once and back at a set epoch, without votes
+    AllowWidening  the same for wider encodings, one way and in order, paid by the renewal budget
+    BoostSegment   the same for one wider encoding, at once and back at a set epoch, without votes
     VoteMoves      holders vote for the other encoding, based on their read counts or the network's size
     BeginMove      with a majority of votes, the scheduled holder has new nodes selected
     FinishMove     it sends a receipt for every index; the encodings are swapped, and the budget pays
@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from dds.ledger import money, rent
 from dds.ledger.awaited import members
 from dds.ledger.faults import Refused, require, require_ascending
-from dds.ledger.headroom import content_headroom_ppm
+from dds.ledger.headroom import CONTENT_HEADROOM_PPM
 from dds.ledger.heirs import is_frozen, working_key
 from dds.ledger.records import (
     ENDOWMENTS,
@@ -67,7 +67,6 @@ from dds.ledger.tiering import (
     widening_obstacle,
 )
 from dds.ledger.turns import repairer
-from dds.ledger.versions import Rules
 from dds.placement.explain import Drawing
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.hashing import tagged_hash
@@ -208,7 +207,7 @@ def vote_moves(state: State, tx: Tx, body: VoteMoves) -> None:
 
 
 def begin_move(state: State, tx: Tx, body: BeginMove) -> None:
-    """Select the new holders. Before rules 9 they must hold nothing of the segment."""
+    """Select the new holders."""
     move_begun(state, tx, body)
 
 
@@ -235,16 +234,11 @@ def grant_lease(
     now, other, role = state.epoch, tiering.other, storage_role(tiering.other.class_name)
     price = state.chain.lane(role).price
     identifier = tagged_hash(b"dds/move/v1", segment_id, segment.reservation, now.to_bytes(8, "big"))
-    ask_max = (
-        0
-        if state.rules < Rules.V11 and tiering.after_epochs and not tiering.boost_until
-        else wide_ask_max(state.chain.lane(role), state.params, state.rules)
-    )
-    wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1, headroom_ppm=content_headroom_ppm(state.rules))
+    ask_max = wide_ask_max(state.chain.lane(role), state.params)
+    wanted = Wanted(role, rent.stripes_bytes(other.stripes, 0), price, 1, headroom_ppm=CONTENT_HEADROOM_PPM)
     # A node keeps one record for each root, so a present holder could not store the record that repairs will ask for.
-    is_same_root = state.rules >= Rules.V11 and other.segment_root == segment.segment_root
-    is_in_place = state.rules >= Rules.V9 and not is_same_root
-    draws = Draws(state, wanted, barred=() if is_in_place else members(segment), ask_max=ask_max, explained=explained)
+    barred = members(segment) if other.segment_root == segment.segment_root else ()
+    draws = Draws(state, wanted, barred=barred, ask_max=ask_max, explained=explained)
     drawing = draws.draw(rent.width(other.stripes), _loss_tolerance(other), identifier)
     chosen, spares = numbers_of(state, drawing.found.chosen), numbers_of(state, drawing.found.spares)
     asks = asks_above(state, price, chosen + spares)
@@ -269,9 +263,14 @@ def finish_move(state: State, tx: Tx, body: FinishMove) -> None:
     money.credit(state, mover.payout, pay, "move-pay", node=mover.number, **about)
     book_rent(state, tiering.contract, lacking, body.segment_id, is_told=False)
     (entry,) = emptied.sponsors
-    funded = replace(entry, price=lease.price, prepaid=entry.prepaid + lacking.rent, reserve=entry.reserve + lacking.reserve)
-    if state.rules >= Rules.V10:  # both budgets are the account's money
-        funded = replace(funded, from_pool=entry.pool_money, from_account=entry.account_money + lacking.rent + lacking.reserve)
+    funded = replace(
+        entry,
+        price=lease.price,
+        prepaid=entry.prepaid + lacking.rent,
+        reserve=entry.reserve + lacking.reserve,
+        from_pool=entry.pool_money,
+        from_account=entry.account_money + lacking.rent + lacking.reserve,  # both budgets are the account's money
+    )
     new = switch_encoding(state, body, replace(emptied, sponsors=(funded,)), tiering, lease)
     if working_key(state, find_contract(state, tiering.contract).publisher):
         remember_replaced(state, body.segment_id, old, new)

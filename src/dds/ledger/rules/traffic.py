@@ -1,4 +1,4 @@
-"""Transaction fees (rules 2): transactions are free unless an epoch is congested.
+"""Transaction fees: transactions are free unless an epoch is congested.
 
 The fee grows with the bytes already in this epoch's blocks, which every host and archive must store. Occasional publishers
 never pay, while a flood costs more with each transaction. Transactions that nodes need in order to be paid, and evidence, are
@@ -15,7 +15,6 @@ from dds.ledger.faults import require
 from dds.ledger.params import Params
 from dds.ledger.records import TRAFFIC, Traffic
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.money import format_tokens, mul_div_ceil
 from dds.primitives.units import KIB
 from dds.wire.ledger import (
@@ -34,7 +33,6 @@ from dds.wire.ledger import (
     WitnessReport,
 )
 
-PRICED: Final = Rules.V2  # released name
 CROWDED: Final = "crowded"
 FEE_ABOVE_LIMIT: Final = "fee-above-limit"
 FREE: Final = (
@@ -45,7 +43,7 @@ FREE: Final = (
 
 def price_of(state: State, tx: Tx) -> int:
     """The transaction's fee, in base units."""
-    if state.rules < Rules.V2 or isinstance(tx.body, FREE):
+    if isinstance(tx.body, FREE):
         return 0
     return fee_after(state.params, _used(state), tx.size)
 
@@ -71,8 +69,6 @@ def _accepts(tx: Tx, price: int) -> bool:
 
 def pay_for(state: State, tx: Tx) -> None:
     """Charge the fee; raises Refused if the account has too little, or the transaction names a lower limit."""
-    if state.rules < Rules.V2:
-        return
     price = price_of(state, tx)
     has = money.balance(state, tx.sender)
     costs = (

@@ -40,9 +40,7 @@ from dds.primitives.money import MILLION
 from dds.wire.ledger import AcceptRules, Tx
 from dds.wire.seal import seal
 
-FIRST: Final = Rules.V1  # released name
 NEWEST: Final = max(Rules).value
-UNATTENDED: Final = Rules.V7  # released name
 
 
 def require_known(version: int) -> None:
@@ -50,6 +48,14 @@ def require_known(version: int) -> None:
     if version > NEWEST:
         message = f"the ledger now uses rules {version}, but this dds supports only rules up to {NEWEST}"
         raise UnsupportedVersion(message, hint="upgrade dds", found=version, known=NEWEST)
+
+
+def require_present(state: State) -> None:
+    """Raise UnsupportedVersion unless this release can apply a block to the state."""
+    require_known(state.rules)
+    if state.rules < NEWEST:
+        message = f"the block followed the ledger's rules {state.rules}, but this dds replays only rules {NEWEST}"
+        raise UnsupportedVersion(message, hint="verify it with dds 0.4", found=state.rules, known=NEWEST)
 
 
 def accept_rules(state: State, tx: Tx, body: AcceptRules) -> None:
@@ -138,7 +144,8 @@ def _resize_subsidies(state: State, _genesis: bytes) -> None:
     """Rules 7: a different part of the fee backs subsidies, so the total due per epoch changes."""
     earnings = state.find_all(EARNINGS, map(number_key, range(state.chain.nodes)))
     rates, params = [each.rate for each in earnings if each is not None], state.params
-    more = sum(subsidy(params, rate, Rules.V7) - subsidy(params, rate, Rules.V6) for rate in rates)
+    former = replace(params, reward_fee_ppm=params.fee_burned_ppm)
+    more = sum(subsidy(params, rate) - subsidy(former, rate) for rate in rates)
     state.set_chain(subsidy_due=state.chain.subsidy_due + more)
 
 
@@ -168,9 +175,7 @@ _CHANGES: Final[dict[int, Callable[[State, bytes], None]]] = {
 
 def begin_with(state: State, version: int, genesis: bytes) -> None:
     """Set up a new ledger that follows rules `version` from its first epoch on."""
-    for newer in range(Rules.V1 + 1, version + 1):
-        _CHANGES[newer](state, genesis)
-    if version > Rules.V1:
-        state.put(UPGRADE, b"", Upgrade(version))
-    if version >= Rules.V9:  # only now does the state follow them
-        voters.count(state)
+    state.set_chain(network=seal(state.chain.network, genesis))
+    state.put(VERDICTS, b"", Verdicts(0))
+    state.put(UPGRADE, b"", Upgrade(version))
+    voters.count_first(state)

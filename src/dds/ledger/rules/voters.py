@@ -1,8 +1,7 @@
 """Who votes on rules, hosts and the fund: operators with a node that is not gone, by their bond.
 
-From rules 9 on a bond counts only as far as nodes have earned it, so that tokens alone decide nothing.
-
-From rules 8 on the list is one entry, so that a client without a ledger can check an appointment with one proof. It follows
+A bond counts only as far as nodes have earned it, so that tokens alone decide nothing.
+The list is one entry, so that a client without a ledger can check an appointment with one proof. It follows
 bonding and registration at once, and slashes and silence at the end of the epoch. Source: docs/spec/hosts.md, "Voters".
 """
 
@@ -19,7 +18,6 @@ from dds.ledger.host_records import Hosting, Voters
 from dds.ledger.records import HOSTING, OPERATORS, VERDICTS, VOTERS, Node, Standing, Verdicts
 from dds.ledger.rules.standing import is_gone
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 
 DAY_EPOCHS: Final = 24
 FULL_DAYS: Final = 90  # of passed audits, for a node's full weight
@@ -32,15 +30,20 @@ FOUNDING_EPOCHS: Final = 7 * DAY_EPOCHS  # from the first node's registration
 def bonds_of(state: State) -> tuple[dict[bytes, int], int]:
     """The voters' weights by account, and the number of their nodes.
 
-    From rules 7 on, nodes that are gone do not count: over the years their bonds would outweigh those of active ones.
+    Nodes that are gone do not count: over the years their bonds would outweigh those of active ones.
     """
+    bonds, nodes = _plain_bonds(state)
+    return with_newcomers(*earned_by(state, bonds)), nodes
+
+
+def _plain_bonds(state: State) -> tuple[dict[bytes, int], int]:
     bonds: dict[bytes, int] = {}
     nodes, params = 0, state.params
     for node, operator, standing in state.members():
         if not is_gone(standing, params):
             bonds[node.operator] = operator.bond if operator else 0
             nodes += 1
-    return with_newcomers(*earned_by(state, bonds)) if state.rules >= Rules.V9 else bonds, nodes
+    return bonds, nodes
 
 
 def earned_by(state: State, bonds: dict[bytes, int]) -> tuple[Counter[bytes], Counter[bytes]]:
@@ -94,38 +97,35 @@ def _is_founder(node: Node, first: Node) -> bool:
     return node.genesis if first.genesis else is_early
 
 
-def recount(state: State, _ending: int = 0, _beginning: int = 0) -> None:
-    """An epoch step."""
-    if state.rules >= Rules.V8:
-        count(state)
+def count_first(state: State) -> None:
+    """For a genesis. Its root includes `Hosting.revision`, which counts the plain bonds as a list of their own."""
+    _store_bonds(state, *_plain_bonds(state))
+    count(state)
 
 
-def count(state: State) -> None:
-    bonds, nodes = bonds_of(state)
+def count(state: State, _ending: int = 0, _beginning: int = 0) -> None:
+    """Also an epoch step."""
+    _store_bonds(state, *bonds_of(state))
+
+
+def _store_bonds(state: State, bonds: dict[bytes, int], nodes: int) -> None:
     _store(state, tuple(sorted(each for each in bonds.items() if each[1])), nodes)
 
 
 def update(state: State, account: bytes, new_nodes: int = 0) -> None:
     """Call this after an operator's bond or nodes have changed."""
-    if state.rules < Rules.V8:
-        return
     operator, bonds = state.find(OPERATORS, account), (state.find(VOTERS) or Voters()).bonds
     assert operator is not None
     at = bisect_left(bonds, (account, 0))
     is_listed = at < len(bonds) and bonds[at][0] == account
-    if state.rules >= Rules.V9:
-        if (is_listed and not new_nodes) or any(number < FOUNDERS_MAX for number in operator.nodes):
-            count(state)
-        else:  # a new node has no weight yet
-            _store(state, bonds, (state.find(HOSTING) or Hosting()).nodes + new_nodes)
-        return
-    has_node = any(not is_gone(standing, state.params) for _, _, standing in state.members_of(operator.nodes))
-    own = ((account, operator.bond),) if has_node and operator.bond else ()
-    _store(state, bonds[:at] + own + bonds[at + is_listed :], (state.find(HOSTING) or Hosting()).nodes + new_nodes)
+    if (is_listed and not new_nodes) or any(number < FOUNDERS_MAX for number in operator.nodes):
+        count(state)
+    else:  # a new node has no weight yet
+        _store(state, bonds, (state.find(HOSTING) or Hosting()).nodes + new_nodes)
 
 
 def name_signers(state: State, operator: bytes) -> None:
-    """Rules 10: call this when an operator's last heir has changed. A moved root can still sign, and a revoked key cannot."""
+    """Call this when an operator's last heir has changed. A moved root can still sign, and a revoked key cannot."""
     before = state.find(VOTERS) or Voters()
     own = {(operator, key) for key in (operator, last_heir(state, operator)) if not is_frozen(state, key)}
     others = (each for each in before.signers if each[0] != operator)

@@ -36,9 +36,7 @@ class Wanted:
     fragment_bytes: int
     price: int  # per MiB-epoch
     term_epochs: int
-    even_paused: bool = (
-        False  # rules 10: for a share that the node has already, and as the last resort of an endangered segment
-    )
+    even_paused: bool = False  # for a share that the node has already, and as the last resort of an endangered segment
     headroom_ppm: int = 0  # of the node's capacity, which must stay free
 
     def collateral(self, params: Params) -> int:

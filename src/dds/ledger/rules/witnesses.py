@@ -47,10 +47,9 @@ from dds.ledger.rules.presence import count_silence
 from dds.ledger.rules.rates import note_pause, tick
 from dds.ledger.rules.seats import cancel_lapse, count_absence, pay, reporters_of
 from dds.ledger.rules.serving import close_refusals, judge_reading
-from dds.ledger.rules.slashing import Cause, take_bond
+from dds.ledger.rules.slashing import Cause
 from dds.ledger.rules.standing import is_rebuilding, record_miss, record_passes, standing_of
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import tagged_hash
 from dds.wire.ledger import LossFound, Tx, WitnessReport
 
@@ -91,7 +90,7 @@ def beacon_commitment(witness: bytes, secret: bytes) -> bytes:
 
 
 def abstention(record: EpochRecord) -> bytes:
-    """Rules 11: the `passed` of a witness that the nodes could not reach. It is the bit after the epoch's last node."""
+    """The `passed` of a witness that the nodes could not reach. It is the bit after the epoch's last node."""
     return (1 << record.node_count).to_bytes(record.node_count // 8 + 1, "little")
 
 
@@ -133,7 +132,7 @@ def _count(state: State, body: WitnessReport, number: int) -> None:
     require(number in record.committee, "not-a-witness", f"node {number} is not in the committee of epoch {body.epoch}")
     place = record.committee.index(number)
     require(not record.reported >> place & 1, "already-reported", f"node {number} has already reported on epoch {body.epoch}")
-    abstains = state.rules >= Rules.V11 and body.passed == abstention(record)
+    abstains = body.passed == abstention(record)
     passed = b"" if abstains else body.passed
     said = int.from_bytes(passed, "little")
     require(
@@ -262,19 +261,14 @@ def _mix(state: State, epoch: int) -> None:
         for number in silent:
             if _excuse(state, number, epoch):
                 continue
-            if state.rules >= Rules.V10:
-                fine(state, ppm, Cause(reason, node=number))
-            else:
-                take_bond(state, state.node(number).operator, ppm, (), reason=reason, evidence=b"", node=number)
+            fine(state, ppm, Cause(reason, node=number))
 
 
 def _counted_reveals(state: State, epoch: int, record: EpochRecord) -> int:
-    """Rules 11: a witness without an excuse left could withhold its secret for free, so that secret does not count.
+    """A witness without an excuse left could withhold its secret for free, so that secret does not count.
 
     That holds only while the others have most of the votes. Otherwise a few of them alone could choose the beacon.
     """
-    if state.rules < Rules.V11:
-        return record.revealed
     steady = sum(
         1 << at
         for at, number in enumerate(record.committee)
@@ -284,18 +278,16 @@ def _counted_reveals(state: State, epoch: int, record: EpochRecord) -> int:
 
 
 def _excuse(state: State, number: int, epoch: int) -> bool:
-    """Rules 7: whether an unrevealed secret is forgiven as an outage; never if the witness reported while it was due.
+    """Whether an unrevealed secret is forgiven as an outage; never if the witness reported while it was due.
 
     An operator earns one excuse per `excused_epochs` and can save `EXCUSES_SAVED_MAX`, because honest outages come in clusters.
-    From rules 11 on, an outage is forgiven without one too.
+    An outage is forgiven without one too.
     """
-    if state.rules < Rules.V7:
-        return False
     following = _record(state, epoch + 1)
     if following is not None and number in reporters_of(following):
         return False
     if (earned_back := _earned_back(state, number, epoch)) is None:
-        return state.rules >= Rules.V11
+        return True
     state.put(EXCUSED, state.node(number).operator, NumberOf(earned_back))
     return True
 
@@ -330,8 +322,7 @@ def _close(state: State, epoch: int) -> None:
         return
     needed = quorum(state.params, len(record.committee))
     reports = record.reported.bit_count()
-    if state.rules >= Rules.V7:
-        close_refusals(state, epoch, record, is_judged=is_judged(record, state.params))
+    close_refusals(state, epoch, record, is_judged=is_judged(record, state.params))
     if not record.reported:  # no reports: nothing to keep
         state.delete(EPOCHS, number_key(epoch))
         return
@@ -346,19 +337,16 @@ def _close(state: State, epoch: int) -> None:
         state.emit("epoch-unknown", detail=detail)
     else:
         _judge(state, epoch, record, _outweighed(record, bitmaps, state.params))
-        if state.rules >= Rules.V9 and (verdicts := state.find(VERDICTS)) is not None:
+        if (verdicts := state.find(VERDICTS)) is not None:
             state.put(VERDICTS, b"", after_verdict(verdicts, epoch))
-        if state.rules >= Rules.V10:
-            note_pause(state, epoch)
-        if state.rules >= Rules.V2:
-            end_due(state, tick(state))
-    if state.rules >= Rules.V7:
-        count_absence(state, record)
+        note_pause(state, epoch)
+        end_due(state, tick(state))
+    count_absence(state, record)
     state.put(EPOCHS, number_key(epoch), replace(record, passes=b"", losses=(), unread=()))
 
 
 def _take_bitmaps(state: State, epoch: int, record: EpochRecord) -> dict[bytes, int]:
-    """Rules 10: delete the epoch's bitmaps of passes. Returns each distinct one, with a bit for each position that sent it."""
+    """Delete the epoch's bitmaps of passes. Returns each distinct one, with a bit for each position that sent it."""
     bitmaps: dict[bytes, int] = {}
     for place in range(len(record.weights)):
         if (found := state.find(PASSED, _report_key(epoch, place))) is not None:
@@ -368,7 +356,7 @@ def _take_bitmaps(state: State, epoch: int, record: EpochRecord) -> dict[bytes, 
 
 
 def _outweighed(record: EpochRecord, bitmaps: dict[bytes, int], params: Params) -> set[int]:
-    """Rules 10: the nodes whose verdict by seats, pass or miss, lacks most of the earned votes."""
+    """The nodes whose verdict by seats, pass or miss, lacks most of the earned votes."""
 
     @cache
     def is_backed(said: tuple[int, ...]) -> bool:
@@ -404,22 +392,18 @@ def _judge(state: State, epoch: int, record: EpochRecord, outweighed: set[int]) 
             state.emit("withheld", node=number, detail=detail)
         else:
             record_miss(state, number, epoch)
-    if state.rules >= Rules.V7:
-        reporters = reporters_of(record)
-        heard = {*passes, *disputed, *(each for each in reporters if not was_audited(record, each))}
-        count_silence(state, heard, record.node_count)
-        if state.rules >= Rules.V9:
-            review_returns(state, epoch, set(missed) - disputed)
-        pay(state, epoch, reporters, len(record.committee))
+    reporters = reporters_of(record)
+    heard = {*passes, *disputed, *(each for each in reporters if not was_audited(record, each))}
+    count_silence(state, heard, record.node_count)
+    review_returns(state, epoch, set(missed) - disputed)
+    pay(state, epoch, reporters, len(record.committee))
 
 
 def _disputed(state: State, record: EpochRecord, numbers: list[int], needed: int) -> set[int]:
-    """Rules 7: those of these nodes that no majority of the committee has failed. They are neither paid nor penalized.
+    """Those of these nodes that no majority of the committee has failed. They are neither paid nor penalized.
 
     Otherwise a third of the witnesses, cut off from the nodes, could have every node replaced and slashed.
     """
-    if state.rules < Rules.V7:
-        return set()
     if not has_most_votes(record, voters_of(record)):
         return set(numbers)
     reports, majority = voters_of(record).bit_count(), min(needed, len(record.committee) // 2 + 1)

@@ -1,4 +1,4 @@
-"""Rules 10: a root adds and revokes working keys, and passes what they had to their heirs.
+"""A root adds and revokes working keys, and passes what they had to their heirs.
 
 Nothing that a key has done may make its revocation fail. key_powers.py limits the key until then.
 Source: docs/spec/ledger.md, "Working keys".

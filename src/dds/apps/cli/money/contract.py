@@ -139,14 +139,12 @@ def open_contract(
 ) -> None:
     """Open a contract for a storage class.
 
-    The term defaults to 30 days. Without --price-max, only the market's ceiling limits the price; before rules 11, the limit is
-    twice the current price.
+    The term defaults to 30 days. Without --price-max, only the market's ceiling limits the price.
     """
     from dds.erasure.geometry import ARCHIVE_CLASS, class_geometry, contract_class
-    from dds.ledger.price_limit import default_limit
-    from dds.ledger.records import UPGRADE, Upgrade, contract_id
+    from dds.ledger.price_limit import NO_LIMIT
+    from dds.ledger.records import contract_id
     from dds.ledger_client.lanes import read_archive
-    from dds.placement.roles import storage_role
     from dds.storage.client_state.standing_terms import StandingTerms
     from dds.wire.ledger import OpenContract, SetContract
 
@@ -157,12 +155,9 @@ def open_contract(
         geometry = named
         if class_name == ARCHIVE_CLASS and k is None:
             geometry = await read_archive(desk.client, session.open_home().client_config().archive)
-        params, chain = await desk.params(), await desk.chain()
+        params = await desk.params()
         epochs = parse_span(term or "30d", params)
-        rules = (await desk.client.find(UPGRADE) or Upgrade()).version
-        price = (
-            default_limit(chain.lane(storage_role(class_name)).price, rules) if price_max is None else _limit(price_max, params)
-        )
+        price = NO_LIMIT if price_max is None else _limit(price_max, params)
         terms = f"{class_name} {geometry}, term {span_text(epochs, params)}, {_limit_text(price, params)}"
         confirm(session, f"Open {terms}, with {format_tokens(units)} in escrow?", yes=yes or units == 0)
         name = contract_class(class_name, *geometry)
