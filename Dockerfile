@@ -7,7 +7,9 @@ RUN apt-get update \
     && rm -rf /var/lib/apt/lists/*
 
 FROM system AS build
-RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev python3-dev python3-venv
+# fastcdc has a wheel only for x86-64, and is slow unless it is compiled.
+RUN apt-get update && apt-get install -y --no-install-recommends python3-venv \
+    $([ "$(uname -m)" = x86_64 ] || echo gcc libc6-dev python3-dev)
 WORKDIR /source
 COPY requirements/build.txt requirements/runtime.txt ./
 RUN python3 -m venv /opt/dds \

@@ -1,9 +1,8 @@
 """The dependencies, some of which depend on the C library: no marker can say that. pyproject.toml describes the rest.
 
-With DDS_PURE_WHEEL=1 it builds the wheel for every system, which has no C extensions.
+The released wheel requires them all. A build from source on musl or an old glibc leaves out those that have no wheel there.
 """
 
-import os
 import platform
 import re
 import sys
@@ -58,27 +57,12 @@ def dependencies(system: str, libc: str = "", version: str = "") -> list[str]:
     return [line for line in wanted if system != "linux" or glibc >= GLIBC_MIN.get(line.partition(">")[0], ())]
 
 
-def pure_dependencies() -> list[str]:
-    """For a wheel that cannot know the C library: on Linux, only what installs with every one."""
-    on_any_linux = dependencies("linux")
-    elsewhere = [line for line in DEPENDENCIES if line not in on_any_linux and not line.endswith("== 'linux'")]
-    nat = [line for line in NAT_DEPENDENCIES if "'linux'" not in line]
-    return on_any_linux + [f"{line}; sys_platform != 'linux'" for line in elsewhere] + nat
-
-
 if __name__ == "__main__":
-    from setuptools import Distribution, setup
-
-    class PureDistribution(Distribution):
-        def has_ext_modules(self) -> bool:
-            return False
+    from setuptools import setup
 
     if sysconfig.get_config_var("Py_GIL_DISABLED"):
         sys.exit(
             "DDS does not run on a free-threaded Python: OpenDHT, uvloop and other libraries have no wheels for it. "
             "Use the ordinary build; with conda, install python-gil."
         )
-    if os.environ.get("DDS_PURE_WHEEL") == "1":
-        setup(install_requires=pure_dependencies(), distclass=PureDistribution)
-    else:
-        setup(install_requires=dependencies(sys.platform, *platform.libc_ver()))
+    setup(install_requires=dependencies(sys.platform, *platform.libc_ver()))

@@ -11,7 +11,6 @@ import hashlib
 import random
 import time
 from collections.abc import Callable, Iterator
-from functools import partial
 from itertools import cycle, islice
 
 from benchmarks.rows import Row
@@ -23,8 +22,7 @@ from dds.erasure.reed_solomon import decode, encode
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.erasure.stripes import encode_stripe
 from dds.primitives.cid import cid_of
-from dds.primitives.lanes import kernels
-from dds.primitives.units import CHUNK_BYTES, LEAF_BYTES, MIB
+from dds.primitives.units import CHUNK_BYTES, MIB
 
 STRIPES = 4
 DATA_BYTES = STRIPES * STANDARD.stripe_bytes
@@ -89,7 +87,6 @@ def _part_rows(noise: bytes) -> list[Row]:
             lambda: compute(STANDARD.k, tuple(lost6), [*lost6.values()], data_rows[: STANDARD.m]),
         ),
         ("fragment tree", slots[0], lambda: record_of(0, slots[0])),
-        *((f"leaves by {each.name}", slots[0], partial(each.run, (slots[0],), LEAF_BYTES, b"\x00")) for each in kernels()),
         ("compress probe, incompressible", slots[0], lambda: compress(slots[0])),
     ]
     rows: list[Row] = []

@@ -99,7 +99,7 @@ def _file_page(root: Path, name: str, stage: Path) -> str:
     """Shows a file, or lists a directory, and offers it for download."""
     path = root / name
     if path.is_dir():
-        files = [each for each in sorted(path.rglob("*")) if each.is_file() and each.suffix not in (".pyc", ".so")]
+        files = [each for each in sorted(path.rglob("*")) if each.is_file() and each.suffix != ".pyc"]
         with zipfile.ZipFile(_place(stage / f"{name}.zip"), "w", zipfile.ZIP_DEFLATED, strict_timestamps=False) as archive:
             for file in files:
                 archive.write(file, file.relative_to(root))

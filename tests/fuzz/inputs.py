@@ -2,7 +2,6 @@
 
 import re
 import tracemalloc
-from array import array
 from contextlib import contextmanager
 from itertools import pairwise
 
@@ -18,14 +17,6 @@ LINES = [
     *(b"\r\n", CHUNKED, b"Content-Length: 5\r\n", b"Content-Encoding: gzip\r\n", b"Expect: 100-continue\r\n"),
     *(b"Connection: close\r\n", b"Connection: upgrade\r\nUpgrade: h2c\r\n", b"<<1\r\nx\r\n>>"),
 ]
-
-
-def exact(data, random):
-    """A copy at any alignment that ends with its allocation. The zero after a `bytes` would hide an overrun by one."""
-    offset = random.randrange(64)
-    view = memoryview(array("B", [0]) * (offset + len(data)))[offset:]
-    view[:] = data
-    return view
 
 
 def expanded(data):

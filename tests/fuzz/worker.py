@@ -5,7 +5,6 @@ guides the search.
 """
 
 import inspect
-import os
 import re
 import sys
 from functools import partial
@@ -40,12 +39,7 @@ def mutate(valid_inputs, data, bytes_max, seed):
 
 
 def main(name, directory, *flags):
-    del os.environ["LD_PRELOAD"]  # for addr2line, which names the lines in a report
-    for package in ("dds.primitives", "dds.transport"):  # the sanitized build takes precedence over an installed one
-        import_module(package).__path__.insert(0, directory)
     target = import_module(f"tests.fuzz.{name}")
-    for built in Path(directory).glob("*.so"):
-        assert target.EXTENSION.__file__ == str(built)
     for module_name in target.GUIDES:
         instrument(import_module(module_name), module_name)
     corpus = Path(directory, "corpus")

@@ -1,4 +1,4 @@
-"""`make dist` refuses faulty packages, and each wheel requires what its systems can install."""
+"""`make dist` refuses faulty packages, and the wheel requires what its systems can install."""
 
 import tarfile
 import zipfile
@@ -6,8 +6,8 @@ import zipfile
 import pytest
 from packaging.requirements import Requirement
 
-from release.dist import check_sdist, check_tag, check_wheel
-from setup import dependencies, pure_dependencies
+from release.dist import check_sdist, check_wheel
+from setup import dependencies
 
 
 def required(lines, system, machine, python="3.11"):
@@ -15,11 +15,9 @@ def required(lines, system, machine, python="3.11"):
     return {each.name: each.specifier for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(found)}
 
 
-@pytest.mark.parametrize(
-    ("system", "libc", "machine"), [("win32", "", "AMD64"), ("darwin", "", "arm64"), ("linux", "musl", "x86_64")]
-)
-def test_the_pure_wheel_requires_what_a_build_on_that_system_would(system, libc, machine):
-    assert required(pure_dependencies(), system, machine) == required(dependencies(system, libc), system, machine)
+@pytest.mark.parametrize(("system", "machine"), [("win32", "AMD64"), ("darwin", "arm64"), ("darwin", "x86_64")])
+def test_the_wheel_built_on_linux_requires_elsewhere_what_a_build_there_would(system, machine):
+    assert required(dependencies("linux", "glibc", "2.34"), system, machine) == required(dependencies(system), system, machine)
 
 
 @pytest.mark.parametrize(
@@ -39,19 +37,15 @@ def test_the_libraries_for_routers_are_required_where_they_have_wheels(system, m
 
 
 @pytest.mark.parametrize(
-    ("held", "extensions", "problem"),
-    [
-        (["dds/_fast.abi3.so"], ["dds._fast"], r"lacks \['dds/page.css'\]"),
-        (["dds/page.css"], ["dds._fast"], r"lacks \['dds/_fast.abi3.so'\]"),
-        (["dds/page.css", "dds/_fast.abi3.so"], [], r"must not hold \['dds/_fast.abi3.so'\]"),
-    ],
+    ("held", "problem"),
+    [([], r"lacks \['dds/page.css'\]"), (["dds/page.css", "harness/demo.py"], r"must not hold \['harness/demo.py'\]")],
 )
-def test_a_wheel_with_a_missing_or_extra_file_is_refused(tmp_path, held, extensions, problem):
+def test_a_wheel_with_a_missing_or_extra_file_is_refused(tmp_path, held, problem):
     with zipfile.ZipFile(tmp_path / "a.whl", "w") as wheel:
         for name in held:
             wheel.writestr(name, "")
     with pytest.raises(SystemExit, match=problem):
-        check_wheel(tmp_path / "a.whl", ["README.md", "src/dds/page.css", "src/dds/_fast.c"], extensions)
+        check_wheel(tmp_path / "a.whl", ["README.md", "src/dds/page.css", "src/dds/abci.proto"])
 
 
 def test_an_sdist_without_a_tracked_file_is_refused(tmp_path):
@@ -59,10 +53,3 @@ def test_an_sdist_without_a_tracked_file_is_refused(tmp_path):
         sdist.addfile(tarfile.TarInfo("a/README.md"))
     with pytest.raises(SystemExit, match=r"lacks \['LICENSE'\]"):
         check_sdist(tmp_path / "a.tar.gz", ["README.md", "LICENSE"])
-
-
-@pytest.mark.parametrize("audited", ["manylinux_2_38_x86_64", "linux_x86_64"])
-def test_extensions_that_need_more_than_the_tag_promises_are_refused(audited):
-    check_tag("manylinux_2_5_x86_64")
-    with pytest.raises(SystemExit, match=audited):
-        check_tag(audited)

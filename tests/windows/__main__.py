@@ -91,7 +91,7 @@ def install() -> None:
 
     The install is editable, because Wine takes a minute to copy all modules into a wheel and out of it.
     """
-    shutil.copytree(REPOSITORY / "src", "checkout/src", ignore=shutil.ignore_patterns("__pycache__", "*.so", "*.egg-info"))
+    shutil.copytree(REPOSITORY / "src", "checkout/src", ignore=shutil.ignore_patterns("__pycache__", "*.egg-info"))
     for name in ("pyproject.toml", "setup.py", "README.md", "LICENSE"):
         shutil.copy(REPOSITORY / name, "checkout")
     for old in (TOOLS / "python" / "Lib" / "site-packages").glob("*dds*"):

@@ -71,8 +71,7 @@ def load_product() -> None:
     """Import the product before forking, so that no run spends time on imports."""
     for found in pkgutil.walk_packages(dds.__path__, "dds."):
         if not any(word in found.name for word in NOT_LOADED):
-            with suppress(ImportError):  # an optional extension
-                import_module(found.name)
+            import_module(found.name)
     for name in (*cli.COMMANDS, *cli.GROUPS):
         cli.declared(name)
 

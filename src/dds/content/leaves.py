@@ -6,13 +6,12 @@ Source: docs/spec/content-id.md, "Dates and modes".
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from contextlib import suppress
 
 from dds.content.block import Block
 from dds.content.dagpb import PBNode, decode_node, encode_node, varint_bytes
 from dds.content.unixfs import NO_METADATA, DataType, Metadata, UnixFSData, decode_unixfs, encode_unixfs, metadata_bytes
-from dds.primitives.cid import CID, DAG_PB, RAW, cid_of, cids_of, codec_of
+from dds.primitives.cid import CID, DAG_PB, RAW, cid_of, codec_of
 from dds.primitives.errors import FormatError
 from dds.primitives.units import CHUNK_BYTES
 
@@ -43,12 +42,6 @@ def leaf_codec(metadata: Metadata | None) -> int:
 def leaf_block(chunk: bytes, metadata: Metadata | None) -> Block:
     data = encode_leaf(chunk, metadata)
     return Block(cid_of(data, leaf_codec(metadata)), data)
-
-
-def leaf_blocks(chunks: Sequence[bytes], metadata: Metadata | None) -> list[Block]:
-    """Like `leaf_block`, hashed in parallel."""
-    leaves = [encode_leaf(chunk, metadata) for chunk in chunks]
-    return list(map(Block, cids_of(leaves, leaf_codec(metadata)), leaves))
 
 
 def wrapped_leaves(cid: CID, block: bytes) -> set[CID]:

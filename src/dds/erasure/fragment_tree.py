@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import FragmentRoot
-from dds.primitives.merkle import leaf_hash, leaf_hashes, leaf_level, level_root, path_of, verify_path
+from dds.primitives.merkle import Tree, leaf_hash, leaf_hashes, leaf_level, path_of, verify_path
 from dds.primitives.units import LEAF_BYTES
 from dds.wire.segment import FragmentRecord, leaf_count_of
 
@@ -22,7 +22,7 @@ def leaf_hashes_of(fragment: Buffer) -> list[bytes]:
 
 
 def fragment_root(fragment: Buffer) -> FragmentRoot:
-    return FragmentRoot(level_root(leaf_level(fragment, LEAF_BYTES)))
+    return FragmentRoot(Tree(leaf_level(fragment, LEAF_BYTES)).root)
 
 
 def record_of(index: int, fragment: Buffer) -> FragmentRecord:

@@ -1,4 +1,4 @@
-"""Coefficients of the Reed-Solomon code in GF(2^8) under polynomial 0x11d, and the tables that the compiled coder takes.
+"""Coefficients of the Reed-Solomon code in GF(2^8) under polynomial 0x11d.
 
 Source: docs/spec/segments.md, "Reed-Solomon".
 """
@@ -6,7 +6,7 @@ Source: docs/spec/segments.md, "Reed-Solomon".
 from __future__ import annotations
 
 from collections.abc import Sequence
-from functools import cache, lru_cache
+from functools import cache
 from itertools import accumulate
 from typing import Final
 
@@ -14,17 +14,6 @@ _POLYNOMIAL: Final = 0x11D
 _POWERS: Final = list(accumulate(range(254), lambda x, _: x << 1 ^ (_POLYNOMIAL if x & 0x80 else 0), initial=1))
 _LOGS: Final = {power: exponent for exponent, power in enumerate(_POWERS)}
 _LOG_OF: Final = bytes(_LOGS.get(x, 255) for x in range(256))  # 255 stands for zero, which has none
-_NIBBLES: Final = bytes([*range(16), *range(0, 256, 16)])
-TABLES_CACHED: Final = 64
-
-
-@lru_cache(TABLES_CACHED)
-def tables(k: int, sources: tuple[int, ...], wanted: tuple[int, ...]) -> bytes:
-    """The multiplication tables that compute each wanted fragment from the k source fragments.
-
-    For each coefficient, row by row: its products with the 16 low nibbles and the 16 high ones.
-    """
-    return b"".join(_NIBBLES.translate(products(factor)) for row in coefficients(k, sources, wanted) for factor in row)
 
 
 def coefficients(k: int, sources: tuple[int, ...], wanted: tuple[int, ...]) -> list[bytes]:

@@ -14,11 +14,12 @@ from typing import Final
 import numpy as np
 from numpy.typing import NDArray
 
-from dds.erasure.galois import TABLES_CACHED, coefficients, products
+from dds.erasure.galois import coefficients, products
 from dds.primitives.hashing import Buffer
 from dds.primitives.units import KIB
 
 SUMS_BYTES: Final = 128 * KIB  # of intermediate results, so that they stay in the processor's cache
+TABLES_CACHED: Final = 64
 _WORD_BYTES: Final = 8
 
 

@@ -4,8 +4,7 @@ The code is systematic: fragments 0..k-1 are the data slots themselves, and frag
 j) * slot j in GF(2^8) under polynomial 0x11d, byte by byte. So every column of bytes is its own codeword: any range of columns
 can be decoded alone, and the strip size affects only speed, never the result.
 
-Our own kernel (primitives/_lanes.c), if built, encodes and hashes large stripes in one pass, and decodes them, with identical
-results. k = 1 bypasses the codec: every fragment is a verbatim copy (ISA-L's matrix would scale the copies).
+k = 1 bypasses the codec: every fragment is a verbatim copy (ISA-L's matrix would scale the copies).
 
 The code does not detect bad input: a corrupt or mislabelled fragment silently gives wrong bytes. Callers check the fragments'
 roots before and after. Thread-safe; the library is loaded on first use.
@@ -16,21 +15,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import lru_cache
-from hashlib import shake_128
 from importlib.util import find_spec
 from typing import Any, Final
 
-from dds.erasure.galois import tables
 from dds.primitives.errors import FormatError, InputError, NotEnoughFragments
 from dds.primitives.hashing import Buffer
-from dds.primitives.lanes import KERNEL, Coder, hash_rows
-from dds.primitives.merkle import LEAF_PREFIX, leaf_level, padded_rest
-from dds.primitives.units import K_MAX, KIB, LEAF_BYTES, MIB, N_MAX
+from dds.primitives.units import K_MAX, KIB, MIB, N_MAX
 
 PYECLIB: Final = "pyeclib"
 STRIP_BYTES: Final = 16 * KIB  # of each fragment in one codec call: measured fastest for all classes
 _STRIP_BYTES_MIN: Final = 64
-_ONE_PASS_BYTES_MIN: Final = 64 * KIB  # per slot; less does not repay the tables and the coder's self-test
 _HEADER_BYTES: Final = 80  # pyeclib's fragment header of sizes and library versions; never stored
 _GEOMETRIES_CACHED: Final = 32
 _HEAP_SLACK_BYTES: Final = 24 * MIB  # glibc then keeps twice as much: one stripe of 10+6 and the codec's own buffers
@@ -38,7 +32,7 @@ _HEAP_SLACK_BYTES: Final = 24 * MIB  # glibc then keeps twice as much: one strip
 
 @lru_cache(1)
 def library() -> str:
-    """The library that codes what the compiled kernel does not. An installed pyeclib that fails to load is an error."""
+    """The library in use. An installed pyeclib that fails to load is an error."""
     return PYECLIB if find_spec(PYECLIB) else "numpy"
 
 
@@ -68,44 +62,6 @@ def encode(k: int, m: int, slots: Sequence[Buffer]) -> list[bytes]:
         for part, fragment in zip(parts, fragments[k:], strict=True):
             part.append(memoryview(fragment)[_HEADER_BYTES:])
     return [b"".join(part) for part in parts]
-
-
-def encode_and_hash(k: int, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
-    """The parity fragments, and the concatenated leaf hashes of each of the k + m fragments. Raises as `encode`."""
-    if 1 < k == len(slots) and _check(k, m, slots) >= _ONE_PASS_BYTES_MIN and (coder := sound_coder()) is not None:
-        _keep_heap()
-        return in_one_pass(coder, m, slots)
-    return in_two_passes(k, m, slots)
-
-
-def in_two_passes(k: int, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
-    parity = encode(k, m, slots)
-    if k == 1:
-        return parity, [leaf_level(slots[0], LEAF_BYTES)] * (1 + m)
-    return parity, [leaf_level(fragment, LEAF_BYTES) for fragment in (*slots, *parity)]
-
-
-def in_one_pass(coder: Coder, m: int, slots: Sequence[bytes]) -> tuple[Sequence[bytes], list[bytes]]:
-    k = len(slots)
-    parity, whole = coder(tuple(slots), tables(k, tuple(range(k)), tuple(range(k, k + m))), LEAF_BYTES, LEAF_PREFIX)
-    last = hash_rows(tuple(padded_rest(fragment, LEAF_BYTES) for fragment in (*slots, *parity)), LEAF_BYTES, LEAF_PREFIX)
-    count = len(slots) + m
-    step, last_step = len(whole) // count, len(last) // count
-    return parity, [whole[at * step : (at + 1) * step] + last[at * last_step : (at + 1) * last_step] for at in range(count)]
-
-
-@lru_cache(1)
-def sound_coder() -> Coder | None:
-    """The compiled coder, if it agrees with the library on this machine."""
-    slots = [shake_128(bytes([slot])).digest(5 * LEAF_BYTES + 45) for slot in range(3)]
-    if KERNEL.code is None:
-        return None
-    expected, expected_levels = in_two_passes(3, 9, slots)
-    for m in (7, 8, 9):  # groups of six rows, and of one, two and three
-        parity, levels = in_one_pass(KERNEL.code, m, slots)
-        if (list(parity), levels) != (expected[:m], expected_levels[: 3 + m]):
-            return None
-    return KERNEL.code
 
 
 def decode(k: int, m: int, have: Mapping[int, Buffer], want: Sequence[int]) -> dict[int, bytes]:
@@ -141,10 +97,6 @@ def _check(k: int, m: int, buffers: Sequence[Buffer]) -> int:
 
 def _rebuild(k: int, m: int, have: Mapping[int, Buffer], missing: list[int], length: int) -> dict[int, bytes]:
     chosen = sorted(have)[:k]  # data first: those need no arithmetic
-    if length >= _ONE_PASS_BYTES_MIN and (coder := sound_coder()) is not None:
-        sources = tuple(have[index] for index in chosen)
-        made, _ = coder(sources, tables(k, tuple(chosen), tuple(missing)), length + 1, b"")  # wider than the data: no hashing
-        return dict(zip(missing, made, strict=True))
     if library() != PYECLIB:
         return dict(zip(missing, _portably(k, chosen, [have[index] for index in chosen], missing), strict=True))
     codec = _codec(k, m)

@@ -11,12 +11,10 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
-from dds.erasure.fragment_tree import matches_record
-from dds.erasure.reed_solomon import decode, encode_and_hash
+from dds.erasure.fragment_tree import fragment_root, matches_record
+from dds.erasure.reed_solomon import decode, encode
 from dds.primitives.errors import FormatError, IntegrityError
 from dds.primitives.hashing import Buffer
-from dds.primitives.ids import FragmentRoot
-from dds.primitives.merkle import level_root
 from dds.wire.segment import FragmentRecord, StripeShape, leaf_count_of
 
 
@@ -52,11 +50,11 @@ def encode_stripe(shape: StripeShape, data: Buffer | Sequence[Buffer], number: i
     if total != shape.data_bytes:
         raise FormatError(f"{total} bytes for a stripe of {shape.data_bytes}", actual=total, expected=shape.data_bytes)
     slots = cut_slots(shape, pieces)
-    parity, levels = encode_and_hash(shape.k, shape.m, slots)
-    roots = {level: FragmentRoot(level_root(level)) for level in set(levels)}  # copies are hashed once
+    fragments = (*slots, *encode(shape.k, shape.m, slots))
+    roots = [fragment_root(slots[0])] * len(fragments) if shape.k == 1 else map(fragment_root, fragments)
     size, leaves = shape.slot_bytes, leaf_count_of(shape.slot_bytes)
-    records = tuple(FragmentRecord(roots[level], size, index, leaves) for index, level in enumerate(levels))
-    return EncodedStripe(number, shape, (*slots, *parity), records)
+    records = tuple(FragmentRecord(root, size, index, leaves) for index, root in enumerate(roots))
+    return EncodedStripe(number, shape, fragments, records)
 
 
 def cut_slots(shape: StripeShape, pieces: Sequence[Buffer]) -> list[bytes]:

@@ -10,14 +10,11 @@ from __future__ import annotations
 
 import base64
 import hashlib
-from collections.abc import Sequence
 from functools import lru_cache
-from itertools import groupby
 from typing import Final, NewType
 
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import Buffer
-from dds.primitives.lanes import hash_rows, split_digests
 from dds.primitives.units import CID_BYTES
 from dds.primitives.varint import decode_varint
 
@@ -36,18 +33,6 @@ _PREFIX = {codec: b"\x01" + bytes((codec,)) + _MH_SHA256 for codec in CODEC_NAME
 def cid_of(data: Buffer, codec: int = RAW) -> CID:
     """The CID of a block's bytes."""
     return CID(_PREFIX[codec] + hashlib.sha256(data).digest())
-
-
-def cids_of(blocks: Sequence[Buffer], codec: int = RAW) -> list[CID]:
-    """`cid_of` for each block. Consecutive blocks of equal length are hashed in parallel, which is several times faster."""
-    cids: list[CID] = []
-    for length, neighbours in groupby(blocks, len):
-        equal = tuple(neighbours)
-        if length and len(equal) > 1:
-            cids += [cid_from_digest(digest, codec) for digest in split_digests(hash_rows(equal, length))]
-        else:
-            cids += [cid_of(block, codec) for block in equal]
-    return cids
 
 
 def cid_from_digest(digest: bytes, codec: int) -> CID:

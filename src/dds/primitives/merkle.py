@@ -11,9 +11,9 @@ import hashlib
 from collections.abc import Sequence
 
 from dds.primitives.hashing import Buffer
-from dds.primitives.lanes import DIGEST_BYTES, KERNEL, hash_rows, split_digests
 
 _sha256 = hashlib.sha256
+DIGEST_BYTES = 32
 LEAF_PREFIX = b"\x00"
 NODE_PREFIX = b"\x01"
 EMPTY_ROOT = _sha256(b"").digest()  # RFC 9162: the root of no leaves
@@ -24,22 +24,25 @@ def leaf_hash(data: Buffer) -> bytes:
 
 
 def node_hash(left: bytes, right: bytes) -> bytes:
-    return _sha256(b"\x01" + left + right).digest()
-
-
-def leaf_level(data: Buffer, leaf_bytes: int) -> bytes:
-    """The concatenated hashes of `data` cut into leaves of `leaf_bytes`; the last is padded with zero bytes."""
-    return hash_rows((data, padded_rest(data, leaf_bytes)), leaf_bytes, LEAF_PREFIX)
-
-
-def padded_rest(data: Buffer, leaf_bytes: int) -> bytes:
-    """The remainder after the full leaves, padded to a leaf; empty if there is none."""
-    rest = len(data) % leaf_bytes
-    return bytes(data[-rest:]).ljust(leaf_bytes, b"\x00") if rest else b""
+    return _sha256(NODE_PREFIX + left + right).digest()
 
 
 def leaf_hashes(data: Buffer, leaf_bytes: int) -> list[bytes]:
-    return split_digests(leaf_level(data, leaf_bytes))
+    """The hashes of `data` cut into leaves of `leaf_bytes`; the last is padded with zero bytes."""
+    view = memoryview(data)
+    return [
+        _sha256((LEAF_PREFIX + view[at : at + leaf_bytes]).ljust(1 + leaf_bytes, b"\x00")).digest()
+        for at in range(0, len(view), leaf_bytes)
+    ]
+
+
+def leaf_level(data: Buffer, leaf_bytes: int) -> bytes:
+    """`leaf_hashes`, concatenated."""
+    return b"".join(leaf_hashes(data, leaf_bytes))
+
+
+def split_digests(level: bytes) -> list[bytes]:
+    return [level[at : at + DIGEST_BYTES] for at in range(0, len(level), DIGEST_BYTES)]
 
 
 class Tree:
@@ -49,7 +52,8 @@ class Tree:
         self._levels: list[bytes] = []  # below the root, the leaves first
         while len(level) > DIGEST_BYTES:
             self._levels.append(level)
-            paired = hash_rows((level,), 2 * DIGEST_BYTES, NODE_PREFIX)
+            starts = range(0, len(level) - DIGEST_BYTES, 2 * DIGEST_BYTES)
+            paired = b"".join([_sha256(NODE_PREFIX + level[at : at + 2 * DIGEST_BYTES]).digest() for at in starts])
             level = paired + level[2 * len(paired) :]
         self.root = level or EMPTY_ROOT
 
@@ -57,15 +61,6 @@ class Tree:
         """Siblings from leaf `index` up to the root (levels where the node is promoted contribute none)."""
         starts = [(index >> height ^ 1) * DIGEST_BYTES for height in range(len(self._levels))]
         return [level[at : at + DIGEST_BYTES] for level, at in zip(self._levels, starts, strict=True) if at < len(level)]
-
-
-_PROBE = bytes(range(251)) * DIGEST_BYTES  # as in lanes.py, compiled code is used only if it agrees on this machine
-_compiled_root = KERNEL.root if KERNEL.root and KERNEL.root(_PROBE, NODE_PREFIX) == Tree(_PROBE).root else None
-
-
-def level_root(level: bytes) -> bytes:
-    """`Tree(level).root`, for a fragment's leaves in a third of the time."""
-    return _compiled_root(level, NODE_PREFIX) if _compiled_root and level else Tree(level).root
 
 
 def root_of(hashes: Sequence[bytes]) -> bytes:

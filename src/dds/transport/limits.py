@@ -4,8 +4,8 @@ The defaults suit a home connection and bodies of about 1 MiB. The limits protec
 quality-of-service promise.
 
 Memory of a server is bounded by `bodies_bytes_max` (request and reply bodies together) plus `connections_max` times what TLS
-and HTTP buffers of one connection hold: 40 KiB idle, up to half a MiB while a peer floods it or does not read. Without the
-extension of tls_records.py, a connection keeps its largest buffers while it is idle.
+and HTTP buffers of one connection hold: 40 KiB at first, and up to half a MiB once it has carried large bodies or a flood.
+A connection keeps its largest buffers while it is idle.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Moves a TLS connection's records through its socket without blocking: many at a time where _bulk_tls.c was compiled and
-finds the OpenSSL that `ssl` uses, else one by one. The bytes on the wire are the same, and every call does bounded work.
+"""Moves a TLS connection's records through its socket without blocking. Every call does bounded work.
 
 Source: docs/why/identity.md, "The TLS transport".
 """
@@ -8,11 +7,7 @@ from __future__ import annotations
 
 import socket
 import ssl
-from collections.abc import Callable
-from functools import cache, partial
-from importlib import import_module
-from types import ModuleType
-from typing import Final, NamedTuple
+from typing import Final, cast
 
 from dds.primitives.units import KIB
 
@@ -24,56 +19,17 @@ FAILED: Final = 4
 
 PIECE_BYTES: Final = 128 * KIB  # memory buffers never shrink
 PIECES_PER_CALL_MAX: Final = 4
-OPENSSL_MAJOR_VERSIONS: Final = (3, 4)  # versions whose interface the compiled module declares
-
-Move = Callable[[memoryview], tuple[int, int]]  # -> (bytes moved, one of the outcomes above)
 
 
-class Records(NamedTuple):
-    read_into: Move
-    write: Move
-
-
-@cache
-def compiled() -> ModuleType | None:
-    try:
-        module, python_tls = import_module("dds.transport._bulk_tls"), import_module("_ssl")
-    except ImportError:
-        return None
-    is_known = ssl.OPENSSL_VERSION.startswith("OpenSSL ") and ssl.OPENSSL_VERSION_INFO[0] in OPENSSL_MAJOR_VERSIONS
-    is_usable = is_known and hasattr(module, "write_from")  # a checkout may have an earlier build
-    return module if is_usable and module.load(getattr(python_tls, "__file__", None), python_tls._SSLSocket) else None
-
-
-def describe() -> str:
-    return f"{ssl.OPENSSL_VERSION}, {'record by record' if compiled() is None else 'in bulk'}"
-
-
-class OneByOne:
-    """Moves records through memory buffers, as every handshake does. On the socket itself, one OpenSSL call would last for as
-    long as a peer sends empty records.
+class Records:
+    """Moves records through memory buffers. On the socket itself, one OpenSSL call would last for as long as a peer sends
+    empty records. `read_into` and `write` return the bytes moved, and one of the outcomes above.
     """
 
     def __init__(self, connection: socket.socket, context: ssl.SSLContext, server_name: str | None) -> None:
         self._socket, self._in, self._out = connection, ssl.MemoryBIO(), ssl.MemoryBIO()
         self.ssl_object = context.wrap_bio(self._in, self._out, server_name is None, server_name)
-        self._inner = self.ssl_object._sslobj  # type: ignore[attr-defined]  # private; the extension needs it, and it reads faster
         self._unsent = memoryview(b"")
-        if (module := compiled()) is not None:  # the peer has the issuer, and OpenSSL 3.0 parses certificates slowly
-            module.omit_issuer(self._inner, context)
-
-    def fastest(self) -> Records:
-        """Call once, after the handshake and with nothing unsent."""
-        inner, context, early = self._inner, self.ssl_object.context, self._in.read()
-        if (module := compiled()) is not None and module.attach(inner, context, early):
-            fileno = self._socket.fileno
-
-            def move(function: Callable[..., tuple[int, int]], buffer: memoryview) -> tuple[int, int]:
-                return function(inner, context, fileno(), buffer)
-
-            return Records(partial(move, module.read_into), partial(move, module.write_from))
-        self._in.write(early)
-        return Records(self._read_into, self._write)
 
     def fill(self) -> int:
         """Give TLS one piece from the socket."""
@@ -95,11 +51,11 @@ class OneByOne:
             return FAILED
         return MORE
 
-    def _read_into(self, buffer: memoryview) -> tuple[int, int]:
-        read, size_bytes, done, outcome, pieces = self._inner.read, len(buffer), 0, MORE, 0
+    def read_into(self, buffer: memoryview) -> tuple[int, int]:
+        read, size_bytes, done, outcome, pieces = self.ssl_object.read, len(buffer), 0, MORE, 0
         while done < size_bytes and outcome == MORE:
             try:
-                count = read(size_bytes - done, buffer[done:])
+                count = cast(int, read(size_bytes - done, buffer[done:]))  # a count, given a buffer
                 done, outcome = done + count, MORE if count else ENDED
             except ssl.SSLWantReadError:
                 outcome, pieces = self.fill() if pieces < PIECES_PER_CALL_MAX else YIELDED, pieces + 1
@@ -107,7 +63,7 @@ class OneByOne:
                 outcome = ENDED if isinstance(error, ssl.SSLZeroReturnError) else FAILED
         return done, outcome
 
-    def _write(self, data: memoryview) -> tuple[int, int]:
+    def write(self, data: memoryview) -> tuple[int, int]:
         done = 0
         try:
             while (outcome := self.flush()) == MORE and done < len(data):

@@ -20,7 +20,7 @@ from dds import platforms
 from dds.primitives.hashing import Buffer
 from dds.primitives.units import KIB
 from dds.transport.limits import TLS_CLOSE_TIMEOUT_S
-from dds.transport.tls_records import BLOCKED, ENDED, FAILED, MORE, YIELDED, OneByOne, Records
+from dds.transport.tls_records import BLOCKED, ENDED, FAILED, MORE, YIELDED, Records
 
 TURN_READS_MAX: Final = 6  # reads from one connection before the loop serves others; tls_records.py bounds each
 DISCARD_BYTES: Final = 256 * KIB  # per read, of what a peer sends after we have closed
@@ -77,9 +77,9 @@ async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Rec
         plain.setblocking(False)
         if plain.family in (socket.AF_INET, socket.AF_INET6):  # a tunnel ends in a socket pair
             plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        records, started_s = OneByOne(plain, context, server_name), time.perf_counter()
+        records, started_s = Records(plain, context, server_name), time.perf_counter()
         await _shake_hands(plain, records)
-        connection = TlsSocket(plain, records.ssl_object, records.fastest(), receiver)
+        connection = TlsSocket(plain, records, receiver)
         connection.handshake_s = time.perf_counter() - started_s
     except BaseException:
         plain.close()
@@ -87,7 +87,7 @@ async def start_tls(plain: socket.socket, context: ssl.SSLContext, receiver: Rec
     receiver.connection_made(connection)
 
 
-async def _shake_hands(plain: socket.socket, records: OneByOne) -> None:
+async def _shake_hands(plain: socket.socket, records: Records) -> None:
     is_done = False
     while True:
         try:
@@ -123,8 +123,8 @@ async def _ready(connection: socket.socket, *, to_write: bool) -> None:
 class TlsSocket:
     """After `close` or `abort`, and after the peer has closed, the receiver gets no more data and writes are dropped."""
 
-    def __init__(self, plain: socket.socket, ssl_object: ssl.SSLObject, records: Records, receiver: Receiver) -> None:
-        self.socket, self.ssl_object, self.is_open = plain, ssl_object, True
+    def __init__(self, plain: socket.socket, records: Records, receiver: Receiver) -> None:
+        self.socket, self.ssl_object, self.is_open = plain, records.ssl_object, True
         self._loop, self._descriptor = asyncio.get_running_loop(), plain.fileno()
         self._watcher = platforms.readiness(self._loop)
         self._receiver: Receiver | None = receiver  # until the socket is closed

@@ -20,8 +20,7 @@ from dds.primitives.cid import CID, cid_from_bytes
 from dds.primitives.errors import FormatError, UnsupportedVersion
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import ID_BYTES, FragmentRoot, SegmentID, SegmentRoot
-from dds.primitives.lanes import hash_rows
-from dds.primitives.merkle import Tree
+from dds.primitives.merkle import Tree, leaf_level
 from dds.primitives.units import (
     BLOCK_BYTES_MAX,
     K_MAX,
@@ -177,7 +176,7 @@ class EncodingRecord:
 
     def tree(self) -> Tree:
         """The Merkle tree over all fragment records."""
-        return Tree(hash_rows((self._packed(),), FRAGMENT_RECORD_BYTES, b"\x00"))
+        return Tree(leaf_level(self._packed(), FRAGMENT_RECORD_BYTES))
 
     def _packed(self) -> bytes:
         return self._records_raw or b"".join([record.pack() for row in self.records for record in row])

@@ -1,4 +1,4 @@
-"""A TLS connection delivers every byte and ends cleanly, in bulk and record by record. The peer is a blocking socket."""
+"""A TLS connection delivers every byte and ends cleanly. The peer is a blocking socket."""
 
 import asyncio
 import hmac
@@ -7,11 +7,7 @@ import random
 import select
 import socket
 import ssl
-import sys
 from contextlib import asynccontextmanager, suppress
-from functools import partial
-from importlib import import_module
-from importlib.util import find_spec
 
 import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
@@ -29,15 +25,6 @@ from tests.support.patience import HANG_S
 BOTH_LOOPS = True
 DATA = random.Random(1).randbytes(3 * MIB + 7)
 SOCKET_BUFFER_BYTES = 128 * KIB
-
-
-@pytest.fixture(autouse=True, params=["bulk", "single"])
-def records(request, monkeypatch):
-    if request.param == "single":
-        monkeypatch.setattr(tls_records, "compiled", lambda: None)
-    elif tls_records.compiled() is None:
-        pytest.skip("the extension is not compiled, or this Python's OpenSSL is linked statically")
-    return request.param
 
 
 class Collector:
@@ -102,19 +89,6 @@ def wait_for_reset(connection):
     poll = select.poll()
     poll.register(connection, select.POLLERR)
     assert poll.poll(HANG_S * 1000)
-
-
-async def test_the_extension_keeps_the_issuer_out_of_the_handshake(records):
-    async with connected(Collector()) as peer:
-        assert len(peer._sslobj.get_unverified_chain()) == (1 if records == "bulk" else 2)
-
-
-async def test_the_extension_is_used_wherever_it_was_built_for_a_shared_openssl(records):
-    if not find_spec("dds.transport._bulk_tls") or sys.platform != "linux":
-        pytest.skip("the extension is not compiled")
-    async with connected(ours := Collector()):
-        assert isinstance(ours.tls._records.write, partial) == (records == "bulk")
-        assert tls_records.describe().endswith("in bulk" if records == "bulk" else "record by record")
 
 
 @pytest.mark.parametrize("sizes", [(4 * MIB,), (1, 5000, 16 * KIB, 300_001, 77)])
@@ -338,23 +312,6 @@ async def test_failed_and_cancelled_attempts_leave_no_socket_open():
             await connect(socket.AF_INET, not_listening.getsockname())
 
 
-def test_the_extension_refuses_what_is_not_an_attached_connection(records):
-    if records == "single":
-        pytest.skip("of the extension alone")
-    module, context = import_module("dds.transport._bulk_tls"), client_context(None)
-    in_memory = context.wrap_bio(ssl.MemoryBIO(), ssl.MemoryBIO(), server_hostname="dds.invalid")._sslobj
-    assert not module.attach(in_memory, client_context(None), b"")
-    assert not module.attach(in_memory, context, bytes(MIB))
-    with pytest.raises(ValueError, match="not attached"):
-        module.write_from(in_memory, context, -1, b"x")
-    with pytest.raises(TypeError):
-        module.read_into(in_memory, context, -1, b"read-only")
-    with pytest.raises(TypeError):
-        module.attach(object(), context, b"")
-    assert module.attach(in_memory, context, b"")
-    assert not module.attach(in_memory, context, b"")  # it would free buffers that may be in use
-
-
 async def test_a_closed_connection_leaves_the_next_owner_of_its_descriptor_alone():
     near, far = socket.socketpair()
     async with connected(ours := Collector()):
@@ -365,16 +322,3 @@ async def test_a_closed_connection_leaves_the_next_owner_of_its_descriptor_alone
             with suppress(OSError):
                 ssl_object.unwrap()
             assert not select.select([far], [], [], 0)[0]
-
-
-async def test_the_extension_refuses_a_second_thread(records):
-    if records == "single":
-        pytest.skip("of the extension alone")
-    async with connected(ours := Collector()) as peer:
-        ours.tls.pause_reading()
-        ours.tls.socket.setblocking(True)  # so that the write stays in the extension
-        writing = asyncio.create_task(asyncio.to_thread(ours.tls._records.write, memoryview(DATA)))
-        await asyncio.to_thread(peer.recv, 1)
-        with peer, pytest.raises(ValueError, match="another thread"):
-            ours.tls._records.read_into(memoryview(bytearray()))
-        await writing

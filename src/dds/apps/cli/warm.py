@@ -89,12 +89,8 @@ def load(commands: Sequence[str]) -> None:
         shortcut.read(program.declared(name), [name])
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
-    from dds.erasure.reed_solomon import sound_coder
     from dds.transport.tls import client_context
-    from dds.transport.tls_records import compiled
 
-    compiled()
-    sound_coder()
     prepare_decoders()
     field_types(ClientConfig)
     client_context(None)  # the first one makes OpenSSL load its algorithms

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextvars import ContextVar
 from typing import Final
 
-from dds.client.read.unpacking import StripeBytes, joined, unpack_all
+from dds.client.read.unpacking import StripeBytes, joined, unpack
 from dds.client.transfer.stripe import Piece
 from dds.erasure.layout import SlotRange
 from dds.primitives.cid import CID
@@ -52,7 +52,7 @@ class EarlyBlocks:
         entries = self._entries[self._passed : self._passed + len(stored)]
         self._passed += len(stored)
         if stored:
-            pairs = zip(entries, unpack_all(entries, stored), strict=True)
+            pairs = zip(entries, map(unpack, entries, stored), strict=True)
             self._receiver({entry.cid: block for entry, block in pairs if block is not None})
 
     def _is_within(self, stripe: int) -> bool:

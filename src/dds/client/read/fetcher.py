@@ -24,7 +24,7 @@ from dds.client.discovery.rooms import find_room
 from dds.client.discovery.segments import Segment
 from dds.client.discovery.upkeep import metadata
 from dds.client.read.early_blocks import EarlyBlocks
-from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks, unpack_all
+from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
 from dds.client.transfer.ranges import read_together
@@ -493,8 +493,3 @@ def neighbours(entries: Sequence[IndexEntry], slot_bytes: int, gaps_bytes_max: i
         groups[-1].append(at)
         end = entries[at].offset + entries[at].stored_bytes
     return groups
-
-
-def unpack(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
-    """Return the block, or None if the stored bytes do not match its CID."""
-    return unpack_all([entry], [stored])[0]

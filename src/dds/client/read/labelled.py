@@ -15,7 +15,8 @@ from dds.client.discovery.manifest_search import ASK_TIMEOUT_S
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
 from dds.client.read.content_blocks import ContentBlocks
-from dds.client.read.fetcher import Fetcher, unpack
+from dds.client.read.fetcher import Fetcher
+from dds.client.read.unpacking import unpack
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID

@@ -9,11 +9,11 @@ from typing import Final
 from dds.client.transfer.stripe import Piece
 from dds.erasure.compression import decompress
 from dds.erasure.layout import SlotRange
-from dds.primitives.cid import cids_of, digest_of
+from dds.primitives.cid import matches
 from dds.primitives.errors import FormatError
 from dds.wire.segment import IndexEntry
 
-BLOCKS_AT_ONCE: Final = 16  # the width of the widest hashing kernel
+BLOCKS_AT_ONCE: Final = 16  # verified before their columns are freed
 
 
 @dataclass(slots=True)
@@ -34,14 +34,13 @@ def take_blocks(
     columns that lie before the blocks still to be verified.
     """
     found: list[tuple[bytes, bytes | memoryview]] = []
-    for at in range(0, len(entries), BLOCKS_AT_ONCE):
-        if at and plans[at]:
-            _drop_before(stripes, plans[at][0])
-        stored = [joined(stripes, plan) for plan in plans[at : at + BLOCKS_AT_ONCE]]
-        for block, raw in zip(unpack_all(entries[at : at + BLOCKS_AT_ONCE], stored), stored, strict=True):
-            if block is None:
-                return found
-            found.append((block, raw))
+    for at, (entry, plan) in enumerate(zip(entries, plans, strict=True)):
+        if at and at % BLOCKS_AT_ONCE == 0 and plan:
+            _drop_before(stripes, plan[0])
+        stored = joined(stripes, plan)
+        if (block := unpack(entry, stored)) is None:
+            break
+        found.append((block, stored))
     return found
 
 
@@ -54,21 +53,13 @@ def _drop_before(stripes: dict[int, StripeBytes], start: SlotRange) -> None:
         stripe.pieces = [piece for piece in stripe.pieces if piece.index >= start.slot]
 
 
-def unpack_all(entries: Sequence[IndexEntry], stored: Sequence[bytes | memoryview]) -> list[bytes | None]:
-    """Return the blocks, with None for any that does not match its CID. Hashes them in parallel, without the GIL."""
-    blocks = [_decompressed(entry, data) for entry, data in zip(entries, stored, strict=True)]
-    cids = cids_of([block or b"" for block in blocks])
-    return [
-        block if digest_of(cid) == digest_of(entry.cid) else None
-        for entry, block, cid in zip(entries, blocks, cids, strict=True)
-    ]
-
-
-def _decompressed(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
+def unpack(entry: IndexEntry, stored: bytes | memoryview) -> bytes | None:
+    """Return the block, or None if the stored bytes do not match its CID."""
     try:
-        return bytes(decompress(entry.codec, stored, entry.raw_bytes))
+        block = bytes(decompress(entry.codec, stored, entry.raw_bytes))
     except FormatError:
         return None
+    return block if matches(entry.cid, block) else None
 
 
 def joined(stripes: dict[int, StripeBytes], plan: Sequence[SlotRange]) -> bytes | memoryview:

@@ -18,7 +18,8 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment, open_segment
-from dds.client.read.fetcher import Fetcher, unpack
+from dds.client.read.fetcher import Fetcher
+from dds.client.read.unpacking import unpack
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.layout import Layout
 from dds.erasure.segment_builder import ClosedSegment

@@ -23,8 +23,7 @@ from typing import NamedTuple
 from dds.primitives.errors import CorruptError
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, FragmentRoot
-from dds.primitives.lanes import split_digests
-from dds.primitives.merkle import Tree, leaf_level, level_root
+from dds.primitives.merkle import Tree, leaf_level, split_digests
 from dds.primitives.units import KIB, LEAF_BYTES
 from dds.proofs.sealing import seal_key, seal_leaves, unseal_leaves
 from dds.storage.disk.checksum import crc32
@@ -93,7 +92,7 @@ def build_image(fragment: Buffer | ImageBuffer) -> Image:
     data, buffer = (fragment.data, fragment.borrowed) if isinstance(fragment, ImageBuffer) else (fragment, None)
     raw = data if buffer is not None or isinstance(memoryview(data).obj, bytes) else bytes(data)
     hashes = leaf_level(raw, LEAF_BYTES)
-    image = _laid_out(FragmentRoot(level_root(hashes)), len(raw), hashes, raw, b"")
+    image = _laid_out(FragmentRoot(Tree(hashes).root), len(raw), hashes, raw, b"")
     if buffer is None:
         return image
     buffer[: len(image.tables)] = image.tables
@@ -256,5 +255,5 @@ def verify(read: ReadAt, root: FragmentRoot, size: int, *, deep: bool) -> None:
     stored = _read_level(read, root, head)
     if not deep:
         _read_stored(read, root, head, 0, head.where.length - head.where.data_at)
-    elif leaf_level(_read_plain(read, root, head, 0, size), LEAF_BYTES) != stored or level_root(stored) != root:
+    elif leaf_level(_read_plain(read, root, head, 0, size), LEAF_BYTES) != stored or Tree(stored).root != root:
         raise corrupt(root, "its data does not match its root")

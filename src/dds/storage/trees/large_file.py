@@ -1,4 +1,4 @@
-"""Builds the DAG of a large file: its chunks are hashed in parallel, and can be read again instead of being copied to a spool.
+"""Builds the DAG of a large file: its chunks can be read again instead of being copied to a spool.
 
 The file stays open for as long as any of its blocks is referred to, so it may be renamed or deleted meanwhile. A chunk that is
 read again is checked against its CID.
@@ -11,18 +11,17 @@ import weakref
 from collections.abc import Callable
 from contextlib import ExitStack
 from functools import partial
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from dds import platforms
 from dds.content.block import Block, Built
 from dds.content.builder import FileBuilder, PostOrder
 from dds.content.chunking import Chunker, read_chunks
-from dds.content.leaves import leaf_block, leaf_blocks, leaf_metadata
+from dds.content.leaves import leaf_block, leaf_metadata
 from dds.content.unixfs import Metadata
 from dds.primitives.cid import CID
 from dds.primitives.errors import SourceChangedError
-from dds.primitives.lanes import KERNEL
 from dds.primitives.units import MIB
 
 LARGE_FILE_BYTES_MIN: Final = 32 * MIB
@@ -48,16 +47,15 @@ def build_large_file(
     """
     file = _OpenFile(fd, where) if len(_open_files) < OPEN_FILES_MAX else None
     builder = FileBuilder(out, metadata)
-    offset = count = 0
     chunks = read_chunks(sequential_reader(fd, bytes_max), chunker)
-    while batch := list(islice(chunks, max(2, KERNEL.lanes))):  # two show that the first is not the root
-        count += len(batch)
-        of_leaves = leaf_metadata(metadata, count)
-        for chunk, leaf in zip(batch, leaf_blocks(batch, of_leaves), strict=True):
-            reread = None if file is None else partial(file.reread, offset, len(chunk), leaf.cid, of_leaves)
-            builder.take(Block(leaf.cid, leaf.data, reread), len(chunk))
-            on_leaf(leaf.cid, len(chunk))
-            offset += len(chunk)
+    first = list(islice(chunks, 2))  # two show that the first is not the root
+    offset, of_leaves = 0, leaf_metadata(metadata, len(first))
+    for chunk in chain(first, chunks):
+        leaf = leaf_block(chunk, of_leaves)
+        reread = None if file is None else partial(file.reread, offset, len(chunk), leaf.cid, of_leaves)
+        builder.take(Block(leaf.cid, leaf.data, reread), len(chunk))
+        on_leaf(leaf.cid, len(chunk))
+        offset += len(chunk)
     return builder.finish()
 
 

@@ -10,7 +10,6 @@ import typer
 
 from dds import __version__
 from dds.apps.cli.common.session import Session, command
-from dds.primitives.lanes import KERNEL
 
 LIBRARIES: Final = ("aiohttp", "httptools", "uvloop", "opendht", "pyeclib", "zstandard", "PyNaCl", "msgspec")
 OMITTED_ON: Final = {"darwin": ("opendht", "pyeclib"), "linux": (), "win32": ("opendht", "pyeclib", "uvloop")}
@@ -31,16 +30,16 @@ def version(session: Session) -> None:
     lines = [f"dds {__version__}"]
     if session.verbose:
         lines += [f"python {data['python']} on {data['platform']}", *(f"{name} {text}" for name, text in libraries.items())]
-        lines.append(f"fragment hashing: {KERNEL.name}")
-    extra = {"hashing": KERNEL.name}
+    extra = {"hashing": "hashlib"}
     if session.json or session.verbose:
+        import ssl
+
         from dds.content.chunking import is_fastcdc_compiled
         from dds.erasure.reed_solomon import library
-        from dds.transport.tls_records import describe
 
         extra["fastcdc"] = "compiled" if is_fastcdc_compiled() else "pure Python"
         extra["erasure"] = library()
-        extra["tls"] = describe()
+        extra["tls"] = ssl.OPENSSL_VERSION
     if session.verbose:
         lines += [f"erasure coding: {extra['erasure']}", f"fastcdc: {extra['fastcdc']}", f"TLS: {extra['tls']}"]
     session.result(data | extra, "\n".join(lines))

@@ -10,7 +10,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from dds.client.read.fetcher import unpack
+from dds.client.read.unpacking import unpack
 from dds.client.results import PutOptions
 from dds.client.write.put import KeptSource
 from dds.content.block import Block, Built
