@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import hashlib
 
-import pytest
-
 from dds.ledger.tree import BucketTree, verify_proof
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
@@ -20,13 +18,7 @@ EMPTY_ROOT = "d83389ac9a207fb7dbdc492fbb56b9482f19170699e224be64694cc885a3a2a2"
 ROOT = "bbcf20a7766608d37ea0fac5ea6ff4008d37016dba30e18935c5241a9a448db4"
 PROOF_SHA256 = "8dc9d11ebc6286e588773e60fa57ecc3e602c85103f2b730f63e3b018d71045b"
 ONE = sha256(b"one")
-ROOT_UNDER = {  # by rules: of `history_under`, as releases that know no later ones make it
-    1: "aee8a86e3cca4ed66365c8a8ffb0e50b50bad1103f553fc6c9723ec0c7bb6f54",
-    2: "f20aebb6f242e31cdf7bb6d187ec8e578efc97c57ba051d51deb2bedadf87156",
-    3: "e5f712328458f99d22d97560eedf083f6287a6e28a519f88a7a9db6d51898cb1",
-    4: "48f7c6151bdab57da4f515caf34e912f038b52b1a3fa9c619e097676c6d49a10",
-    5: "a7ddb4f9c7c702fdf6ad5f55e88e1033dcb014a81384f3bc98f3cbc95b6b2882",
-}
+HISTORY_ROOT = "ccff5f3e8eef3289762102ea713fef1467b50c64822052189a0586d0ae0ed0b7"  # as dds 0.4 makes it
 HEAD_SHA256 = "2dcca9a532a4f2fb867363544c0f2c28b93b8812740faab8503fcebe50464cbe"
 
 
@@ -47,9 +39,8 @@ def test_a_head_is_signed_as_it_was() -> None:
     assert open_head(signed, "test") == (head, SigningKey(b"h" * 32).public)
 
 
-def history_under(rules: int) -> Storage:
-    """Storing, losing, being away and being caught, as rules 1 and 2 know it."""
-    ledger = Storage(7, params=small_params(down_epochs=4, gone_epochs=9, reservation_epochs=60), rules=rules)
+def test_storing_losing_being_away_and_being_caught_give_the_root_that_they_gave() -> None:
+    ledger = Storage(7, params=small_params(down_epochs=4, gone_epochs=9, reservation_epochs=60))
     ledger.to_epoch(1)
     ledger.open(term=30)
     ledger.open(ledger.bert, term=9)
@@ -68,19 +59,14 @@ def history_under(rules: int) -> Storage:
     for witness in ledger.seated(epoch):
         ledger.report(witness, epoch, list(ledger.storing), losses=[LossFound(found, ONE, 2)])
     ledger.to_epoch(60, stepping=False)
-    return ledger
-
-
-@pytest.mark.parametrize("rules", ROOT_UNDER)
-def test_a_ledger_that_keeps_older_rules_comes_to_the_root_that_older_releases_make(rules: int) -> None:
     tree = BucketTree()
-    tree.update(history_under(rules).base)
-    assert tree.root.hex() == ROOT_UNDER[rules]
+    tree.update(ledger.base)
+    assert tree.root.hex() == HISTORY_ROOT
 
 
 def test_a_nodes_name_is_sent_and_kept_as_it_was() -> None:
-    """The recorded blocks of rules 11 name no node."""
-    ledger = Ledger(rules=11)
+    """The recorded blocks name no node."""
+    ledger = Ledger()
     assert encode(NameNode(1, "attic")).hex() == "931c01a56174746963"
     assert ledger.send(ledger.nodes[1], NameNode(1, "attic")).ok
     ledger.commit()

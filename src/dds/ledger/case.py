@@ -105,8 +105,8 @@ def cut_case(tree: BucketTree, network: str, before: bytes, txs: Sequence[bytes]
     state = State(base)
     _apply(state, txs, open_head(after, network)[0], (), {})
     changes = state.changes()
-    # The verifier of dds 0.4 looks up the endowment of each contract that gains or loses a sponsorship.
-    state.find_all(ENDOWMENTS, [key[1:] for key in changes if key[:1] == CONTRACTS.prefix])
+    # The verifier of dds 0.4 looks up the endowment of each contract that gains or loses a sponsorship, even in vain.
+    state.find_all(ENDOWMENTS, [key[1:] for key in (*base.keys_read, *changes) if key[:1] == CONTRACTS.prefix])
     return Case(CASE_VERSION, network, base.excerpt(before, changes), tuple(txs), after, (), ())
 
 

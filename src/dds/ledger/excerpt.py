@@ -27,6 +27,10 @@ class RecordingBackend:
         value = self._read[key] = self._tree.get(key)
         return value
 
+    @property
+    def keys_read(self) -> list[bytes]:
+        return list(self._read)
+
     def excerpt(self, head: bytes, written: Collection[bytes] = ()) -> Excerpt:
         """The entries that were read, and the buckets of the `written` keys."""
         numbers = sorted({bucket_of(key) for key in (*self._read, *written)})
