@@ -42,7 +42,7 @@ TARGET: Final = 3.0
 def running_devnet(folder: Path) -> Iterator[Devnet]:
     """Twenty storage nodes in five regions, and one edge in the region of the home."""
     devnet = Devnet(Home.open(folder / "home"))
-    devnet.up(Shape(ledger="none", ecn=1, latency_ms=LATENCY_MS))
+    devnet.up(Shape(ecn=1, latency_ms=LATENCY_MS))
     try:
         yield devnet
     finally:

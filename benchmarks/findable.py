@@ -1,6 +1,6 @@
 """Whether a stranger finds posts after a rolling restart of real nodes: `python -m benchmarks.findable [NODES [POSTS]]`.
 
-A devnet of 60 nodes without a ledger takes 20,000 posts. Two minutes later the CPU use of the idle nodes is measured. Then they
+A devnet of 60 nodes takes 20,000 posts. Two minutes later the CPU use of the idle nodes is measured. Then they
 are restarted, a few at a time, and a new home reads a random 500. A reader also asks 24 nodes blindly, which finds much in a
 network of this size, so the posts for which the provider index names a real holder are counted separately.
 """
@@ -25,6 +25,7 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.devnet.devnet import Devnet
 from dds.devnet.shape import Shape
+from dds.ledger.params import HOUR_MS
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.runtime.tasks import gather_all
@@ -47,7 +48,7 @@ def run(nodes: int = NODES, posts: int = POSTS) -> Iterator[Row]:
     with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder:
         home, stranger = Home.open(Path(folder) / "home"), Home.open(Path(folder) / "stranger")
         bench = Bench(home, Devnet(home), Path(folder))
-        names = [node.name for node in bench.devnet.up(Shape(nodes=nodes, ledger="none"))]
+        names = [node.name for node in bench.devnet.up(Shape(nodes=nodes, epoch_ms=HOUR_MS))]
         try:
             contents = uvloop.run(_put_all(bench, posts))
             time.sleep(SETTLE_S)

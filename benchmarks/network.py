@@ -62,7 +62,7 @@ class Bench:
 
 @contextmanager
 def running_devnet(
-    ledger: Ledger = "none", epoch_ms: int = EPOCH_MS, *, production: bool = False, nodes: int = NODES
+    ledger: Ledger = "embedded", epoch_ms: int = EPOCH_MS, *, production: bool = False, nodes: int = NODES
 ) -> Iterator[Bench]:
     with tempfile.TemporaryDirectory(prefix="dds-bench-") as folder:
         home = Home.open(Path(folder) / "home")

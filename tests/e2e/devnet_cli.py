@@ -94,11 +94,11 @@ class Program:
 
 
 @contextmanager
-def running_devnet(home: Path, *options: str, laid_out: bool = False) -> Iterator[Program]:
-    """A devnet that is gone, process by process, when this ends. Nobody pays in it unless the options name a ledger."""
+def running_devnet(home: Path, *options: str) -> Iterator[Program]:
+    """A devnet that is gone, process by process, when this ends."""
     program = Program(home)
     with guard(home):
-        program.run("devnet", "up", *options, *(() if laid_out or "--ledger" in options else ("--ledger", "none")))
+        program.run("devnet", "up", *options)
         yield program
         nodes = [*(home / "devnet" / "nodes").iterdir(), home / "devnet" / "ledger"]
         program.run("devnet", "down", "--purge")

@@ -27,6 +27,13 @@ from tests.support.patience import HANG_S
 
 NETWORK = "test"
 SMALL_NODE = NodeConfig(name="node", network=NETWORK, capacity_bytes=2 << 30, trash_window_s=3600)
+# The daemon without its demand for a ledger, which these tests of one process would only wait for.
+UNPAID_DAEMON = (
+    "-c",
+    "import runpy, sys; from dds.storage.homes import node_roles; node_roles.require_ledger = lambda config: None;"
+    "sys.argv[:3] = sys.argv[2:3]; runpy.run_module(sys.argv[0], run_name='__main__')",
+    *("-m", "dds.node.daemon"),
+)
 
 
 class NodeProcess:
@@ -54,7 +61,7 @@ class NodeProcess:
     def start(self) -> None:
         """Start the daemon and wait until it serves."""
         ready, told = os.pipe()
-        argv = [*self._via, sys.executable, "-m", "dds.node.daemon", "--home", str(self.files.root), "--ready-fd", str(told)]
+        argv = [*self._via, sys.executable, *UNPAID_DAEMON, "--home", str(self.files.root), "--ready-fd", str(told)]
         self._process = subprocess.Popen(argv, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, pass_fds=(told,))
         os.close(told)
         try:

@@ -54,9 +54,7 @@ pytestmark = [
 def test_every_page_of_a_members_sites_opens_by_link_and_by_reload(tmp_path: Path) -> None:
     guide, records = Page(GUIDES / "host-a-site.md"), dict[str, str]()
     with ExitStack() as stack:
-        founder = stack.enter_context(
-            running_devnet(tmp_path / "net", "--nodes", "4", "--operators", "4", "--epoch", "3600", laid_out=True)
-        )
+        founder = stack.enter_context(running_devnet(tmp_path / "net", "--nodes", "4", "--operators", "4", "--epoch", "3600"))
         gifts = re.findall(r"\bdds1\w+", founder.text("network", "invite", "--gift", 10, "--count", 2, "--yes"))
         author, server = (Machine(tmp_path / name, {"INVITATION": gifts.pop()}) for name in ("author", "server"))
         stack.callback(author.dds.attempt, "daemon", "stop")

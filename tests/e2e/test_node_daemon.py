@@ -46,7 +46,7 @@ from dds.wire.api import (
 from dds.wire.codec import decode
 from dds.wire.discovery import NODE, open_record
 from dds.wire.receipts import Receipt, open_receipt
-from tests.e2e.node_process import NETWORK, SMALL_NODE, NodeProcess, client_of
+from tests.e2e.node_process import NETWORK, SMALL_NODE, UNPAID_DAEMON, NodeProcess, client_of
 from tests.e2e.sample_share import CREATOR, Share, make_share
 from tests.support.patience import HANG_S
 
@@ -403,7 +403,7 @@ def test_a_hand_written_configuration_is_never_touched_and_the_ports_stay(tmp_pa
 
 def test_bad_configuration_ends_with_code_2_and_a_reason(tmp_path: Path) -> None:
     node = NodeProcess(tmp_path / "bad", host="localhost")
-    argv = [sys.executable, "-m", "dds.node.daemon", "--home", str(node.files.root)]
+    argv = [sys.executable, *UNPAID_DAEMON, "--home", str(node.files.root)]
     ended = subprocess.run(argv, capture_output=True, text=True, timeout=HANG_S, check=False)
     assert ended.returncode == 2
     assert "host must be an IP address" in ended.stderr
@@ -413,7 +413,7 @@ def test_a_node_that_lost_its_key_does_not_become_another_one(tmp_path: Path) ->
     with NodeProcess(tmp_path / "node") as node:
         node.kill()
     node.files.key_file.unlink()
-    argv = [sys.executable, "-m", "dds.node.daemon", "--home", str(node.files.root)]
+    argv = [sys.executable, *UNPAID_DAEMON, "--home", str(node.files.root)]
     ended = subprocess.run(argv, capture_output=True, text=True, timeout=HANG_S, check=False)
     assert ended.returncode == 2
     assert "node.key is missing" in ended.stderr
@@ -421,7 +421,7 @@ def test_a_node_that_lost_its_key_does_not_become_another_one(tmp_path: Path) ->
 
 
 async def test_two_processes_never_share_a_store(node: NodeProcess) -> None:
-    argv = [sys.executable, "-m", "dds.node.daemon", "--home", str(node.files.root)]
+    argv = [sys.executable, *UNPAID_DAEMON, "--home", str(node.files.root)]
     ended = await asyncio.to_thread(subprocess.run, argv, capture_output=True, text=True, timeout=HANG_S, check=False)
     assert ended.returncode == 2
     assert node.state.pid == node.process.pid

@@ -26,7 +26,7 @@ def dds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Program]:
     monkeypatch.setattr("dds.ledger.params.DEVNET_AWAY_MS", 0)
     wait_for_slow_nodes(monkeypatch)
     DevnetLayout(Home.open(tmp_path / "home")).create(SHAPE, GIB)
-    with running_devnet(tmp_path / "home", laid_out=True) as program:
+    with running_devnet(tmp_path / "home") as program:
         yield program
 
 

@@ -56,10 +56,13 @@ def reader(dds: Program, tmp_path_factory: pytest.TempPathFactory) -> Program:
 
 def test_a_reader_is_served_by_the_put_itself_while_the_nodes_take_their_time(tmp_path: Path) -> None:
     """Six nodes that receive 64 KiB a second: the put takes a minute, a get at the same time two or three seconds."""
-    DevnetLayout(home := Home.open(tmp_path / "home")).create(Shape(nodes=6, operators=6, ledger="none"), CAPACITY_BYTES, None)
+    home = Home.open(tmp_path / "home")
+    DevnetLayout(home).create(
+        Shape(nodes=6, operators=6, epoch_ms=3_600_000), CAPACITY_BYTES, None
+    )
     for file in home.devnet_dir.glob("nodes/*/node.toml"):
         write_node_config(file, replace(load_node_config(file), download_bytes_per_s=MIB // 16))
-    with running_devnet(home.root, laid_out=True) as dds:
+    with running_devnet(home.root) as dds:
         reader = a_reader(dds, tmp_path / "reader")
         source, out = write_random(tmp_path / "source", 5 * MIB, seed=1), tmp_path / "out"
         content = dds.text("cid", source)

@@ -95,7 +95,7 @@ class Devnet:
         return [self._status(member, found.get(self.node_home(member.name).root)) for member in self.members()]
 
     def ledger_status(self) -> LedgerStatus | None:
-        """Return None if the devnet has no ledger."""
+        """Return None if the ledger has not been laid out."""
         return self._ledger.status()
 
     def parameters(self) -> list[Difference]:
@@ -135,6 +135,7 @@ class Devnet:
                 self._layout.create(shape or Shape(), capacity_bytes, founders)
             else:
                 self._check_can_start_again(shape)
+                self._layout.add_ledger()
             try:
                 self._ledger.start()
                 self._start([member.name for member in self.members()[:founders]], on_ready)

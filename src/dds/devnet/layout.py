@@ -9,6 +9,7 @@ from __future__ import annotations
 import secrets
 import shutil
 from collections.abc import Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -40,6 +41,7 @@ from dds.wire.codec import UPGRADE_HINT, newer
 
 BOOTSTRAP_NODES_MAX: Final = 24  # a starting node exchanges its peers with each of them
 PLAN_VERSION: Final = 1
+_NO_LEDGER: Final = b'"ledger":"none"'  # in the stored plan of a devnet that `add_ledger` has yet to convert
 
 
 class _PlanVersion(msgspec.Struct, frozen=True):
@@ -80,7 +82,7 @@ class DevnetLayout:
             version = msgspec.json.decode(raw, type=_PlanVersion).version
             if version > PLAN_VERSION:
                 raise ConfigError(newer(str(self._plan_file), version, PLAN_VERSION), hint=UPGRADE_HINT)
-            return msgspec.json.decode(raw, type=Plan)
+            return msgspec.json.decode(raw.replace(_NO_LEDGER, b'"ledger":"embedded"'), type=Plan)
         except FileNotFoundError:
             raise ConfigError(f"there is no devnet in {self.home.root}", hint="create one: dds devnet up") from None
         except (OSError, msgspec.DecodeError) as error:
@@ -127,6 +129,22 @@ class DevnetLayout:
         write_client_config(self.home.config_file, home_config(shape, own))
         write_atomic(self._plan_file, msgspec.json.encode(Plan(PLAN_VERSION, network, shape, tuple(members))))
 
+    def add_ledger(self) -> None:
+        """Give an embedded ledger to a stopped devnet that was stored without one. Safe to repeat."""
+        plan = self.plan()
+        if _NO_LEDGER not in self._plan_file.read_bytes():
+            return
+        members = tuple(replace(each, roles=place.roles) for each, place in zip(plan.members, places(plan.shape), strict=True))
+        configs = [load_node_config(self.node_home(each.name).config_file) for each in members]
+        taken = {config.port for config in configs}
+        ports = [port for port in free_ports(len(taken) + PORTS_MAX) if port not in taken]
+        shutil.rmtree(self.ledger.root, ignore_errors=True)  # of an interrupted run; it has never been started
+        ledger = self._lay_out_ledger(plan.network, members, ports, plan.shape, configs[0].capacity_bytes, founders=None)
+        for member, config in zip(members, configs, strict=True):
+            write_node_config(self.node_home(member.name).config_file, replace(config, ledger=ledger, roles=member.roles))
+        write_client_config(self.home.config_file, replace(self.home.client_config(), ledger=ledger))
+        write_atomic(self._plan_file, msgspec.json.encode(Plan(PLAN_VERSION, plan.network, plan.shape, members)))
+
     def _new_member(self, place: Site, port: int) -> Member:
         node = self.node_home(place.name)
         node.root.mkdir(mode=PRIVATE_DIRECTORY_MODE, parents=True, exist_ok=True)
@@ -144,8 +162,6 @@ class DevnetLayout:
         *,
         founders: int | None,
     ) -> str:
-        if shape.ledger == "none":
-            return ""
         from dds.devnet.ledger import make_genesis
 
         genesis = make_genesis(
@@ -190,7 +206,7 @@ class DevnetLayout:
 def _check_capacity(shape: Shape, capacity_bytes: int) -> None:
     """The genesis does not check the ledger's minimum, but every later change of a node's offer does."""
     least = Params().capacity_bytes_min
-    if shape.production and shape.ledger != "none" and capacity_bytes < least:
+    if shape.production and capacity_bytes < least:
         raise InputError(
             f"with production parameters a node must offer at least {human_bytes(least)}, not {human_bytes(capacity_bytes)}",
             hint="raise or omit --capacity; nodes use only the space that they fill",

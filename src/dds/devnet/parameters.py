@@ -24,7 +24,6 @@ TRASH_WINDOW_S: Final = 10
 SCRUB_ROUND_S: Final = 60  # so that damage is found soon
 SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s", "probe_period_s")  # durations in node.toml
 SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
-ARCHIVE: Final = "6+6"  # class archive without a ledger: twelve archive nodes are enough
 # Released names, which no preset uses: settings under which payments to an edge are seen soon.
 READING_DEPOSIT: Final = TOKEN
 EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB
@@ -74,7 +73,7 @@ def home_config(shape: Shape, defaults: ClientConfig) -> ClientConfig:
     """`defaults` with the shape's preset applied."""
     if shape.production:
         return defaults
-    return replace(defaults, accept_quotes=True, archive=ARCHIVE if shape.ledger == "none" else defaults.archive)
+    return replace(defaults, accept_quotes=True)
 
 
 def _scaled(duration: int, epoch_ms: int) -> int:

@@ -21,7 +21,7 @@ EPOCH_MS_MIN: Final = 1_000
 LATENCY_MS_MAX: Final = 10_000
 HOME_REGION: Final = "region-0"  # the region of the devnet's own home
 
-Ledger = Literal["embedded", "nats", "abci", "none"]
+Ledger = Literal["embedded", "nats", "abci"]
 RolesOf = tuple[tuple[str, tuple[Role, ...]], ...]  # a node's name, and the roles that replace its default ones
 
 
@@ -45,7 +45,7 @@ class Shape:
     nodes: int = 20  # storage nodes (ssn)
     regions: int = 5
     operators: int = 10
-    ledger: Ledger = "embedded"  # or "none": storage is unpaid
+    ledger: Ledger = "embedded"
     epoch_ms: int = EPOCH_MS  # the ledger's epoch
     asn: int = 0  # additional archive nodes
     ecn: int = 0  # additional edge caches
@@ -99,9 +99,9 @@ def places(shape: Shape) -> list[Site]:
 
 
 def _kinds(shape: Shape) -> Iterator[tuple[str, int, tuple[Role, ...]]]:
-    """Name, number within its kind, roles. With a ledger the first storage node of each operator is a witness too."""
+    """Name, number within its kind, roles. The first storage node of each operator is a witness too."""
     for number in range(shape.nodes):
-        is_witness = shape.ledger != "none" and number < shape.operators
+        is_witness = number < shape.operators
         yield _name("node", number, shape.nodes), number, ("ssn", "witness") if is_witness else ("ssn",)
     for number in range(shape.asn):
         yield _name("asn", number, shape.asn), number, ("asn",)

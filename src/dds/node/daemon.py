@@ -45,8 +45,10 @@ def serve(root: Path, ready: Callable[[], None]) -> int:
     """Run the node in `root` until SIGTERM or SIGINT."""
     try:
         from dds.storage.homes.home import NodeHome, load_node_config
+        from dds.storage.homes.node_roles import require_ledger
 
         config = load_node_config(NodeHome(root).config_file)
+        require_ledger(config)
         os.chdir(root)  # so that the node keeps no other directory open
         with loading():
             import asyncio

@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -177,6 +177,23 @@ class Site:
         self.store.close()
 
 
+_REQUIRE_LEDGER = Network.require_ledger
+_unpaid_networks: list[object] = []
+
+
+@contextmanager
+def unpaid_writes() -> Iterator[None]:
+    """Let clients in this process write without a ledger, which saves a test the cost of one. Blocks may overlap."""
+    _unpaid_networks.append(None)
+    Network.require_ledger = lambda self: None
+    try:
+        yield
+    finally:
+        _unpaid_networks.pop()
+        if not _unpaid_networks:
+            Network.require_ledger = _REQUIRE_LEDGER
+
+
 @asynccontextmanager
 async def sites(
     directory: Path, count: int, archive: int = 0, door: Callable[[Site], Admission] | None = None
@@ -186,6 +203,8 @@ async def sites(
     for node in nodes[count:]:
         node.roles = ["asn"]
     async with AsyncExitStack() as stack:
+        if door is None:
+            stack.enter_context(unpaid_writes())
         for node in nodes:
             stack.callback(node.close)
             node.admission = None if door is None else door(node)

@@ -139,7 +139,7 @@ def merged(config: Config, found: Survey, own_node: bytes = b"") -> Config:
     config = replace(config, bootstrap=_merged_nodes(config.bootstrap, found, own_node))
     if isinstance(config, ClientConfig) and found.invitation.gateways:
         config = replace(config, public_gateways=found.invitation.gateways)
-    if found.invitation.genesis is None or (isinstance(config, NodeConfig) and not config.ledger):  # an unpaid node stays so
+    if found.invitation.genesis is None or (isinstance(config, NodeConfig) and not config.ledger):  # that takes --node
         return config
     hosts: tuple[str, ...] = _merged_hosts(config.ledger_access.hosts, found)
     return replace(config, ledger=hosts[0], ledger_hosts=hosts[1:], ledger_genesis=found.invitation.genesis.hex())

@@ -92,6 +92,7 @@ class Fitting:
         """Choose the class. `data_bytes` overrides the source's size in choosing a geometry of class wide.
         `survey`: of a hurried put. `new_bytes`: what must fit; None for all of the source.
         """
+        self.network.require_ledger()
         await self.network.keep_current()
         policy = load_policy(self._home)
         policy = policy if with_rules else replace(policy, rules=())

@@ -51,10 +51,10 @@ def up(
     regions: Annotated[int | None, typer.Option(help="Number of regions. [default: 5]")] = None,
     operators: Annotated[int | None, typer.Option(help="Number of operators. [default: 10]")] = None,
     ledger: Annotated[
-        Literal["embedded", "nats", "abci", "none"] | None,
+        Literal["embedded", "nats", "abci"] | None,
         typer.Option(
             help="Ledger engine. embedded: one process. nats: two hosts on three NATS servers. abci: four CometBFT "
-            "validators. none: a free network. [default: embedded]"
+            "validators. [default: embedded]"
         ),
     ] = None,
     epoch: Annotated[float | None, typer.Option(metavar="SECONDS", help="Length of a ledger epoch. [default: 30]")] = None,

@@ -56,7 +56,7 @@ from dds.storage.homes.home import (
     write_node_config,
 )
 from dds.storage.homes.keyfile import load_or_create_key
-from dds.storage.homes.node_roles import with_roles
+from dds.storage.homes.node_roles import require_ledger, with_roles
 from dds.storage.homes.working_key import working_key_of
 from dds.transport.client import PeerClient
 from dds.transport.interfaces import interface_addresses
@@ -134,6 +134,8 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
         operator = id_text(home.identity().public)[:OPERATOR_CHARS]
         config = replace(config, operator=operator, port=NODE_PORT)
         config = replace(config, nat="fallback") if config.nat == "off" else config
+    elif not config.ledger:  # its network is getting a ledger, which pays nobody without witnesses
+        config = with_roles(config, tuple(sorted({*config.roles, "witness"})))
     if is_new or options.advertise or options.port:
         config = _with_address(config, options)
     if options.capacity is not None:
@@ -234,11 +236,12 @@ def run_node(
     others = tuple(each for each in known.bootstrap if not each.startswith(id_text(key.public)))
     config = replace(planned, ledger=known.ledger, ledger_hosts=known.ledger_hosts, ledger_genesis=known.ledger_genesis)
     config = replace(config, bootstrap=others or config.bootstrap)
+    require_ledger(config)
     is_moved = before is not None and (before.capacity_bytes, before.region.lower()) != (
         config.capacity_bytes,
         config.region.lower(),
     )
-    if is_moved and known.ledger and with_ledger(session, lambda desk: desk.client.find(NUMBERS, key.public)):
+    if is_moved and with_ledger(session, lambda desk: desk.client.find(NUMBERS, key.public)):
         raise InputError(
             "the node is already registered with a different capacity or region",
             hint="omit those options; to change the capacity, run: dds node set --capacity SIZE",
@@ -259,17 +262,16 @@ def run_node(
     if reach is not None:
         _require_way_in(session, config, reach)
     data: dict[str, object] = {"id": key.public, "pid": pid, "port": config.port}
-    if config.ledger:
-        try:
-            standing = join_ledger(session, Terms(yes=yes, is_expected=is_guided))
-        except (typer.Abort, exits.Interrupted):  # only the question raises these, so nothing has been paid
-            _take_back(session, home, known, before, was_running=was_running)
-            raise
-        tell_missing(session, standing)
-        data |= standing.to_dict()
-        joined = load_node_config(home.node.config_file)  # joining may have lowered a proposed capacity
-        number = None if standing.node is None else standing.node.number
-        data |= {"capacity_bytes": joined.capacity_bytes, "prospects": prospects_json(session, joined, number)}
+    try:
+        standing = join_ledger(session, Terms(yes=yes, is_expected=is_guided))
+    except (typer.Abort, exits.Interrupted):  # only the question raises these, so nothing has been paid
+        _take_back(session, home, known, before, was_running=was_running)
+        raise
+    tell_missing(session, standing)
+    data |= standing.to_dict()
+    joined = load_node_config(home.node.config_file)  # joining may have lowered a proposed capacity
+    number = None if standing.node is None else standing.node.number
+    data |= {"capacity_bytes": joined.capacity_bytes, "prospects": prospects_json(session, joined, number)}
     if reach is not None:
         if reach.way == RELAY_OFFERED:  # members relay for it only now that it is registered
             reach = run_async(_dial_back(config, key))

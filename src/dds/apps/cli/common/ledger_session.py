@@ -22,6 +22,7 @@ from dds.apps.cli.common.session import Session, command_hint, fields, plain, ru
 from dds.primitives.errors import ConfigError, DDSError, InputError, LedgerRefused, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, SHORT_ID_CHARS, id_text, parse_account, parse_id
 from dds.primitives.node_names import node_label
+from dds.storage.homes.addresses import NO_LEDGER_HINT
 
 if TYPE_CHECKING:
     from dds.ledger.events import Event
@@ -38,7 +39,6 @@ NAMESAKES_SHOWN_MAX: Final = 8  # nodes in one message
 WALLET_NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
 JOURNAL_DIR: Final = "sent"  # in the home: transactions that were sent, but whose outcome is unknown
 IDENTITY: Final = "identity"  # the wallet name of the home's own key
-LEDGER_HINT: Final = "add ledger = \"NODEID@host:port\" to config.toml, or host one on this machine with 'dds ledger run'"
 HINTS: Final = {  # by refusal code
     "insufficient-balance": "check the balance with: dds wallet show",
     "no-such-account": "an account is created by the first transfer to it; show yours with: dds wallet show",
@@ -102,7 +102,7 @@ def ledger_home(session: Session) -> Home:
     """
     home = session.open_home()
     if not home.client_config().ledger:
-        raise ConfigError(f"{home.root} names no ledger", hint=LEDGER_HINT)
+        raise ConfigError(f"{home.root} names no ledger", hint=NO_LEDGER_HINT)
     return home
 
 

@@ -39,8 +39,8 @@ def init(
     role: Annotated[
         list[str] | None,
         typer.Option(
-            help="Role: ssn (storage), asn (archive), ecn (edge cache), witness or origin. Repeatable. [default: ssn, "
-            "plus witness on a paid network]"
+            help="Role: ssn (storage), asn (archive), ecn (edge cache), witness or origin. Repeatable. [default: ssn "
+            "and witness]"
         ),
     ] = None,
     host: Annotated[str, typer.Option(help="Address to listen on.")] = "127.0.0.1",
@@ -90,7 +90,7 @@ def init(
     from dds.runtime.ports import free_ports
     from dds.storage.homes.home import ClientConfig, NodeConfig, private_directory, write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
-    from dds.storage.homes.node_roles import with_roles
+    from dds.storage.homes.node_roles import require_ledger, with_roles
     from dds.wire.discovery import format_address
 
     local_name, public_name = initial_names(session, name) if "name" in session.given else (name, "")
@@ -104,7 +104,7 @@ def init(
             "no network was given for the node", hint="pass --network NAME, or connect this home to a network first"
         )
     named = known.ledger if ledger is None else ledger
-    usual = ("ssn", "witness") if named else ("ssn",)  # without witnesses nobody's proofs are judged, and nobody is paid
+    usual = ("ssn", "witness")  # without witnesses nobody's proofs are judged, and nobody is paid
     roles = cast("tuple[Role, ...]", tuple(role or usual))  # checked when it is written
     paid_by = named if ledger is not None or set(roles) != {"origin"} else ""  # an origin serves its owner and is not paid
     is_homes = paid_by in known.ledger_access.hosts
@@ -132,6 +132,7 @@ def init(
         nat=nat,
     )
     config = with_roles(config, roles)
+    require_ledger(config)
     proposal = ""
     if capacity is not None:
         config = replace(config, capacity_bytes=session.size(capacity))

@@ -32,6 +32,7 @@ from dds.protocol.ledger_words import ask_text, node_text, roles_text
 from dds.protocol.offer import affordable_capacity, pool_to_add
 from dds.protocol.offer import bond_needed as bond_needed
 from dds.protocol.offer import pool_needed as pool_needed
+from dds.storage.homes.addresses import NO_LEDGER_HINT
 
 if TYPE_CHECKING:
     from dds.ledger.records import Node, Operator
@@ -97,10 +98,7 @@ def join_ledger(session: Session, terms: Terms) -> NodeStanding:
 
     files, config = load(session)
     if not config.ledger:
-        raise ConfigError(
-            f"{files.config_file} names no ledger, so the node is not paid",
-            hint='add this line to it: ledger = "NODEID@host:port"',
-        )
+        raise ConfigError(f"{files.config_file} names no ledger, so the node is not paid", hint=NO_LEDGER_HINT)
     key = load_or_create_key(files.key_file, files.store_dir)
     home = session.open_home()
     if files.root == home.node.root:

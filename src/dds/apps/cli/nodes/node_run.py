@@ -29,7 +29,10 @@ def run(
 
     It logs to node.log and stops on Ctrl-C or SIGTERM. The daemon replaces this process and keeps its PID.
     """
+    from dds.storage.homes.node_roles import require_ledger
+
     node, config = load(session)
+    require_ledger(config)
     if join:
         _join(session, wallet, yes=yes)
     session.say(f"starting {config.name} on network {config.network}; log: {node.log_file}")

@@ -91,7 +91,7 @@ def set_node(
     from dds.storage.disk.fileops import write_atomic
     from dds.storage.homes.home import write_node_config
     from dds.storage.homes.keyfile import load_or_create_key
-    from dds.storage.homes.node_roles import with_roles
+    from dds.storage.homes.node_roles import require_ledger, with_roles
 
     if (price_min is None) != (price_max is None) or (price is not None and price_min is not None):
         raise InputError("give either --price, or both --price-min and --price-max")
@@ -114,6 +114,8 @@ def set_node(
         public_name=config.public_name if name is None else checked_name(name),
         **line,
     )
+    if role:
+        require_ledger(changed)
     key = load_or_create_key(files.key_file, files.store_dir)
     if changed.capacity_bytes > config.capacity_bytes:  # first, or the running node could lower its offer again
         files.shrinking_file.unlink(missing_ok=True)
@@ -152,8 +154,6 @@ def set_node(
     if excess_bytes:
         session.say(f"while it runs, it hands {human_bytes(excess_bytes)} of promised space to other nodes, without a penalty")
         session.say(f"the disk space is free about two weeks later; for the progress: {command_hint('node status', session)}")
-    elif not config.ledger and changed.capacity_bytes < config.capacity_bytes:
-        session.say("without a ledger, the node keeps any data beyond that, and only accepts no more")
     if capacity is not None:
         files.proposal_file.unlink(missing_ok=True)
         _warn_beyond_limits(session, files, changed.capacity_bytes)

@@ -68,6 +68,7 @@ class Update:
             HeadConflict: the head is no longer `expected`. NotFoundError: it has no anchor.
             UnavailableError, RemoteError: holders or the ledger do not answer; the update may still take effect.
         """
+        self._network.require_ledger()
         bases, highest = {self._expected}, max(highest, self._expected.sequence)
         for attempt in range(ATTEMPTS_MAX):
             sequence = next_sequence(highest, self._network.now_ms(), secrets.randbits(RANDOM_BITS))

@@ -135,6 +135,7 @@ class Logs:
             NotFoundError: `keep` was not called, or the anchor has expired. LogFenced: other writers keep opening it.
             NotEnoughNodes: more than m holders do not answer. RemoteError: the ledger is unreachable.
         """
+        self._network.require_ledger()
         if (holders := await self._find(key)) is None:
             raise NotFoundError(f"the log {key.label} has expired, was removed or was never stored", hint="see: dds list")
         log = Log(self._network, key, holders)
