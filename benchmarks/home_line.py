@@ -88,7 +88,7 @@ class Laptop:
 
     async def begin(self, photos: int, nodes: int = NODES) -> None:
         self.world.network.distance_s = 0.001
-        await self.world.found(nodes, run.NEWEST)
+        await self.world.found(nodes)
         await asyncio.sleep(1)
         await self.fund(self.host)
         for number in range(photos):

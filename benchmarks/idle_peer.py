@@ -1,6 +1,6 @@
 """What peer discovery costs an idle node on a large network: `python -m benchmarks.idle_peer [NODES]`.
 
-One real `PeerTable` gets signed records for a simulated day under ledger rules 8, in which 15 % of the nodes are replaced;
+One real `PeerTable` gets signed records for a simulated day, in which 15 % of the nodes are replaced;
 the second half is measured. The timers of the peer host and the ring walk are modelled here. The node is assumed to answer as
 many requests as it sends, each on a new connection, and to get each record from the DHT once. Provider lists and OpenDHT's
 upkeep are not counted.

@@ -31,7 +31,6 @@ EPOCHS: Final = 4
 
 def record(root: Path, nodes: int) -> None:
     """Takes over the process."""
-    from dds.ledger.rules.upgrade import NEWEST
     from dds.transport.open_files import need_open_files
     from harness.sim.tester import run, world
     from harness.sim.tester.users import Users, require
@@ -40,7 +39,7 @@ def record(root: Path, nodes: int) -> None:
 
     async def story(played: run.Run) -> None:
         network = played._world
-        await network.found(nodes, NEWEST)
+        await network.found(nodes)
         users = Users(network)
         network.connect(home := network.new_host("owner"))
         owner = await users.add("owner", home)

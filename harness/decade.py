@@ -20,8 +20,6 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.ledger.params import EPOCHS_PER_YEAR
-from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import InputError
@@ -43,7 +41,7 @@ def summary(report: Report) -> str:
     gains = ", ".join(f"{name} {pick(report.gains) / TOKEN:.4f}" for name, pick in _PICKS)
     fined = [fine for fine in report.fines if fine] or [0]
     rows = {
-        "network": f"{scenario.nodes} nodes of {scenario.operators} operators, rules {scenario.rules}, {report.epoch:,} epochs",
+        "network": f"{scenario.nodes} nodes of {scenario.operators} operators, {report.epoch:,} epochs",
         "disks": _disks(report),
         "happened": _counted(report.counts),
         "refused": _counted(report.refusals) or "nothing",
@@ -115,7 +113,6 @@ def main(argv: Sequence[str] | None = None) -> int:
         "--years", type=float, default=10.0, help="years to simulate; a short run still includes every event [10]"
     )
     parser.add_argument("--seed", type=int, default=1, help="the same seed gives the same run [1]")
-    parser.add_argument("--rules", type=int, default=NEWEST, help=f"the version of the ledger's rules [{NEWEST}]")
     parser.add_argument("--plot", type=Path, metavar="FILE", help="write a plot of health and balances to this SVG file")
     size = parser.add_mutually_exclusive_group()
     size.add_argument("--nodes", type=int, default=Scenario().nodes, help="the size of the network [%(default)s]")
@@ -137,16 +134,12 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.error(f"--link: {error.message}")
     if not YEARS_MIN <= arguments.years <= YEARS_MAX:
         parser.error(f"--years must be {YEARS_MIN:g} to {YEARS_MAX:g}")
-    if not Rules.V3 <= arguments.rules <= NEWEST:
-        parser.error(f"--rules must be {Rules.V3} to {NEWEST}")
     if not 0 <= arguments.seed < 1 << 63:
         parser.error("--seed must be 0 to 2^63 - 1")
     if arguments.plot is not None and (arguments.plot.is_dir() or not arguments.plot.parent.is_dir()):
         parser.error(f"--plot: not a file in an existing directory: {arguments.plot}")
-    scenario = Scenario(arguments.years, operators, rules=arguments.rules, node_count=arguments.nodes, link_bytes_per_s=link)
+    scenario = Scenario(arguments.years, operators, node_count=arguments.nodes, link_bytes_per_s=link)
     scenario = replace(scenario, disks=arguments.disks)
-    if scenario.disks and not scenario.is_filled:
-        parser.error(f"--disks needs rules {Rules.V11} or later")
     end_like_ctrl_c()
     try:
         report = play(arguments.seed, scenario, _progress())

@@ -70,7 +70,7 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
         words += [f"--nodes {options.nodes}"] * bool(options.nodes) + ["--sampled"] * options.is_sampled
         words += [f"--steps {options.steps}"] * bool(options.steps) + [f"--story {options.story}"] * bool(options.story)
         words += {None: [], True: ["--backup"], False: ["--no-backup"]}[options.is_backed_up]
-        words += ["--no-python"] * (not options.uses_python) + ["--earlier-rules"] * options.has_earlier_rules
+        words += ["--no-python"] * (not options.uses_python)
         words += ["--dates"] * options.watches_dates
         words += {None: [], True: ["--protect"], False: ["--no-protect"]}[options.protects]
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
@@ -112,7 +112,6 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--backup", action=argparse.BooleanOptionalAction, help="whether users back up keys and share catalogs")
     parser.add_argument("--protect", action=argparse.BooleanOptionalAction, help="whether the owner gets a working key early")
     parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")
-    parser.add_argument("--earlier-rules", action="store_true", help="begin every run under the previous ledger rules")
     parser.add_argument("--dates", action="store_true", help="begin every run with a round in which all dates are watched")
     parser.add_argument("--sampled", action="store_true", help="clients know only a few nodes, as on a large network")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
@@ -134,7 +133,6 @@ def main(argv: Sequence[str] | None = None) -> int:
         arguments.story,
         arguments.backup,
         not arguments.no_python,
-        arguments.earlier_rules,
         arguments.dates,
         arguments.protect,
     )

@@ -94,10 +94,6 @@ class Ledger:
     def epoch(self) -> int:
         return self.chain.epoch
 
-    @property
-    def rules(self) -> int:
-        return self._state.rules
-
     def audited(self) -> int:
         """A bit for each node that has something to prove in the present epoch."""
         record = self.find(EPOCHS, number_key(self.epoch))

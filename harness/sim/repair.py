@@ -38,7 +38,7 @@ class Checkers:
         rows = [row for segment_id in segments if (row := self.row(segment_id)) is not None]
         if self._is_stale:
             self._named, self._is_stale = {number for row in rows for number in row.named}, False
-        absences.learn(self._entries(absences.wanted(self._named)), ledger.params, ledger.rules)
+        absences.learn(self._entries(absences.wanted(self._named)), ledger.params)
         silent, lost = {*absences.silent, NOBODY}, {*absences.gone, NOBODY}
         held: dict[int, list[Row]] = {number: [] for number in self._checkers}
         for row in rows:
@@ -74,7 +74,7 @@ class Checkers:
         if entry is None or not entry.sponsors:
             return None
         nodes = self._entries(named_by(entry, ledger.epoch))
-        return assigned_of(segment_id, entry, ledger.epoch, ledger.params, ledger.rules, nodes)
+        return assigned_of(segment_id, entry, ledger.epoch, ledger.params, nodes)
 
     def _entries(self, numbers: Iterable[int]) -> NodeEntries:
         find = self.ledger.find

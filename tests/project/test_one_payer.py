@@ -17,7 +17,7 @@ STAKES = {"Bond", "FundPool", "RegisterNode"}
 NOT_CLIENTS = ("wire/", "ledger/", "devnet/")
 ALLOWED = {
     "client/payment/executor.py": GUARDED - {"CancelContract", "TopUp"},
-    "client/payment/escrowed/": GUARDED - {"Pay", "Prepay"},
+    "client/maintenance/tiering/handover.py": CONTRACT_CHANGES - {"OpenContract", "CancelContract"},
     # Commands whose only job is to send it:
     "apps/cli/money/contract.py": CONTRACT_CHANGES,
     "apps/cli/money/endow.py": {"Endow"},
@@ -44,7 +44,7 @@ def built_in(source):
     return GUARDED & (plain | {each.attr for each in used if isinstance(each, ast.Attribute)})
 
 
-def test_only_the_executor_its_adapter_and_single_purpose_commands_pay_or_release():
+def test_only_the_executor_and_single_purpose_commands_pay_or_release():
     strays = {}
     for path in SOURCE.rglob("*.py"):
         name = path.relative_to(SOURCE).as_posix()

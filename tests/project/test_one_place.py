@@ -9,7 +9,7 @@ from tests.support.repository import ROOT
 
 SOURCE = ROOT / "src/dds"
 PUBLISHING = "client/transfer/manifest.py"
-PAYING = ("client/payment/executor.py", "client/payment/escrowed/")
+PAYING = ("client/payment/executor.py",)
 
 
 def calls_in(source):

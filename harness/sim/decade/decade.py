@@ -63,7 +63,7 @@ class Decade:
         self._used_parts: list[float] = []
         accounts, operators, nodes = genesis_entries(hosts)
         entries = (*accounts, *genesis_accounts()), tuple(operators), tuple(nodes)
-        self.ledger = Ledger(new_genesis(f"decade-{seed}", params_of(scenario), *entries, rules=scenario.rules))
+        self.ledger = Ledger(new_genesis(f"decade-{seed}", params_of(scenario), *entries))
         self.network = network = Network(scenario, self.ledger, rng)
         self.operators, self.publishers = Operators(network, hosts), Publishers(network)
         self.repairs, self.keeping, self.health = Repairs(network), ShareKeeping(network), Health(network)

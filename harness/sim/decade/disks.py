@@ -61,4 +61,4 @@ def quote(network: Network, data_bytes: int = 0, object_bytes: int | None = None
         if node is not None and (disk := disk_of(node, ledger.find(STANDINGS, key) or Standing(), ledger.params)):
             size_bytes = disk.size_bytes - SMALL_BYTES  # at full scale, these remainders would seem to hold shares
             disks.append(disk._replace(size_bytes=size_bytes * scale, used_bytes=disk.used_bytes * scale))
-    return layout(disks, data_bytes * scale, rules=ledger.rules, object_bytes=object_bytes)
+    return layout(disks, data_bytes * scale, object_bytes=object_bytes)

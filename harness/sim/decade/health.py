@@ -4,7 +4,7 @@ A funded segment is lost when fewer than k of its shares are on living nodes. It
 ledger names are online and have their share. For a segment that the ledger does not have, the holders named by its manifest
 count instead. Provisional shares count too. The DHT is not simulated and not relied on.
 Outages may make a segment unfindable, but not for long. Nor may a
-segment wait long for a repair that is due: surviving that would be luck. Under rules 8 no segment may come within
+segment wait long for a repair that is due: surviving that would be luck. No segment may come within
 `MARGIN_SHARES` of being lost. The last two hold only for a network with nodes to spare.
 """
 
@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from dds.ledger.records import SEGMENTS, Holding
-from dds.ledger.versions import Rules
 from dds.primitives.ids import SegmentID
 from dds.protocol.repair.policy import levels
 from harness.sim.decade.network import Network, Stored
@@ -88,7 +87,7 @@ class Health:
             self.fewest[shape] = min(count, self.fewest.get(shape, count))
             if count < each.k:
                 raise Violation(f"a segment funded by the {each.publisher} is lost: {count} of its shares are left")
-            if count <= each.k + MARGIN_SHARES and scenario.rules >= Rules.V8 and scenario.has_spares:
+            if count <= each.k + MARGIN_SHARES and scenario.has_spares:
                 raise Violation(f"a segment of the {each.publisher} is close to its limit: {count} shares are left ({shape})")
             if count <= levels(each.k, each.m).due and self.network.ledger.find(SEGMENTS, each.segment_id) is not None:
                 since = due[each.segment_id] = self._due.get(each.segment_id, epoch)

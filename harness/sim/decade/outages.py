@@ -15,8 +15,6 @@ from harness.sim.decade.scenario import DAY_EPOCHS
 
 
 class OutageRepairs:
-    """Does nothing before rules 9."""
-
     def __init__(self, network: Network) -> None:
         self._network = network
         self._silent: dict[int, int] = {}  # epochs, by node number

@@ -3,9 +3,7 @@ for one term.
 
 The owners of a site, a catalog and a bucket set a renewal budget, and a fourth publisher endows. All use the default geometry
 and price limit. The customer is the market's demand, without which prices do not fall, and shows whether puts still work.
-From rules 11 on it puts until a quote names a weaker geometry or needs the room for repair.
-Before rules 8 there are no budgets and no rooms: the owners fill escrows and raise their price limits, and every segment is
-10+6.
+It puts until a quote names a weaker geometry or needs the room for repair.
 """
 
 from __future__ import annotations
@@ -21,7 +19,6 @@ from dds.ledger import rent
 from dds.ledger.genesis import GenesisAccount
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, RESERVATIONS, SEGMENTS, contract_id, reservation_id
-from dds.ledger.versions import Rules
 from dds.placement.sizing import DefaultClass
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
@@ -54,7 +51,6 @@ KEYS: Final = {name: key_of(f"publisher {name}") for name in (*OWNERS, ENDOWMENT
 BALANCE: Final = 10_000 * TOKEN
 DEFAULT_LIMIT: Final = 2  # times the price of the day, as `dds put` sets it
 OPEN_EPOCHS: Final = 2  # how far the rent's clock lags behind the epoch
-ESCROW_LIMIT: Final = 5  # times the first price: before rules 8, the owners agree to pay through the peak
 BUDGET_LEVEL: Final = 10  # times the first month's cost: the limit of an owner's budget
 FUNDS_LEVEL: Final = 2  # times the first price: what an owner leaves behind, for the whole run
 INDEX_BYTES: Final = 256 * KIB  # size of a catalog part or a bucket's index
@@ -89,7 +85,6 @@ def _funded_parts(segments: int) -> list[Part]:
 class Publishers:
     def __init__(self, network: Network) -> None:
         self.network = network
-        self._is_budgeted = network.scenario.rules >= Rules.V8
         self._wanted = _funded_parts(network.scenario.segments)  # puts that are still to be made
         self._classes = {part: self._first_class(part) for part in {*self._wanted, Part(CUSTOMER)}}
         self._owned = [self._contract(part) for part in self._wanted if part.publisher in OWNERS]
@@ -97,7 +92,7 @@ class Publishers:
 
     def _first_class(self, part: Part) -> DefaultClass:
         """The default on the first day."""
-        found = quote(self.network, object_bytes=0 if part.room else part.data_bytes) if self._is_budgeted else None
+        found = quote(self.network, object_bytes=0 if part.room else part.data_bytes)
         return DefaultClass(found.class_name, found.geometry) if found else DefaultClass("standard", STANDARD)
 
     def _class(self, part: Part) -> DefaultClass:
@@ -121,15 +116,11 @@ class Publishers:
         lifetime = network.scenario.epochs + 2 * term
         for contract, first in {self._contract(part): part for part in self._wanted}.items():
             parts = [part for part in self._wanted if self._contract(part) == contract]
-            if first.publisher in OWNERS and not self._is_budgeted:
-                self._open(first, ESCROW_LIMIT * price, self._cost(parts, lifetime, FUNDS_LEVEL))
-            else:
-                self._open(first, DEFAULT_LIMIT * price, self._cost(parts, term, DEFAULT_LIMIT))
+            self._open(first, DEFAULT_LIMIT * price, self._cost(parts, term, DEFAULT_LIMIT))
         for owner in OWNERS:
             parts, key = [part for part in self._wanted if part.publisher == owner], KEYS[owner]
-            if self._is_budgeted:
-                network.send(key, SetRenewalBudget(self._cost(parts, MONTH_EPOCHS, BUDGET_LEVEL)))
-            left = self._cost(parts, lifetime, FUNDS_LEVEL) if self._is_budgeted else 0
+            network.send(key, SetRenewalBudget(self._cost(parts, MONTH_EPOCHS, BUDGET_LEVEL)))
+            left = self._cost(parts, lifetime, FUNDS_LEVEL)
             network.send(key, Transfer(KEYS[CUSTOMER].public, self._balance(owner) - left))
         self._open(Part(CUSTOMER), DEFAULT_LIMIT * price, BALANCE // 2)
         network.send(KEYS[CUSTOMER], SetRenewing(self._contract(Part(CUSTOMER)), False))
@@ -203,7 +194,7 @@ class Publishers:
         return is_stored
 
     def _segment(self, part: Part, class_name: str, geometry: Geometry, funded_until: int) -> Stored:
-        if part.room is not None and self._is_budgeted:
+        if part.room is not None:
             record = blank_segment(part.room.key, find_anchor(part.room).entries, class_name, geometry).record
             return Stored(
                 record.segment_id, part.publisher, funded_until, stripe_runs(record.stripes), record.root(), part.room

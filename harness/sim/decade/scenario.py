@@ -12,8 +12,6 @@ from typing import Final
 
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import EPOCHS_PER_YEAR, Params
-from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.placement.sizing import STANDARD_NODES_MIN, default_class
 from dds.protocol.deaths import Conditions
 from dds.protocol.durability import waits_of
@@ -52,7 +50,6 @@ class Scenario:
     years: float = 10.0
     operators: int = 27
     segments: int = 16  # of the largest size, funded for the whole run: half a site's and a bucket's, half endowed
-    rules: int = NEWEST
     node_count: int = 0  # 0: NODES_PER_OPERATOR for each operator
     link_bytes_per_s: int = 0  # a repair takes as long as such links need if the network stores STORED_BYTES; 0: no time
     life_epochs: int = LIFE_EPOCHS
@@ -66,7 +63,7 @@ class Scenario:
     @property
     def is_filled(self) -> bool:
         """Whether the disks are unequal, and the customer fills them. Otherwise they are equal and nearly empty."""
-        return self.rules >= Rules.V11 and not self.is_as_modelled
+        return not self.is_as_modelled
 
     @property
     def has_spares(self) -> bool:

@@ -127,7 +127,7 @@ class Changes:
         world, founder = self._world, self._world.founder
         await self._faults.end()
         await world.start(world.ledger).started()
-        if not (await world.dds(founder, "fund give", 2, "--yes")).ok:  # before rules 9
+        if not (await world.dds(founder, "fund give", 2, "--yes")).ok:
             return
         votes, agreed = require(await world.dds(founder, "ledger votes")).results[0], 0
         weights = {each["operator"]: each["weight"] for each in votes["voters"]}

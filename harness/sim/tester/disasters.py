@@ -54,7 +54,7 @@ class Disasters:
             await self._reading.check(user, must_succeed=True)
             self._world.history.counts["stated losses survived"] += 1
 
-    async def blackout(self, *, may_claim: bool) -> None:
+    async def blackout(self) -> None:
         """While the ledger is dead, more nodes die one by one than the data survives at once. Then the ledger returns."""
         world, shapes = self._world, list(map(needed_shape, self._invariants.segments()))
         if not shapes or self._faults.has_changed:  # an exiting node takes no shares
@@ -73,7 +73,7 @@ class Disasters:
             await self._reading.check(user, must_succeed=True)
         await world.start(world.ledger).started()
         world.history.counts["blackouts survived"] += 1
-        if may_claim and len(world.nodes) - len(victims) >= WITNESSES:
+        if len(world.nodes) - len(victims) >= WITNESSES:
             await world.pass_epochs(CLAIM_EPOCHS)
             self.require_registered()
 

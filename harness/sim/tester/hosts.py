@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from typing import Final
 
-from dds.ledger.versions import Rules
 from harness.sim.tester.faults import Faults
 from harness.sim.tester.history import Violation
 from harness.sim.tester.users import Users, require
@@ -31,8 +30,7 @@ class HostChanges:
 
     async def vote(self) -> None:
         world, old = self._world, self._world.ledger
-        if not await self._may_change():
-            return
+        await self._prepare()
         new = self._machine()
         address = require(await world.dds(new, "ledger prepare", "--advertise", f"{new.machine.ip}:{PORT}")).results[0][
             "ledger"
@@ -58,8 +56,7 @@ class HostChanges:
 
     async def appointment(self) -> None:
         world, old = self._world, self._world.ledger
-        if not await self._may_change():
-            return
+        await self._prepare()
         before = await self._present()
         await asyncio.sleep(SETTLE_S * 2)  # every node has a copy from then on
         joined = len(world.nodes)
@@ -103,11 +100,9 @@ class HostChanges:
                 return
         raise Violation("the operators cannot appoint a host")
 
-    async def _may_change(self) -> bool:
+    async def _prepare(self) -> None:
         await self._faults.end()
         await self._world.start(self._world.ledger).started()
-        status = require(await self._world.dds(self._world.founder, "ledger status")).results[0]
-        return bool(status["rules"]["version"] >= Rules.V8)
 
     def _machine(self) -> Host:
         host = self._world.new_host(f"ledger-{len(self._world.network.machines)}")

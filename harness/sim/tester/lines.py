@@ -80,15 +80,12 @@ def drawn_lines(seed: int, *, is_theme: bool) -> LinePlan:
 
 
 class Lines:
-    """Needs a network on which nothing is broken. `is_strict`: the newest rules hold, so pay and replacement are checked."""
+    """Needs a network on which nothing is broken."""
 
-    def __init__(
-        self, plan: LinePlan, users: Users, faults: Faults, ledger: Invariants, payments: Payments, *, is_strict: bool
-    ) -> None:
+    def __init__(self, plan: LinePlan, users: Users, faults: Faults, ledger: Invariants, payments: Payments) -> None:
         self._kinds = plan.kinds
         self._random = plan.stream("events")
         self._is_audited = plan.is_audited
-        self._is_strict = is_strict
         self._users = users
         self._faults = faults
         self._ledger = ledger
@@ -227,9 +224,7 @@ class Lines:
         """Pass audited hours until the nights are over, and the closed holder is replaced or should have been."""
         world = self._world
         params = self._ledger.replica.params
-        if not self._is_strict:  # earlier rules let unreachable witnesses vote against the others
-            self._faults.blame_all()
-        elif self._sleepers:
+        if self._sleepers:
             patch(witnesses, EXCUSES_SAVED_MAX=0)  # as after weeks of such nights
         self._faults.blame(self._sleepers)
         wages = Wages(self._ledger, [each for each in world.nodes if each not in (*self._closed, *self._sleepers)])
@@ -238,15 +233,14 @@ class Lines:
             1, Wages.LAG_EPOCHS + NOTICED_EPOCHS + params.down_epochs + TURNS_MAX * params.repair_turn_epochs + 1
         ):
             await self._pass_hour()
-            if self._is_strict:
-                wages.check(unpaid=self._closed if hour > Wages.LAG_EPOCHS + NOTICED_EPOCHS else ())
+            wages.check(unpaid=self._closed if hour > Wages.LAG_EPOCHS + NOTICED_EPOCHS else ())
             if hour % DAY_EPOCHS == 0 and hour < nights_epochs:
                 await self._switch(is_night=hour // DAY_EPOCHS % 2 == 1)
             holders = [*self._holders(narrow).values()]
             is_replaced = len(holders) == 1 + PARITY and not any(each in self._closed for each in holders)
-            if hour >= max(nights_epochs, Wages.LAG_EPOCHS + NOTICED_EPOCHS + 1) and (is_replaced or not self._is_strict):
+            if hour >= max(nights_epochs, Wages.LAG_EPOCHS + NOTICED_EPOCHS + 1) and is_replaced:
                 break
-        if self._is_strict and self._closed and len(world.nodes) - len(self._closed) > PARITY:
+        if self._closed and len(world.nodes) - len(self._closed) > PARITY:
             if (count := len(await self._serving(narrow))) <= PARITY:
                 raise Violation(f"an unreadable holder is not replaced: after {hour} hours, {count} of 3 shares can be read")
             world.history.counts["unreadable holders replaced"] += 1

@@ -120,7 +120,7 @@ async def put_jobs(users: Users) -> None:
 
 
 async def long_rebuild(users: Users, faults: Faults, ledger: Invariants) -> None:
-    """A node must declare a slow rebuild, end the declaration when it is done, and not be fined. Needs rules 10."""
+    """A node must declare a slow rebuild, end the declaration when it is done, and not be fined."""
     world = users.world
     if await _newcomer(users) is None:
         return

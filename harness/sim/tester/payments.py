@@ -17,7 +17,6 @@ from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger.notice import stripes_at
 from dds.ledger.records import CONTRACTS, NUMBERS, RENT, SEGMENTS, Course, Holding, Rent, Segment, SponsorEntry
-from dds.ledger.rules.rates import is_rated
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import id_text
@@ -59,8 +58,6 @@ class Books:
         for entry in self.segments[segment].sponsors if segment in self.segments else ():
             contract = self._replica.find(CONTRACTS, entry.contract)
             assert contract is not None
-            if not is_rated(self.segments[segment]) and entry.end_epoch <= self._replica.epoch:
-                continue  # an entry of rules 1 stays until something touches its segment
             if (
                 entry.course != Course.LEAVING
                 and contract.cancelled_epoch < 0

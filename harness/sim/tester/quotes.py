@@ -61,19 +61,17 @@ class Bill:
     quoted: int = 0
     debited: int = 0  # from the account, less what was withdrawn again or only held for a reservation
     costs: Counter[str] = field(default_factory=Counter)
-    met_empty_escrow: bool = False  # another program spent its deposit, which it may then replace
 
     def excess(self) -> str:
         if self.costs.total() > self.quoted:
             return f"spent {self.costs.total()}, and its quote was {self.quoted}"
-        if self.debited > self.quoted and not self.met_empty_escrow:
+        if self.debited > self.quoted:
             return f"took {self.debited} from the account, and its quote was {self.quoted}"
         return ""
 
     def add(self, outcomes: Sequence[TxDone | LedgerRefused]) -> None:
         for outcome in outcomes:
             if isinstance(outcome, LedgerRefused):
-                self.met_empty_escrow |= outcome.refusal == "insufficient-escrow"
                 continue
             for event in outcome.events:
                 # `site revoke` empties the build key's account, which is not the home's. Congestion fees have their own limit.
@@ -225,8 +223,6 @@ class Quotes:
                 self._world.history.fail(f"{program.process.name} spent {spent}, and reports {reported}")
         self._check_catalog(command, program, answer)
         bill = self._commands.pop(program.process, Bill())
-        if "--auto" in self._world.words[program.process]:  # before rules 8, it deposits up to the amount that it names
-            bill.debited = 0
         if command == "restore":  # its purge has no quote, but the limit for unattended spending
             bill.quoted += sum(map(parse_tokens, PURGE_COST.findall(str(answer.results))))
         if command == "s3 repair" and self._world.history.counts["logs lost"]:  # it shows no quote for a new index

@@ -7,7 +7,6 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from dds.ledger.versions import Rules
 from harness.sim.tester.backups import Backups
 from harness.sim.tester.buckets import Buckets
 from harness.sim.tester.changes import Changes
@@ -68,7 +67,7 @@ class Repertoire:
         self.certain: list[Step] = []  # one of them is a run's second step, if it has such a kind
 
     def choose(
-        self, features: Sequence[str], kinds: Sequence[str], options: Options, theme: str, rules: int
+        self, features: Sequence[str], kinds: Sequence[str], options: Options, theme: str
     ) -> tuple[list[Step], list[Step]]:
         """Return the operations and events, each repeated by its weight."""
         buckets, uploads = self._buckets, self._uploads
@@ -83,11 +82,11 @@ class Repertoire:
         backups = Backups(self._users, self._erasures)
         if BACKUPS in features:
             self.first_backups = self._random.choice((backups.back_up_for_days, backups.back_up_ruins))
-        undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket) if rules >= Rules.V10 else ()
+        undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket)
         themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)
         self.opening = next((each for each in themes if each.__name__ == theme), None)
         by_feature: dict[str, Mapping[Step, int]] = {
-            "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)) if undos else {},
+            "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)),
             BACKUPS: {backups.back_up: 8, backups.share: 8, backups.back_up_for_days: 3, backups.back_up_ruins: 2}
             | {backups.back_up_elsewhere: 4, backups.back_up_nothing: 4, backups.erase_share: 1},
             "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},

@@ -17,7 +17,6 @@ from typing import Final
 from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
 from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.placement.sizing import NODES_MIN, outage_geometries
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
@@ -106,7 +105,6 @@ FAULT_CHANCE: Final = 0.35  # per step
 OVERLAP_CHANCE: Final = 0.4  # that the next step begins before this one has ended
 PAUSE_CHANCE: Final = 0.25  # before a step, so that background work happens in between
 PAUSE_S: Final = (3.0, 40.0)
-EARLIER_RULES_CHANCE: Final = 0.15
 AUDITED_DAY_CHANCE: Final = 0.06  # after damage; it costs as much as ten runs
 AUDITED_DAY_NODES_MAX: Final = 8
 BLACKOUT_NODES_MAX: Final = 11
@@ -186,11 +184,11 @@ class Run:
         self._repertoire = Repertoire(
             users, self._faults, self._changes, self._erasures, self._mishaps, self._reading, buckets, uploads
         )
-        operations, events = self._repertoire.choose(self._features, self._kinds, self._options, self._plan.theme, self._rules)
+        operations, events = self._repertoire.choose(self._features, self._kinds, self._options, self._plan.theme)
         protection = Protection(users, self._faults, buckets) if self._is_protected else None
-        if protection and self._rules >= Rules.V10 and self._plan.prelude is None and "expiry" not in self._kinds:
+        if protection and self._plan.prelude is None and "expiry" not in self._kinds:
             await protection.begin()
-        if "expiry" in self._kinds and self._rules >= Rules.V8 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+        if "expiry" in self._kinds and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await (Expiry if random.random() < 1 / 2 else Unattended)(users, buckets).play()
             if "uploads" in self._features:  # a gateway takes none while the budget is off
                 require(await world.dds(users.all[0].homes[0], "renew", "--auto", "1", "--yes"))
@@ -228,7 +226,7 @@ class Run:
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)
             await self._repertoire.forgotten_growth()
-        if protection and self._rules >= Rules.V10:
+        if protection:
             self._protection = protection
             protection.plan(steps, events)
         for done in range(0, steps, ROUND_STEPS):
@@ -247,7 +245,7 @@ class Run:
             with world.stepping():
                 await getattr(Errands(users, self._faults), self._plan.errand)()
             await self._quiet_point()
-        if self._has_chores and self._rules >= Rules.V9 and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+        if self._has_chores and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
             await self._chore(invariants, random.choice([each for each in operations if each not in self._repertoire.alone]))
         if self._faults.damaged and len(world.nodes) <= AUDITED_DAY_NODES_MAX and random.random() < AUDITED_DAY_CHANCE:
             await self._changes.audited_day()
@@ -258,14 +256,14 @@ class Run:
         self._reading.is_all_sound = not self._faults.damaged and not (self._faults.rollbacks and len(self._kinds) > 1)
         for user in users.all:
             await self._reading.check(user, must_succeed=True)
-        if self._reading.is_all_sound and self._rules >= Rules.V8 and all(each.is_up for each in world.nodes):
+        if self._reading.is_all_sound and all(each.is_up for each in world.nodes):
             self._reading.is_all_sound, disasters = False, Disasters(users, self._faults, self._reading, invariants)
             if filling:
                 await filling.end(partial(self._round, THEME_STEPS, filling.operations, events), self._reading)
             elif self._plan.lines.is_certain:
                 await self._home_lines(invariants, operations)
             elif "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
-                await disasters.blackout(may_claim=self._rules >= Rules.V9)
+                await disasters.blackout()
             elif story == THEFT or self._draws_theft():
                 theft = Theft(users, self._faults, invariants, self._reading, buckets, uploads)
                 await theft.play(users.all[0], partial(self._round, THEME_STEPS, operations, []))
@@ -284,19 +282,19 @@ class Run:
         invariants.check_sums()
 
     def _draws_theft(self) -> bool:
-        is_plain = self._rules >= Rules.V10 and self._plan.prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
+        is_plain = self._plan.prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
         is_possible = (
             self._plan.is_unguided and is_plain and self._users.all[0].is_backed_up and not self._changes.has_new_prices
         )
         return is_possible and self._users.stream(THEFT).random() < THEFT_CHANCE
 
     async def _home_lines(self, invariants: Invariants, operations: Sequence[Step]) -> None:
-        lines = Lines(self._plan.lines, self._users, self._faults, invariants, self._payments, is_strict=self._rules == NEWEST)
+        lines = Lines(self._plan.lines, self._users, self._faults, invariants, self._payments)
         await lines.play(partial(self._round, THEME_STEPS, operations, []), self._reading)
 
     async def _long_work(self, story: str, invariants: Invariants) -> None:
         has_plain_disks = not (self._has_chores or self._plan.prelude or "lost-disks" in self._kinds)
-        if story == LONG_REBUILD and self._rules >= Rules.V10 and has_plain_disks:
+        if story == LONG_REBUILD and has_plain_disks:
             await long_rebuild(self._users, self._faults, invariants)
             return
         if "small-segments" not in self._features:
@@ -390,8 +388,7 @@ class Run:
 
     async def _quiet_point(self, *, with_audit: bool = False) -> None:
         self._deletions.check()
-        if self._rules >= Rules.V8:  # before, the ledger does not tell heads and logs from data
-            await self._payments.check(self._faults, with_audit=with_audit)
+        await self._payments.check(self._faults, with_audit=with_audit)
 
     def _calm(self) -> int:
         """Return the number of the only running step if nothing is broken, or else 0."""
@@ -402,9 +399,8 @@ class Run:
         (nodes,) = random.choices(list(NODES), list(NODES.values()))
         nodes = min(nodes, THEME_NODES_MAX.get(self._plan.theme, nodes))
         nodes = self._options.nodes or nodes
-        rules = self._rules = NEWEST - (random.random() < EARLIER_RULES_CHANCE or self._options.has_earlier_rules)
-        if is_theft := self._options.story == THEFT:
-            rules = self._rules = NEWEST
+        random.random()  # without this draw, every seed that a test or a mutant names would play another run
+        is_theft = self._options.story == THEFT
         world.operators = random.choice(OPERATORS) * ("hosts" not in self._kinds)  # there a minority tries first
         params: dict[str, int] = {}
         if self._plan.lines.is_audited:
@@ -414,25 +410,22 @@ class Run:
         if self._plan.disks is not None:
             world.capacities = dict(enumerate(self._plan.disks.sizes(self._options.nodes)))
             nodes = len(world.capacities)
-            rules = self._rules = NEWEST
             world.operators = 0
             params |= disks.PARAMS
         if (prelude := self._plan.prelude) is not None:
             nodes = prelude.nodes + prelude.archives
             world.archives = prelude.archives
-            rules = int(prelude.rules)
             params |= prelude.params
-            self._rules = rules if rules >= Rules.V9 else NEWEST  # such a prelude waits for the upgrade
             world.operators = 0
-        world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions, rules {rules}")
+        world.history.note(f"{nodes} nodes, {world.network.distance_s} s between regions")
         world.history.note(f"operators: {world.operators or nodes}")
         may_watch = users.variety is not None and nodes <= WATCHED_NODES_MAX and "expiry" not in self._kinds
         may_watch &= not (self._plan.lines.is_certain or self._plan.disks)
         is_wanted = self._options.watches_dates or (may_watch and users.stream("dates").random() < WATCHED_CHANCE)
-        self._is_watched = is_wanted and rules == NEWEST and prelude is None
+        self._is_watched = is_wanted and prelude is None
         if self._has_chores or self._is_watched:
             params["capacity_bytes_min"] = 1  # runs store megabytes
-        await world.found(nodes, rules, **params)
+        await world.found(nodes, **params)
         for name in ("owner", "stranger")[: random.choice((1, 1, 2))]:
             world.connect(home := world.new_host(name))
             if (is_backed_up := self._options.is_backed_up) is None:

@@ -45,8 +45,7 @@ class Options:
     story: str = ""  # the only operation; there are then no faults besides `faults`
     is_backed_up: bool | None = None  # for every user
     uses_python: bool = True
-    has_earlier_rules: bool = False  # in every run
-    watches_dates: bool = False  # in every run that has the newest rules
+    watches_dates: bool = False  # in every run
     protects: bool | None = None  # whether the owner gets a working key; by default in half of the unguided runs
 
 

@@ -40,7 +40,7 @@ KILLS_MAX: Final = 3  # during one story's handovers
 
 
 class Volunteers(Objects):
-    """`meanwhile` is something that users do. The stories need rules 9.
+    """`meanwhile` is something that users do.
 
     `trouble` is a fault that begins with the chore. A command that fails then must succeed when the fault is over.
     """

@@ -184,7 +184,7 @@ class World:
 
     # -- founding -----------------------------------------------------------------------------------------------------------
 
-    async def found(self, nodes: int, rules: int, **params: int) -> None:
+    async def found(self, nodes: int, **params: int) -> None:
         """Start the ledger and its first nodes. `params` differ from production."""
         founder, self.founding_nodes = self.founder, nodes
         private_directory(founder.home.root)
@@ -195,7 +195,7 @@ class World:
             sized = (structs.replace(each, capacity_bytes=self.capacities[at]) for at, each in enumerate(genesis.nodes))
             genesis = structs.replace(genesis, nodes=tuple(sized))
         config = LedgerConfig(host=self.ledger.machine.ip, port=PORT)
-        files = create_ledger_home(self.ledger.machine.disk, structs.replace(genesis, rules=rules), config)
+        files = create_ledger_home(self.ledger.machine.disk, genesis, config)
         address = f"{id_text(load_or_create_key(files.key_file).public)}@{self.ledger.machine.ip}:{PORT}"
         first = members[:BOOTSTRAP_NODES]
         peers = tuple(f"{each.id}@{each.address}" for each in first)

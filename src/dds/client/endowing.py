@@ -65,7 +65,7 @@ async def gift_for_contract(client: ClientSession, contract: bytes, amount: int)
 
     chain, record, pool = await ledger.find_many([(CHAIN, b""), (CONTRACTS, contract), (ENDOWMENTS, contract)])
     cost = record.rent_bytes * chain.lane(storage_role(record.class_name)).price
-    anchors = await asyncio.to_thread(outside) if cost and await patronage.has_rules(ledger) else []
+    anchors = await asyncio.to_thread(outside) if cost else []
     return await _divide(client, amount, Pool(max(1, cost), 0 if pool is None else pool.pool), anchors)
 
 

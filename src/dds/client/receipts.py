@@ -12,7 +12,6 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from dds.client.objects.stored_until import at_least_text, explained_text
-from dds.client.results import Payment
 from dds.primitives.amounts import YEAR_MS, duration_text
 from dds.primitives.errors import DDSError
 from dds.primitives.money import short_tokens
@@ -32,18 +31,8 @@ FORECAST_S_MAX: Final = 10.0
 
 
 def cost_text(payment: origin.Payment, tokens: Callable[[int], str] = short_tokens) -> str:
-    """What left the account, and how that differs from the cost. Empty if there was neither."""
-    debited = payment.debited if isinstance(payment, Payment) else payment.total
-    if debited > payment.total:
-        return f"{tokens(debited)}, of which {tokens(debited - payment.total)} is {SET_ASIDE}"
-    if debited < payment.total:
-        return sources_text(payment.total, debited, tokens)
-    return tokens(debited) if debited else ""
-
-
-def sources_text(total: int, debited: int, tokens: Callable[[int], str] = short_tokens) -> str:
-    rest = f" and {tokens(total - debited)} that was {SET_ASIDE}" if debited < total else ""
-    return f"{tokens(debited)} from your account{rest}"
+    """What left the account. Empty if nothing did."""
+    return tokens(payment.total) if payment.total else ""
 
 
 def term_length(offer: Offer) -> str:

@@ -30,7 +30,6 @@ from dds.client.write.local_puts import held_here, notes_of
 from dds.ledger.notice import notice_epochs
 from dds.ledger.params import Params
 from dds.ledger.records import NOTICES, PARAMS, WORKING_KEYS
-from dds.ledger.versions import Rules
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError
@@ -250,8 +249,6 @@ async def _erase(
 
 async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
     """A working key's erasure does not shorten its notice period, or a thief's would."""
-    if client.ledger().upgrade.version < Rules.V10:
-        return 0
     account = client.network.key.public
     key, chosen = await client.ledger().find_many([(WORKING_KEYS, account), (NOTICES, account)])
     return 0 if key is None else notice_epochs(params, chosen, params.epoch_of(client.network.now_ms())) * params.epoch_ms

@@ -18,13 +18,7 @@ from dds.wire.histories import Retention
 class Payment(origin.Payment, frozen=True):
     """A put's charges, with what a daemon's message has no field for."""
 
-    deposited: int | None = None  # into the escrow that paid; only before rules 10
     shortens_others: str = ""  # as in its quote
-
-    @property
-    def debited(self) -> int:
-        """What left the account."""
-        return self.total if self.deposited is None else self.deposited
 
     def message(self) -> origin.Payment:
         return origin.Payment(*(getattr(self, name) for name in origin.Payment.__struct_fields__))

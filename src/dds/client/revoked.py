@@ -6,8 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-from dds.ledger.records import KEY_RINGS, UPGRADE, WORKING_KEYS
-from dds.ledger.versions import Rules
+from dds.ledger.records import KEY_RINGS, WORKING_KEYS
 from dds.primitives.errors import ConfigError, DDSError
 from dds.storage.homes.working_key import working_key_of
 
@@ -36,8 +35,7 @@ async def succession_error(ledger: LedgerClient, account: bytes) -> ConfigError 
 
 async def require_current(ledger: LedgerClient, account: bytes) -> None:
     """Call before a setting is changed. The ledger accepts one from a root that has moved, but it affects nothing."""
-    upgrade = await ledger.find(UPGRADE)
-    if upgrade is not None and upgrade.version >= Rules.V10 and (error := await succession_error(ledger, account)):
+    if error := await succession_error(ledger, account):
         raise error
 
 

@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from dds.client.objects.recovery import RecoveryResult
     from dds.client.objects.removal import RemovalPlan, Which
     from dds.client.objects.renewal import RenewalOffer
-    from dds.client.payment.escrowed.auto_renewal import Funded
+    from dds.client.payment.renewal_budget import Funded
     from dds.protocol.compaction import CompactionResult
 
 
@@ -124,7 +124,7 @@ class ClientSession(ContentWriter):
                 name, ledger = target.contract_name, self.network.ledger(address)
                 needed = await DependencyRenewal.load(self.network, self._catalog, ledger, content)
                 asking = needed.including(limiting)
-                payment = PutPayment(ledger, key, name, target.geometry, term, price_max, asking, self._claims, self._standing)
+                payment = PutPayment(ledger, key, name, target.geometry, term, price_max, asking, self._shared, self._standing)
             moved = await Move(
                 self.network, self._catalog, self._home.spool_dir, note, target, payment, on_plan, progress
             ).run()
@@ -409,17 +409,17 @@ class ClientSession(ContentWriter):
         return replace(result, packed=packed, packing_cost=sum(paid))
 
     async def fund_renewals(self, limit: int) -> Funded:
-        """Fill the escrow for automatic renewal, with at most `limit` base units from the account in any 30 days.
+        """Set the renewal budget to `limit` base units in any 30 days, unless the identity has ever set one.
 
         Raises:
             InputError: the network has no ledger. RemoteError: the ledger does not answer.
         """
-        from dds.client.payment.escrowed.auto_renewal import fund_renewals
+        from dds.client.payment.renewal_budget import fund_renewals
 
         self._catalog.check_writable()
         if (ledger := self._paying_ledger()) is None:
             raise InputError("this network has no ledger: content has no term to renew")
-        return await fund_renewals(ledger, self.network.key, self._catalog, limit, self.network.now_ms())
+        return await fund_renewals(ledger, self.network.key, self._catalog, limit)
 
     async def explain_empty_account(self, error: DDSError) -> None:
         """Correct the error's hint if this home's key no longer works."""

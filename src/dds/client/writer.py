@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, BinaryIO, TypeVar
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
 from dds.client.links import link_text
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, accept
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.read.private import find_envelope
 from dds.client.reader import Reader, silent
 from dds.client.results import Progress, PutOptions, PutResult
@@ -82,7 +82,7 @@ class ContentWriter(Reader):
 
     def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
         super().__init__(network, catalog, home)
-        self._claims, self._standing = EscrowClaims(), StandingTerms(home.terms_dir)
+        self._shared, self._standing = SharedByPuts(), StandingTerms(home.terms_dir)
         self._group_consent = asyncio.Lock()  # so that only one member of a pack reads it back
         self.batching = SyncScheduler(self._synchronize, home)
 
@@ -109,7 +109,7 @@ class ContentWriter(Reader):
         from dds.client.maintenance.repair.segment import repair_for_put
         from dds.client.write.storing import Storing
 
-        return Storing(self.network, self._catalog, self._home, self._claims, self._standing, repair_for_put)
+        return Storing(self.network, self._catalog, self._home, self._shared, self._standing, repair_for_put)
 
     @property
     def catalog(self) -> Catalog:

@@ -50,13 +50,13 @@ class Geometry(NamedTuple):
 STANDARD: Final = Geometry(10, 6)
 HOT: Final = Geometry(10, 10)
 ARCHIVE: Final = Geometry(16, 16)
-ARCHIVE_SMALL: Final = Geometry(6, 6)  # for fewer than 32 archive nodes before rules 11, or without a ledger
+ARCHIVE_SMALL: Final = Geometry(6, 6)  # a choice of the setting `archive`
 SMALL_GEOMETRIES: Final = tuple(  # weakest first; placement/sizing.py says which are defaults now
     Geometry(*each) for each in ((1, 2), (2, 2), (3, 3), (2, 3), (4, 4), (2, 4), (5, 5), (4, 5), (3, 5), (8, 6), (6, 6))
 )
 WIDE_LADDER: Final = tuple(Geometry(3 * each, 2 * each) for each in (4, 5, 6, 8, 10))  # 12+8 to 30+20; all 1.67x
 WIDE_SHORT: Final = Geometry(10, 10)  # for little data: more parity instead of more nodes
-# For nodes that hold terabytes. Older programs do not know these, so puts use them from rules 11 on.
+# For nodes that hold terabytes.
 HEAVY_SMALL: Final = (Geometry(3, 6), Geometry(4, 8))
 HEAVY_WIDE: Final = (Geometry(9, 8), Geometry(6, 12), Geometry(16, 16), Geometry(12, 24))
 
@@ -72,7 +72,7 @@ SIZED_CLASSES: Final = {  # chosen by the network's disks
 }
 ARCHIVES: Final = {str(each): each for each in (ARCHIVE, ARCHIVE_SMALL)}  # by their names in a network's configuration
 ARCHIVE_NARROWEST: Final = Geometry(2, 4)
-ARCHIVE_GEOMETRIES: Final = tuple(  # from rules 11 on, the archive nodes' disks choose among these
+ARCHIVE_GEOMETRIES: Final = tuple(  # the archive nodes' disks choose among these
     each for each in (STANDARD, *SIZED_CLASSES[SMALL_CLASS], *SIZED_CLASSES[WIDE_CLASS]) if each.m >= ARCHIVE_NARROWEST.m
 )
 

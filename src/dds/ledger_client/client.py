@@ -134,17 +134,16 @@ class LedgerClient(LedgerReader):
         return outcome
 
     async def submit_many(
-        self, key: SigningKey, bodies: Sequence[AnyBody], *, escrow_max: Sequence[int] | None = None, guard: int | None = None
+        self, key: SigningKey, bodies: Sequence[AnyBody], *, escrow_max: Sequence[int] | None = None
     ) -> list[TxDone | LedgerRefused]:
         """Send transactions in order, each at most once. A refused one does not block later ones. `escrow_max` is as in
-        `submit`, for each body. `guard`: the index of a body that no other transaction of the account may separate from the
-        next one; both must be among the first SUBMIT_TXS_MAX.
+        `submit`, for each body.
         """
         done: list[TxDone | LedgerRefused] = []
         sender = self._sender_of(key)
         for start in range(0, len(bodies), SUBMIT_TXS_MAX):
             part = slice(start, start + SUBMIT_TXS_MAX)
-            sent = await sender.send(bodies[part], escrow_max and escrow_max[part], None if start else guard)
+            sent = await sender.send(bodies[part], escrow_max and escrow_max[part])
             done += [self._outcome(*each) for each in sent]
             note_events(event for each in done[start:] if isinstance(each, TxDone) for event in each.events)
             with suppress(StorageError):  # the outcomes must reach the caller; the upper bounds then stay recorded
@@ -229,7 +228,7 @@ class LedgerClient(LedgerReader):
         self.params = next((each for each in entries if isinstance(each, Params)), self.params)
         traffic = next((each for each in entries if isinstance(each, Traffic)), Traffic())
         if self.params is not None:
-            self.fees.note(self.params, self.upgrade.version, chain.epoch, traffic)
+            self.fees.note(self.params, chain.epoch, traffic)
 
     def _warn_of_new_rules(self, upgrade: Upgrade) -> None:
         """Warn once about upcoming rules that this release does not support."""

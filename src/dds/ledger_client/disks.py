@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final, NamedTuple
 
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, UPGRADE, Chain, Node, NodeStatus, Standing, Upgrade, number_key
+from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, Chain, Node, NodeStatus, Standing, number_key
 from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable, is_vetted
 from dds.ledger_client.client import LedgerClient
@@ -21,7 +21,6 @@ PAGE_NODES_MAX: Final = 256
 class Offered(NamedTuple):
     disks: list[Disk]  # in the order of their numbers
     ids: dict[int, NodeID]
-    rules: int
     is_complete: bool  # all nodes were read
 
 
@@ -37,7 +36,7 @@ def disk_of(node: Node, standing: Standing, params: Params, role: str = SSN, epo
     return Disk(node.number, node.capacity_bytes, node.promised_bytes, is_online=is_online, place=place)
 
 
-def is_selectable(node: Node, standing: Standing, chain: Chain, params: Params, rules: int, role: str) -> bool:
+def is_selectable(node: Node, standing: Standing, chain: Chain, params: Params, role: str) -> bool:
     """The conditions of ledger/rules/weights.py that `disk_of` cannot check. The rest show when a reservation is refused."""
     return not is_suspended(standing, params, chain.epoch) and node.ask_price <= wide_ask_max(chain.lane(role), params)
 
@@ -55,24 +54,22 @@ async def read_offered(
     """
     disks = list[Disk]()
     ids = dict[int, NodeID]()
-    rules = Upgrade().version
     first = 0
     end = FIRST_PAGE_NODES
     while first < end and (enough is None or sum(each.is_online for each in disks) < enough):
         entries = [(table, number_key(number)) for number in range(first, end) for table in (NODES, STANDINGS)]
-        chain, params, upgrade, *page = await ledger.find_many([(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *entries])
+        chain, params, *page = await ledger.find_many([(CHAIN, b""), (PARAMS, b""), *entries])
         if chain is None or params is None:
             break
         ledger.numbers.count = chain.nodes
-        rules = (upgrade or Upgrade()).version
         for node, found in zip(page[::2], page[1::2], strict=True):
             standing = found or Standing()
             if node is None or (disk := disk_of(node, standing, params, role, chain.epoch)) is None:
                 continue
             if registered_by is None or node.genesis or node.registered_epoch <= registered_by:
-                is_online = disk.is_online and is_selectable(node, standing, chain, params, rules, role)
+                is_online = disk.is_online and is_selectable(node, standing, chain, params, role)
                 disks.append(disk._replace(is_online=is_online))
                 ids[node.number] = NodeID(node.node_id)
         first = end
         end = min(chain.nodes, first + min(max(first, enough or PAGE_NODES_MAX), PAGE_NODES_MAX))
-    return Offered(disks, ids, rules, first >= end)
+    return Offered(disks, ids, first >= end)

@@ -1,6 +1,6 @@
 """Keeps a home's congestion fees within its unattended limit.
 
-The most that a request can cost is recorded before it is signed. From rules 10 on each transaction names that rate, and the
+The most that a request can cost is recorded before it is signed. Each transaction names that rate, and the
 ledger refuses it at a higher one. Source: docs/spec/ledger.md, "Transactions"; docs/spec/quotes.md, "Unattended work".
 """
 
@@ -16,7 +16,6 @@ from dds.ledger.events import Event
 from dds.ledger.params import Params
 from dds.ledger.records import Traffic
 from dds.ledger.rules.traffic import FREE, fee_after
-from dds.ledger.versions import Rules
 from dds.primitives.errors import OverLimit, RemoteError, StorageError
 from dds.primitives.money import AMOUNT_MAX, mul_div_ceil
 from dds.primitives.units import KIB
@@ -49,14 +48,12 @@ class Fees:
     parse: Callable[[bytes], Event]
     catalog_file: Path | None = None  # of the home that pays; without one, nothing is limited
     _params: Params = field(default_factory=Params)
-    _rules: int = Rules.V1
     _traffic: Traffic = field(default_factory=Traffic)
     _has_met_fee: bool = False  # since the last lookup
     _crowded_epoch: int = -1  # as the ledger has shown, whatever this machine's clock says
 
-    def note(self, params: Params, rules: int, epoch: int, traffic: Traffic) -> None:
+    def note(self, params: Params, epoch: int, traffic: Traffic) -> None:
         self._params = params
-        self._rules = rules
         self._traffic = traffic if traffic.epoch >= epoch else Traffic()
         if self._has_met_fee:
             self._crowded_epoch = traffic.epoch
@@ -89,7 +86,7 @@ class Fees:
             except OverLimit as error:
                 error.hint = f"try again in an hour, or {error.hint}"
                 raise
-        return Allowance(rate if self._rules >= Rules.V10 else None, recorded)
+        return Allowance(rate, recorded)
 
     async def settle(self, allowance: Allowance, outcomes: Sequence[TxOutcome]) -> None:
         """Replace the recorded bound by what was paid. If that is unknown, the bound stays."""

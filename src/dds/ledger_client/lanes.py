@@ -2,20 +2,14 @@
 
 from __future__ import annotations
 
-from dds.erasure.geometry import ARCHIVE, ARCHIVES, Geometry
-from dds.ledger.records import UPGRADE
-from dds.ledger.versions import Rules
+from dds.erasure.geometry import ARCHIVES, Geometry
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import read_disks, read_offered
 from dds.placement.roles import ASN, SSN
 from dds.protocol.archive import Lanes, archive_geometry
 
 
-async def read_lanes(ledger: LedgerClient) -> Lanes | None:
-    """None before rules 11, under which class archive has a fixed geometry."""
-    upgrade = await ledger.find(UPGRADE, b"")
-    if upgrade is None or upgrade.version < Rules.V11:
-        return None
+async def read_lanes(ledger: LedgerClient) -> Lanes:
     return Lanes(await read_disks(ledger, SSN), await read_disks(ledger, ASN))
 
 
@@ -24,4 +18,4 @@ async def read_archive(ledger: LedgerClient, setting: str, data_bytes: int = 0) 
     if setting in ARCHIVES:
         return ARCHIVES[setting]
     offered = await read_offered(ledger, ASN)
-    return archive_geometry(offered.disks, data_bytes) if offered.rules >= Rules.V11 else ARCHIVE
+    return archive_geometry(offered.disks, data_bytes)

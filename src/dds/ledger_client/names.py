@@ -8,8 +8,7 @@ from contextlib import suppress
 from enum import Enum, auto
 from typing import Final
 
-from dds.ledger.records import CHAIN, NAMES, NUMBERS, UPGRADE, Node, NodeName, Upgrade
-from dds.ledger.versions import Rules
+from dds.ledger.records import CHAIN, NAMES, NUMBERS, Node, NodeName
 from dds.ledger_client.reader import LedgerReader
 from dds.ledger_client.watch import EntriesPort, LedgerPort
 from dds.primitives.errors import DDSError
@@ -27,7 +26,6 @@ REMEMBERED_NODES_MAX: Final = 256
 class Naming(Enum):
     PUBLISHED = auto()
     UNREGISTERED = auto()
-    RULES_TO_COME = auto()
 
 
 async def read_names(ledger: LedgerReader, nodes: Iterable[bytes]) -> dict[bytes, str]:
@@ -75,11 +73,9 @@ async def publish_name(ledger: LedgerPort, key: SigningKey, name: str) -> Naming
     Raises:
         DDSError: the ledger is unreachable, or refuses.
     """
-    upgrade, entry, present = await ledger.find_many([(UPGRADE, b""), (NUMBERS, key.public), (NAMES, key.public)])
+    entry, present = await ledger.find_many([(NUMBERS, key.public), (NAMES, key.public)])
     if (present or NodeName("")).name == name:
         return Naming.PUBLISHED
-    if (upgrade or Upgrade()).version < Rules.V11:  # an older host could not even parse the transaction
-        return Naming.RULES_TO_COME
     if entry is None:
         return Naming.UNREGISTERED
     await ledger.submit(key, NameNode(entry.number, name))

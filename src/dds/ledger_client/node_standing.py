@@ -52,7 +52,6 @@ class NodeStanding:
     node: Node | None = None  # None: it is not registered
     standing: Standing | None = None
     checks: list[Check] = field(default_factory=list)
-    rules: int = 0
     name: str = ""  # as others see it
 
     @property
@@ -150,21 +149,19 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
         SEATS,
         STANDINGS,
         SURVEY,
-        UPGRADE,
-        Upgrade,
         number_key,
     )
     from dds.ledger_client.names import shown_name
     from dds.ledger_client.standing_text import is_leaving, seat_checks, standing_checks
 
-    params, chain, upgrade, entry = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (UPGRADE, b""), (NUMBERS, node_id)])
+    params, chain, entry = await ledger.find_many([(PARAMS, b""), (CHAIN, b""), (NUMBERS, node_id)])
     assert params is not None
     assert chain is not None, "genesis puts both there"
     node = None if entry is None else await ledger.find(NODES, number_key(entry.number))
     if node is None:
         unregistered = Check("ledger", "fail", "the node is not registered on the ledger", f"dds {JOIN_CHECKED}")
         return NodeStanding(params, checks=[unregistered])
-    epoch, rules = chain.epoch, (upgrade or Upgrade()).version
+    epoch = chain.epoch
     key = number_key(node.number)
     standing, operator, seat, survey, named = await ledger.find_many(
         [(STANDINGS, key), (OPERATORS, node.operator), (SEATS, key), (SURVEY, b""), (NAMES, node_id)]
@@ -172,16 +169,16 @@ async def read_standing(ledger: LedgerClient, config: NodeConfig, node_id: bytes
     name = shown_name(named)
     siblings = await ledger.find_many([(NODES, number_key(number)) for number in (operator.nodes if operator else ())])
     price = price_now(chain, node.roles)
-    checks = standing_checks(node, standing, operator, offered_bytes(siblings), params, epoch, price, rules, name)
+    checks = standing_checks(node, standing, operator, offered_bytes(siblings), params, epoch, price, name)
     if is_leaving(node) and not node.assignments:
-        return NodeStanding(params, node, standing, checks, rules, name)
+        return NodeStanding(params, node, standing, checks, name)
     witnesses = await read_witness_health(ledger, params, epoch)
     alarm = witnesses.alarm(params, node.roles) or await dispute_alarm(ledger, node.number, standing, params, epoch)
     checks.append(alarm or check_witnesses(node, witnesses.seats))
     checks += [*seat_checks(node, seat, params, epoch), *check_offer(node, config)]
     if survey is not None and not STORAGE_ROLES.isdisjoint(node.roles):
         checks.append(check_location(node, epoch))
-    return NodeStanding(params, node, standing, checks, rules, name)
+    return NodeStanding(params, node, standing, checks, name)
 
 
 def offered_bytes(nodes: Iterable[Node | None]) -> int:

@@ -29,7 +29,7 @@ class Poll:
     voters: Voters
     changes: list[Proposal]
     payouts: list[Payout]
-    fund: int | None  # None before rules 9
+    fund: int
 
     @property
     def proposals(self) -> list[Proposal | Payout]:
@@ -96,12 +96,11 @@ def _subject(proposal: Proposal | Payout) -> str:
 async def read_poll(ledger: LedgerClient) -> Poll:
     """Raises DDSError if the ledger is unreachable."""
     from dds.ledger.host_records import FUND, Ballot, Payouts, Voters
-    from dds.ledger.records import ACCOUNTS, BALLOT, CHAIN, PARAMS, PAYOUTS, UPGRADE, VOTERS, Account, Upgrade
-    from dds.ledger.versions import Rules
+    from dds.ledger.records import ACCOUNTS, BALLOT, CHAIN, PARAMS, PAYOUTS, VOTERS, Account
 
-    chain, params, upgrade, ballot, voters, payouts, fund = await ledger.find_many(
-        [(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (BALLOT, b""), (VOTERS, b""), (PAYOUTS, b""), (ACCOUNTS, FUND)]
+    chain, params, ballot, voters, payouts, fund = await ledger.find_many(
+        [(CHAIN, b""), (PARAMS, b""), (BALLOT, b""), (VOTERS, b""), (PAYOUTS, b""), (ACCOUNTS, FUND)]
     )
-    changes, has_fund = (ballot or Ballot()).open_in(chain.epoch), (upgrade or Upgrade()).version >= Rules.V9
-    balance = (fund or Account()).balance if has_fund else None
+    changes = (ballot or Ballot()).open_in(chain.epoch)
+    balance = (fund or Account()).balance
     return Poll(chain.epoch, params, voters or Voters(), changes, list((payouts or Payouts()).proposals), balance)

@@ -15,8 +15,7 @@ else is signed. Submitting the same body again returns the first outcome, unless
 since that transaction was included; it then counts as a new transaction.
 
 The transactions of one call are applied in order. If one arrived too late and a later one was refused, both are sent again,
-because the later one may depend on the first. A *guard* sets the state that the next transaction of its call relies on. That
-one is sent only after the guard has used the preceding nonce, so no other program can get between them.
+because the later one may depend on the first.
 
 Before anything is signed, it is charged to the caller's spending limits (spending.py), and its congestion fee to the home's
 (fees.py). A transaction that accepts too low a fee stays valid for a quieter epoch. So its nonce is used up first, which makes
@@ -73,7 +72,6 @@ class _Item:
     call: object
     done: asyncio.Future[Sent]
     attempts: int = 0
-    is_guard: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,11 +120,9 @@ class AccountSender:
     def forget_nonce(self) -> None:
         self._nonce = None
 
-    async def send(
-        self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None, guard: int | None = None
-    ) -> list[Sent]:
+    async def send(self, bodies: Sequence[AnyBody], escrow_max: Sequence[int] | None = None) -> list[Sent]:
         """Return when all transactions are final. On cancellation, queued ones are not sent, and the outcomes of those in
-        flight stay unknown. `escrow_max` is the most that each body takes from an escrow. `guard`: the index of a guard.
+        flight stay unknown. `escrow_max` is the most that each body takes from an escrow.
 
         Raises:
             OverLimit: they exceed a spending limit, and none is sent; or their fees do, and no more are sent.
@@ -135,7 +131,7 @@ class AccountSender:
         charges = Charges(bodies, escrow_max)
         await charges.record()
         loop, call = asyncio.get_running_loop(), object()
-        items = [_Item(body, call, loop.create_future(), is_guard=at == guard) for at, body in enumerate(bodies)]
+        items = [_Item(body, call, loop.create_future()) for body in bodies]
         self._waiting += items
         if items and self._task is None:
             self._task = loop.create_task(self._run(), name="ledger-sender")
@@ -170,10 +166,9 @@ class AccountSender:
             self._waiting.clear()
 
     def _take(self) -> list[_Item]:
-        """Take as many items as fit one request. A guard can only be the first."""
+        """Take as many items as fit one request."""
         self._waiting = [item for item in self._waiting if not item.done.cancelled()]
-        size = next((at for at, item in enumerate(self._waiting[:SUBMIT_TXS_MAX]) if at and item.is_guard), SUBMIT_TXS_MAX)
-        batch, self._waiting = self._waiting[:size], self._waiting[size:]
+        batch, self._waiting = self._waiting[:SUBMIT_TXS_MAX], self._waiting[SUBMIT_TXS_MAX:]
         return batch
 
     async def _pause(self, batch: Sequence[_Item]) -> None:
@@ -194,7 +189,7 @@ class AccountSender:
             raws = self._signed(batch, nonce, allowance)
             batch, behind = batch[: len(raws)], batch[len(raws) :]
             self._waiting[:0] = behind
-            outcomes = await (self._request_guarded if batch[0].is_guard else self._request)(batch, raws, nonce)
+            outcomes = await self._request(batch, raws, nonce)
             await self._paid(allowance, outcomes)
         except Exception as error:  # passed on to the callers
             for item in batch:
@@ -214,14 +209,6 @@ class AccountSender:
         self._unknown = None
         return outcomes
 
-    async def _request_guarded(self, batch: Sequence[_Item], raws: Sequence[bytes], nonce: int) -> list[TxOutcome]:
-        """Send the guard by itself, then the others. If its successor is late, the guard is sent again too."""
-        (guard,) = await self._request(batch[:1], raws[:1], nonce)
-        if guard.code in SIGN_AGAIN or len(batch) == 1:
-            return [guard] * len(batch)
-        others = await self._request(batch[1:], raws[1:], nonce + 1)
-        return [others[0] if others[0].code in SIGN_AGAIN else guard, *others]
-
     async def _resolve_unknown(self, batch: list[_Item]) -> None:
         """Resolve the unknown outcomes. A queued item with the same body gets that outcome and leaves the batch."""
         left, looked = self._unknown, self._looked_height()
@@ -234,7 +221,7 @@ class AccountSender:
             raise
         self._unknown = None
         for body, raw, outcome in zip(left.bodies, left.raws, outcomes, strict=True):
-            same = next((item for item in batch if item.body == body and not item.is_guard), None)
+            same = next((item for item in batch if item.body == body), None)
             is_done = not outcome.code and outcome.height > looked
             if same is not None and (is_done or outcome.code == OUTCOME_PRUNED):  # it may have been applied
                 batch.remove(same)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from dds.ledger.records import LANES, UPGRADE, Upgrade
+from dds.ledger.records import LANES
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import read_disks
 from dds.primitives.ids import id_text
@@ -12,18 +12,14 @@ from dds.protocol.space_report import Space, space_of
 from dds.protocol.verdict import Finding
 
 
-async def read_rules(ledger: LedgerClient) -> int:
-    return (await ledger.find(UPGRADE) or Upgrade()).version
-
-
 async def read_spaces(ledger: LedgerClient) -> list[Space]:
     """One for each storage role with enough nodes to store anything. Raises DDSError."""
-    rules, found = await read_rules(ledger), []
+    found = []
     for role in LANES:
         disks = await read_disks(ledger, role)
         numbers = [each.number for each in disks]
         nodes = dict(zip(numbers, map(id_text, await ledger.node_ids(numbers)), strict=True))
-        if space := await asyncio.to_thread(space_of, disks, nodes, role, rules):
+        if space := await asyncio.to_thread(space_of, disks, nodes, role):
             found.append(space)
     return found
 

@@ -3,7 +3,7 @@
     with quoted(confirm) as confirm:                  # nothing may be spent until `confirm` accepts a quote
         ...
     with spending_limit(amount, "max_cost"):
-        await ledger.submit(key, ExtendSegments(...), escrow_max=cost)
+        await ledger.submit(key, Pay(...), escrow_max=cost)
 
 A limit bounds two sums: what leaves the account, and what is spent from the account and its escrows together. It applies to
 the block and to the tasks that the block starts, until the block ends. Limits nest, and a transaction must fit all of them.
@@ -67,7 +67,6 @@ class Limit:
     reported: Counter[str] = field(default_factory=Counter)  # "rent", "fee" and "reserve", by the ledger's events
     may_pay_for_reads: bool = False  # see `paying_for_reads`
     is_open: bool = True
-    in_escrow: int = 0  # what earlier attempts have deposited and not spent; it may be gone, so it limits nothing
     aside: int = 0  # see `set_aside`
     recorder: Recorder | None = None
 
@@ -210,11 +209,6 @@ async def spendable() -> int:
     return amount_left(min([AMOUNT_MAX, *[await each.recorder.left() for each in open_limits() if each.recorder]]))
 
 
-def depositable() -> int:
-    """Return how much the limits allow to move from the account into an escrow."""
-    return min([AMOUNT_MAX, *(max(0, limit.amount - limit.aside - limit.debited) for limit in open_limits())])
-
-
 def require_within(amount: int) -> None:
     """For work that would be wasted if its payment were refused afterwards. Charges nothing.
 
@@ -222,15 +216,6 @@ def require_within(amount: int) -> None:
         OverLimit: so much cannot be spent from an escrow.
     """
     _require(open_limits(), Charge(spent=amount))
-
-
-def discount_deposit(amount: int) -> None:
-    """Note that another program of the same account has spent part of this operation's deposit, within its own quote. A quote
-    lets the operation replace it; an amount that the user named does not.
-    """
-    for limit in open_limits():
-        if limit.name == QUOTE:
-            limit.debited -= amount
 
 
 def _require(limits: Iterable[Limit], charge: Charge) -> None:

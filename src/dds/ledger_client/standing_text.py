@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from dds.ledger.versions import Rules
 from dds.primitives.amounts import duration_text
 from dds.primitives.ids import short_id
 from dds.primitives.money import MILLION, short_tokens
@@ -67,7 +66,6 @@ def standing_checks(
     params: Params,
     epoch: int,
     price: int,
-    rules: int = 0,
     name: str = "",
 ) -> list[Check]:
     """Check a node's standing on the ledger. `offered_bytes` is the total of its operator's storage nodes."""
@@ -80,10 +78,10 @@ def standing_checks(
         _vetting(node, standing, params, epoch),
         _score(standing, params),
         *_serving(standing),
-        _uptime(standing, params, epoch, rules),
+        _uptime(standing, params, epoch),
         _bond(operator, offered_bytes, params, epoch),
         _pool(node, params, price),
-        _ask(node, params, price, rules),
+        _ask(node, params, price),
     ]
 
 
@@ -198,7 +196,7 @@ def _serving(standing: Standing | None) -> list[Check]:
     return [Check("serving", "warn", serving_text(standing), todo)]
 
 
-def _uptime(standing: Standing | None, params: Params, epoch: int, rules: int) -> Check:
+def _uptime(standing: Standing | None, params: Params, epoch: int) -> Check:
     from dds.ledger.rules.absence import suspended_until
 
     share, judged = uptime_ppm(standing, params, epoch)
@@ -255,19 +253,15 @@ def _pool(node: Node, params: Params, price: int) -> Check:
     return Check("pool", "ok", text)
 
 
-def _ask(node: Node, params: Params, price: int, rules: int) -> Check:
+def _ask(node: Node, params: Params, price: int) -> Check:
     from dds.ledger.rules.supply_price import empty_ask
 
     text = f"the node asks {ask_text(node.ask_price, params)}; the market pays {ask_text(price, params)}"
-    is_filling_in = rules >= Rules.V11
-    if (empty_ask(node) if is_filling_in else node.ask_price) > price:
-        effect = (
-            "it gets new data only where others do not suffice" if is_filling_in else "it gets no new data at the market price"
-        )
+    if empty_ask(node) > price:
         return Check(
             "ask",
             "warn",
             text,
-            f"{effect}; to lower its price: dds node set --price 'AMOUNT ECHO'",
+            "it gets new data only where others do not suffice; to lower its price: dds node set --price 'AMOUNT ECHO'",
         )
     return Check("ask", "ok", text)

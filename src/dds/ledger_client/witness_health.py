@@ -31,7 +31,7 @@ class WitnessHealth:
     is_stalled: bool
     reseats_after_epochs: int = 0  # missed epochs until seats are reassigned at this turnout; 0: never
     last_reports: int | None = None  # in the last closed epoch; None: it had no committee
-    votes_percent: int | None = None  # of the earned votes, in the best of the last epochs; None: before rules 10
+    votes_percent: int | None = None  # of the earned votes, in the best of the last epochs; None: none had a report
     lacks_votes: bool = False  # so waiting does not help
     missing: tuple[int, ...] = ()  # the present witnesses that reported on none of the last epochs
     abstaining: int = 0  # the most in any of the last epochs
@@ -111,14 +111,13 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
         DDSError: the ledger cannot be asked.
     """
     from dds.ledger.quorums import has_most_votes, is_judged, quorum, weight_of
-    from dds.ledger.records import EPOCHS, UPGRADE, number_key
+    from dds.ledger.records import EPOCHS, number_key
     from dds.ledger.rules.seats import EPOCH_STEPS, reporters_of, steps_in
-    from dds.ledger.versions import Rules
     from dds.ledger_client.names import names_by_number
 
     first = _last_closed(epoch).start
     epochs = range(epoch, max(0, first - 1), -1)
-    upgrade, *records = await ledger.find_many([(UPGRADE, b""), *((EPOCHS, number_key(each)) for each in epochs)])
+    records = await ledger.find_many([(EPOCHS, number_key(each)) for each in epochs])
     committee = records[0].committee if records and records[0] is not None else ()
     seats = len(committee)
     reported = [record for record in records if record is not None and record.reported]
@@ -127,8 +126,7 @@ async def read_witness_health(ledger: LedgerClient, params: Params, epoch: int) 
     unseating = [each for each in reported if has_most_votes(each, each.reported)]
     percents = [100 * weight_of(each, each.reported) // each.panel_weight for each in reported if each.panel_weight]
     reports = max((each.reported.bit_count() for each in reported), default=0)
-    recovers = bool(unseating) and upgrade is not None and upgrade.version >= Rules.V7
-    wait = -(-params.unseat_epochs * EPOCH_STEPS // max(map(steps_in, unseating))) if recovers else 0
+    wait = -(-params.unseat_epochs * EPOCH_STEPS // max(map(steps_in, unseating))) if unseating else 0
     closed = dict(zip(epochs, records, strict=True)).get(_last_closed(epoch)[-1])
     last = closed.reported.bit_count() if closed is not None and closed.committee else None
     is_stalled = first > 0 and seats > 0 and not has_verdict and await _any_joined_before(ledger, committee, first)

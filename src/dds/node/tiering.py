@@ -24,7 +24,6 @@ from dds.client.maintenance.tiering.leased import move_leased
 from dds.client.maintenance.tiering.upgrade_plan import NODES_ENOUGH
 from dds.ledger import rent, tiering
 from dds.ledger.params import Params
-from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -36,7 +35,6 @@ from dds.ledger.records import (
     PARAMS,
     RENEWAL_BUDGETS,
     SEGMENTS,
-    UPGRADE,
     Chain,
     Contract,
     MoveBudget,
@@ -46,7 +44,6 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.room_widening import is_movable, is_widening, wider_steps
 from dds.ledger.turns import losers, repairer
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import Offered, read_offered
 from dds.ledger_client.lanes import read_lanes
@@ -86,7 +83,7 @@ class NodeTiering(Part):
         self._attempts = Counter[bytes]()  # by lease
         self._offered: tuple[int, Offered] | None = None  # the established nodes, with the epoch
         self._lanes: tuple[int, Lanes | None] = -1, None  # with the epoch in which they were read
-        self._rooms, self._is_in_place = NarrowRooms(ledger), False
+        self._rooms = NarrowRooms(ledger)
         self._has_heard, self._has_due = asyncio.Event(), asyncio.Event()
         self._moves = node.metrics.counter("dds_moves_total", "Segments that this node moved to another class.", "outcome")
 
@@ -116,14 +113,11 @@ class NodeTiering(Part):
             DDSError: the ledger is unreachable.
         """
         heard, self._heard = self._heard, {}
-        chain, params, upgrade, own = await self._ledger.find_many(
-            [(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (NUMBERS, self._node.key.public)]
-        )
+        chain, params, own = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b""), (NUMBERS, self._node.key.public)])
         if own is None:
             return
-        self._is_in_place = upgrade is not None and upgrade.version >= Rules.V9
         rooms = {each: heard.pop(each) for each, entry in list(heard.items()) if entry.tiering is None or is_widening(entry)}
-        for segment_id, entry in rooms.items() if self._is_in_place else ():
+        for segment_id, entry in rooms.items():
             is_narrow = bool(wider_steps(entry, chain.nodes)) and is_movable(entry, chain.epoch)
             if (
                 is_narrow
@@ -166,13 +160,12 @@ class NodeTiering(Part):
             since = chain.epoch - params.vetted_epochs
             self._offered = chain.epoch, await read_offered(self._ledger, enough=NODES_ENOUGH, registered_by=since)
         disks = [each for each in self._offered[1].disks if each.is_online]
-        widening = Widening(disks, self._offered[1].rules)
+        widening = Widening(disks)
         found = set[SegmentID]()
         for segment_id, wider in sorted(steps.items()):
             size, width = tiering.data_bytes(wider), rent.width(wider)
-            barred = 0 if self._is_in_place else len(entries[segment_id].assignments)
             ladder = widening.geometries(size, size)
-            if ladder and ladder[0].m >= tiering.loss_tolerance(wider) and ladder[0].n >= width <= len(disks) - barred:
+            if ladder and ladder[0].m >= tiering.loss_tolerance(wider) and ladder[0].n >= width <= len(disks):
                 found.add(segment_id)
                 widening.take(size)
         return found
@@ -191,8 +184,7 @@ class NodeTiering(Part):
         """Return the segments that their publishers' terms allow to move now."""
         consents = {each: entry.tiering for each, entry in entries.items() if entry.tiering is not None}
         names = sorted({consent.contract for consent in consents.values()})
-        upgrade, *found = await self._ledger.find_many([(UPGRADE, b""), *((CONTRACTS, name) for name in names)])
-        contracts = {name: in_force(each, params, upgrade) for name, each in zip(names, found, strict=True)}
+        contracts = dict(zip(names, await self._ledger.find_many([(CONTRACTS, name) for name in names]), strict=True))
         kinds = sorted({(consent.contract, consent.widens) for consent in consents.values()})
         budgets = {(name, widens): await self._budget(name, contracts[name], widens=widens) for name, widens in kinds}
         return {

@@ -1,4 +1,4 @@
-"""Node selection where subnets are observed (rules 8): the limit per subnet is relaxed last.
+"""Node selection where subnets are observed: the limit per subnet is relaxed last.
 
 selection.py relaxes that limit first, which is right while all labels are equally unproven. Here it would let one rack with
 invented regions take most of a segment. Source: docs/spec/placement.md, "With observed subnets".

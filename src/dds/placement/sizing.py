@@ -18,7 +18,6 @@ from dds.erasure.geometry import (
     Geometry,
     stripe_shapes,
 )
-from dds.placement.selection import SPARES, spares_for
 from dds.primitives.units import MIB
 
 NODES_MIN: Final = SMALL_GEOMETRIES[0].n
@@ -146,42 +145,11 @@ def width_of(geometry: Geometry, data_bytes: int) -> int:
     return stripe_shapes(geometry, min(max(data_bytes, 1), geometry.stripe_bytes))[0].k + geometry.m
 
 
-def upgrade_class(
-    nodes: int,
-    holders: int,
-    loss_tolerance: int,
-    data_bytes: int,
-    *,
-    more_spares: bool = False,
-    in_place: bool = False,
-    ladder: Sequence[Geometry] | None = None,
-) -> DefaultClass | None:
-    """The best class, up to the default, that survives more losses than a segment does now and that it can move to.
-
-    `more_spares`: the ledger follows rules 8, under which wide reservations have more. `in_place`: rules 9,
-    under which the present holders may be selected again. `ladder`: the defaults that the disks have room for.
-    """
-    light = (default_class(count, data_bytes) for count in OPTIONS if count <= nodes)
-    defaults = set(light if ladder is None else map(class_of, ladder))
+def upgrade_class(loss_tolerance: int, data_bytes: int, ladder: Sequence[Geometry]) -> DefaultClass | None:
+    """The best of `ladder`, the defaults that the disks have room for, that survives more losses than a segment does now."""
+    defaults = set(map(class_of, ladder))
     better = [each for each in defaults if each is not None and _improves(each.geometry, loss_tolerance, data_bytes)]
-    widths = {each: width_of(each.geometry, data_bytes) for each in better}
-    possible = [
-        each
-        for each, width in widths.items()
-        if in_place or nodes >= nodes_to_move(holders, width, spares_for(width) if more_spares else SPARES)
-    ]
-    return max(possible, key=lambda each: (each.geometry.m, each.geometry.k), default=None)
-
-
-def upgrade_geometry(nodes: int, holders: int, loss_tolerance: int, data_bytes: int) -> Geometry | None:
-    found = upgrade_class(nodes, holders, loss_tolerance, data_bytes)
-    return None if found is None else found.geometry
-
-
-def nodes_to_move(holders: int, width: int, spares: int = SPARES) -> int:
-    """Before rules 9 a new encoding needs nodes that do not hold the old one. The ledger selects among all, and only its
-    spares can replace old holders: with more holders than spares, the network must be large enough that this is likely."""
-    return holders + width if holders <= spares else -(-holders * (width + spares) // spares)
+    return max(better, key=lambda each: (each.geometry.m, each.geometry.k), default=None)
 
 
 def widening_steps(loss_tolerance: int, data_bytes: int, *, held_bytes: int = 0) -> list[DefaultClass]:

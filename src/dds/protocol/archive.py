@@ -1,4 +1,4 @@
-"""The geometry of class archive under rules 11, and whether a move between the two lanes keeps a segment's nines. No I/O.
+"""The geometry of class archive, and whether a move between the two lanes keeps a segment's nines. No I/O.
 
 protocol/space.py fits a geometry to disks; here it gets those of the archive nodes. Source: docs/spec/tiering.md, "Geometry".
 """

@@ -6,7 +6,6 @@ from collections.abc import Collection
 from typing import Final
 
 from dds.ledger.records import Node
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 
 STEPS: Final = 10  # a change is worth a transaction once it reaches this fraction of the range
@@ -52,15 +51,15 @@ def joining_range(market_price: int, peers: Collection[Node]) -> tuple[int, int]
     return default_range(min(market_price, lowest), 0, 1)
 
 
-def own_rise_ppm(stored_bytes: int, nodes: int, capacities: Collection[int], rules: int = Rules.V10) -> int:
+def own_rise_ppm(stored_bytes: int, nodes: int, capacities: Collection[int]) -> int:
     """How far a put of `stored_bytes` may itself raise the price, if nodes have the default range. `capacities`: of some of
-    the `nodes`. Before rules 11, the smallest fills first, and on a small network its ask sets the price.
+    the `nodes`.
     """
     sizes = sorted(filter(None, capacities))
     if not sizes:
         return 0
-    # Rules 11: the price follows all nodes, but it takes two to keep it low, so the largest counts as the second largest.
-    typical = sum(min(each, sizes[-2:][0]) for each in sizes) // len(sizes) if rules >= Rules.V11 else sizes[0]
+    # The price follows all nodes, but it takes two to keep it low, so the largest counts as the second largest.
+    typical = sum(min(each, sizes[-2:][0]) for each in sizes) // len(sizes)
     filling = stored_bytes * MILLION // (typical * max(1, nodes))
     if filling < FILLING_PPM_MIN:
         return 0

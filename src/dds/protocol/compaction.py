@@ -63,7 +63,6 @@ class Terms:
     price: int  # per MiB-epoch, today
     term_epochs: int
     renews: bool
-    keeps_end: bool = False  # rules 10: a repack need not buy a whole term
     notice_epochs: int = 0  # for which the sources stay paid
     thresholds: Thresholds = field(default=Thresholds(), kw_only=True)
 
@@ -181,7 +180,7 @@ def _groups(chosen: Sequence[Candidate], bytes_max: int) -> Iterator[list[Candid
 def _priced(group: Sequence[Candidate], terms: Terms) -> Repack:
     size = terms.fragment_bytes(sum(each.live_bytes for each in group))
     useful = min(max(each.epochs_left for each in group), max(each.epochs_needed for each in group))
-    epochs = max(1 if terms.keeps_end else terms.term_epochs, useful)
+    epochs = max(1, useful)
     quote = quote_rent(terms.params, rent(size, terms.price, epochs))
     overlap = OVERLAP_EPOCHS + terms.notice_epochs
     saving = sum(rent(each.paid_bytes, each.price, max(0, each.epochs_left - overlap)) for each in group)

@@ -1,6 +1,6 @@
-"""Rules 10: which of a publisher's contracts renews new data, and what that does to the dates of its other objects. No I/O.
+"""Which of a publisher's contracts renews new data, and what that does to the dates of its other objects. No I/O.
 
-A contract no longer decides a geometry. So all default geometries share one, and a new version or a moved segment stays with
+A contract does not decide a geometry. So all default geometries share one, and a new version or a moved segment stays with
 the money that renewed the old one. Source: docs/spec/lifetime.md, "Which contract renews".
 """
 

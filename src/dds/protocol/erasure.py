@@ -19,5 +19,5 @@ MARGIN_MS: Final = 4 * DAY_MS  # for the repack, the end of the rent, and the no
 
 def gone_by_ms(now_ms: int, grace_ms: int, notice_ms: int = 0) -> int:
     """When the bytes of an object that is erased now have left the disks. `notice_ms`: a working key's notice period."""
-    kept_ms = grace_ms + max(grace_ms, TRASH_MS)  # the default notice period; before rules 10, grace and trash
+    kept_ms = grace_ms + max(grace_ms, TRASH_MS)  # the default notice period
     return now_ms + max(BATCH_MS + max(kept_ms, notice_ms) + REWRITE_MS + MARGIN_MS, CACHE_IDLE_MS + 2 * DAY_MS)

@@ -30,7 +30,6 @@ from dds.ledger.records import Assignment, Ended, Holding, Node, NodeStatus, Seg
 from dds.ledger.replaced_records import Replaced, prepaid_end
 from dds.ledger.rules.standing import passes_in
 from dds.ledger.tiering import open_lease
-from dds.ledger.versions import Rules
 from dds.protocol.repair.policy import VERDICT_EPOCHS
 
 GRACE_MS: Final = Params().grace_ms
@@ -175,13 +174,13 @@ def grace_ms(params: Params) -> int:
     return params.grace_ms
 
 
-def retention_of(segment: Segment | None, ended: Ended | None, root: bytes, place: int, rules: int) -> Retention:
+def retention_of(segment: Segment | None, ended: Ended | None, root: bytes, place: int) -> Retention:
     """For a share whose fate is ENDED.
 
     Without a lapse it was never registered, or it ended under rules that cannot tell an expiry from an erasure.
     """
     last = segment or (ended.segment if ended else None)
-    if last is None or rules < Rules.V10:
+    if last is None:
         return Retention()
     stripes = stripes_at(last, place) if last.segment_root == root else ALL_STRIPES
     is_claimed = any(each.stripes & stripes for each in last.sponsors) or any(each.stripes & stripes for each in last.lapses)

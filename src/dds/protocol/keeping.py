@@ -13,15 +13,13 @@ from typing import Final
 from dds.ledger.notice import default_notice_epochs, expired_epochs, kept_until, unpaid_epochs
 from dds.ledger.pins import pins_of
 from dds.ledger.records import Course, Segment, SponsorEntry
-from dds.ledger.rules.rates import is_rated
-from dds.ledger.versions import Rules
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.protocol.renewal_forecast import after_renewals
 from dds.protocol.terms import LedgerSnapshot, Needs, Wish, content_end, own_end, plan_segment, wishes
 
-SLACK_EPOCHS: Final = 2  # equal terms may end this far apart; before rules 10, no more remains of a released term
+SLACK_EPOCHS: Final = 2  # equal terms may end this far apart
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,12 +65,10 @@ def own_sponsors(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEn
 
 def running(books: LedgerSnapshot, segment_id: SegmentID) -> list[SponsorEntry]:
     """The publisher's sponsorships that a release would end. One that the ledger may still renew counts."""
-    segment = books.segments.get(segment_id)
     return [
         each
         for each in own_sponsors(books, segment_id)
         if each.course != Course.LEAVING and books.contracts[each.contract].cancelled_epoch < 0
-        if each.end_epoch > books.epoch or (segment and is_rated(segment))
     ]
 
 
@@ -108,8 +104,8 @@ def released_end(books: LedgerSnapshot, segment_id: SegmentID) -> int:
 
 
 def outlasts_erasure(books: LedgerSnapshot, segment: Segment | None, publisher: bytes, *, is_own: bool) -> bool:
-    """Rules 10: whether nodes keep a segment for longer than an erasure allows, for this publisher or else for others."""
-    if segment is None or books.rules < Rules.V10:
+    """Whether nodes keep a segment for longer than an erasure allows, for this publisher or else for others."""
+    if segment is None:
         return False
     sponsors = [each for each in segment.sponsors if (each.contract in books.contracts) == is_own]
     ends = [each.end_epoch + unpaid_epochs(books.params, each) for each in sponsors]
@@ -118,8 +114,8 @@ def outlasts_erasure(books: LedgerSnapshot, segment: Segment | None, publisher: 
 
 
 def needs_date(books: LedgerSnapshot, segment: Segment | None, publisher: bytes) -> bool:
-    """Rules 10: whether nodes still keep a released segment for this publisher, and the ledger does not know of its erasure."""
-    if segment is None or books.rules < Rules.V10:
+    """Whether nodes still keep a released segment for this publisher, and the ledger does not know of its erasure."""
+    if segment is None:
         return False
     if any(each.contract in books.contracts and not each.erased_by for each in segment.sponsors):
         return True
@@ -170,12 +166,10 @@ def renewed_apart(books: LedgerSnapshot, needs: Needs, contract: bytes) -> int:
 
 def live_pins(books: LedgerSnapshot, publisher: bytes, segment_id: SegmentID) -> set[bytes]:
     segment = books.segments.get(segment_id)
-    return set() if segment is None or books.rules < Rules.V9 else set(pins_of(segment, publisher))
+    return set() if segment is None else set(pins_of(segment, publisher))
 
 
 def may_be_claimed(books: LedgerSnapshot, segment_id: SegmentID) -> bool:
     """Whether another home may have begun to rely on the segment before there were pins."""
     segment = books.segments.get(segment_id)
-    if segment is None or books.rules < Rules.V9:
-        return segment is not None
-    return (0 if segment.former else segment.registered_epoch) < books.rules_epoch
+    return segment is not None and (0 if segment.former else segment.registered_epoch) < books.rules_epoch

@@ -20,7 +20,6 @@ from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rent import quote_rent
 from dds.ledger.rules import renewal_budget
-from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.renewal import SPREAD, renewal_epochs
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
@@ -123,7 +122,7 @@ def _bill(params: Params, chain: Chain, contract: Contract, known: Sequence[_Kno
         size, price = rent.sponsored_bytes(segment.stripes, entry.stripes), chain.lane(segment.role).price
         unknown_bytes -= size
         unknown_leaving -= size if entry.has_notice else 0
-        if is_rated(segment) and entry.course != Course.LEAVING:
+        if entry.course != Course.LEAVING:
             epochs = renewal_epochs(segment_id, term_epochs)
             cost = quote_rent(params, rent.rent(size, rent.price_of(segment, entry, price), epochs))
             later = cost.rent + cost.fee

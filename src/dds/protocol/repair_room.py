@@ -37,7 +37,7 @@ class Lack(NamedTuple):
     exposed: set[int]  # they are complete, but no node has room for a fragment that they may lose
 
 
-def lack_of_room(segments: Sequence[Stored], online: Mapping[NodeID, Disk], rules: int) -> Lack:
+def lack_of_room(segments: Sequence[Stored], online: Mapping[NodeID, Disk]) -> Lack:
     """The segments' repairs compete for the room, the weakest first. Those of other objects show only once they have begun."""
     free = {node: disk.size_bytes - disk.used_bytes for node, disk in online.items()}
     headroom = {node: share_ppm(disk.size_bytes, REPAIR_HEADROOM_PPM) for node, disk in online.items()}

@@ -16,10 +16,8 @@ from dds.erasure.geometry import (
     SIZED_CLASSES,
     STANDARD,
     Geometry,
-    contract_class,
 )
 from dds.ledger.records import Course, Segment, SponsorEntry
-from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
@@ -70,7 +68,7 @@ def weakest_tier(stripes: Sequence[StripeRun], likely: Sequence[Tier]) -> Tier |
 def needed_end(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> int:
     """The epoch from which rent is of no use to an object, because another part of it has ended; EPOCH_MAX if in doubt."""
     end = own_end(books, needs)
-    if end is None or books.rules < Rules.V10 or (books.budget is not None and books.budget.limit):
+    if end is None or (books.budget is not None and books.budget.limit):
         return EPOCH_MAX
     for sponsor in (each for at in needs for each in paying(books.segments[at])):
         contract = books.contracts.get(sponsor.contract)
@@ -83,18 +81,11 @@ def needed_end(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> int:
 def payers_of(
     books: LedgerSnapshot, form: Form, sources: Sequence[SegmentID], epochs_max: int = EPOCH_MAX
 ) -> tuple[tuple[str, int], ...]:
-    """The names of the contracts that pay for the new segment, with their terms in epochs. The first one stores it.
-
-    Before rules 10, nodes are selected in a contract's own lane. So if holders have moved the sources, a contract of
-    their new lane comes first, and leaves when the others have joined.
-    """
-    sponsors, epochs = [each for source in sources for each in paying(books.segments[source])], {}
-    for identifier in form.contracts:
-        contract, end = books.contracts[identifier], max(each.end_epoch for each in sponsors if each.contract == identifier)
-        least = contract.term_epochs if books.rules < Rules.V10 else 1
-        epochs[contract.class_name] = max(least, min(epochs_max, end - books.epoch))
-    other = next(iter(epochs)) if books.rules >= Rules.V10 else contract_class(form.class_name, *form.geometry)
-    first = next((each for each in epochs if storage_role(each) == form.role), other)
+    """The names of the contracts that pay for the new segment, with their terms in epochs. The first one stores it."""
+    sponsors = [each for source in sources for each in paying(books.segments[source])]
+    ends = {name: max(each.end_epoch for each in sponsors if each.contract == name) for name in form.contracts}
+    epochs = {books.contracts[name].class_name: max(1, min(epochs_max, end - books.epoch)) for name, end in ends.items()}
+    first = next((each for each in epochs if storage_role(each) == form.role), next(iter(epochs)))
     return tuple(({first: max(epochs.values())} | epochs).items())
 
 

@@ -12,7 +12,6 @@ from dds.ledger.ended import REMEMBERED_GRACES
 from dds.ledger.notice import expired_epochs, kept_until
 from dds.ledger.point_records import Pauses
 from dds.ledger.records import Course, Ended, Segment
-from dds.ledger.versions import Rules
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.ids import SegmentID
 from dds.protocol.catalog import references_of, with_references
@@ -108,9 +107,7 @@ def _stripe_until(books: LedgerSnapshot, segment: Segment, ended: Ended | None, 
     grace = books.params.grace_ms // books.params.epoch_ms
     ends = [each.until_epoch for each in segment.lapses if each.stripes & stripe]
     for entry in (each for each in segment.sponsors if each.stripes & stripe):
-        if books.rules < Rules.V10:
-            ends.append(min(entry.end_epoch, books.epoch + 1) + grace)
-        elif entry.course == Course.LEAVING:
+        if entry.course == Course.LEAVING:
             ends.append(kept_until(books.params, entry, entry.end_epoch))
         else:  # other objects keep it paid, and a repack may release it at any time
             ends.append(books.epoch + max(1, books.notice_epochs))
@@ -126,7 +123,7 @@ def tombstone_life_ms(books: LedgerSnapshot) -> int:
 
 def paused_ms_max(books: LedgerSnapshot) -> int:
     """Any pause of the rent clock may have fallen into a notice, and made it longer."""
-    paused = max(0, books.epoch - max(books.clock, books.rules_epoch)) if books.rules >= Rules.V10 else 0
+    paused = max(0, books.epoch - max(books.clock, books.rules_epoch))
     return paused * books.params.epoch_ms
 
 
@@ -154,7 +151,7 @@ class UndoPeriod:
 
 
 def notice_period(books: LedgerSnapshot, pauses: Pauses) -> UndoPeriod:
-    """Rules 10. Includes a pause that still lasts; the epoch before the present one is never judged yet."""
+    """Includes a pause that still lasts; the epoch before the present one is never judged yet."""
     params = books.params
     spans = pauses.until(books.epoch - 1, books.clock).spans
     pauses_ms = [

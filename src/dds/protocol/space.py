@@ -14,7 +14,6 @@ from math import prod
 from typing import Final, NamedTuple
 
 from dds.erasure.geometry import WIDE_CLASS, Geometry
-from dds.ledger.versions import Rules
 from dds.placement.sizing import (
     ANY_BYTES,
     LIGHT_BYTES_MAX,
@@ -41,7 +40,6 @@ SLOWEST_BYTES_PER_S: Final = LINK_BYTES_PER_S // SPEED_STEP**2
 STEP_PART: Final = 200  # a smaller put is judged as if it were this part of the usable space, so that all get one answer
 ROUNDING_PART: Final = 100  # of that
 DEARER_FACTOR: Final = 1.05  # a geometry counts as dearer above this; the wide ones take 4 % more than standard
-NEWEST: Final = max(Rules)
 
 
 class Disk(NamedTuple):
@@ -88,7 +86,6 @@ class Layout:
     safe_bytes: int | None  # more at `geometry`, while the loss of any one node can be repaired; None without a spare node
     filled: dict[int, int]  # by number, the bytes on each disk when the usable space is used up
     held_bytes: int  # by a node then, as if it had 20 Mbit/s
-    load_bytes: int  # that the parity follows: `held_bytes`, or 0 before rules 11
 
     @property
     def free_bytes(self) -> int:
@@ -138,7 +135,6 @@ def layout(
     disks: Sequence[Disk],
     data_bytes: int = 0,
     *,
-    rules: int = NEWEST,
     object_bytes: int | None = None,
     width_max: int = ANY_BYTES,
 ) -> Layout | None:
@@ -149,10 +145,9 @@ def layout(
     """
     if len(disks) < NODES_MIN:
         return None
-    is_light = rules < Rules.V11  # older programs know only the first geometry of each row
     rows = [row for nodes, row in reversed(OPTIONS.items()) if nodes <= len(disks)]
-    best = _best(list(_fillings(disks, is_light=is_light)))
-    held_bytes = 0 if is_light else best.held_bytes
+    best = _best(list(_fillings(disks)))
+    held_bytes = best.held_bytes
     ladder = _distinct(option_for(row, held_bytes).geometry for row in rows)
     overloaded = [each.geometry for row in rows for each in reversed(row) if each.held_bytes_max < held_bytes]
     permitted = _distinct((*ladder, best.geometry))
@@ -182,7 +177,6 @@ def layout(
         safe_bytes=0 if is_past_safety else safe_space(geometry, disks),
         filled=_filled(disks, ladder[0], best),
         held_bytes=best.held_bytes,
-        load_bytes=held_bytes,
     )
 
 
@@ -192,9 +186,8 @@ class Widening:
     Widening never uses the room for repair.
     """
 
-    def __init__(self, disks: Sequence[Disk], rules: int) -> None:
+    def __init__(self, disks: Sequence[Disk]) -> None:
         self._disks = disks
-        self._rules = rules
         self._step_bytes = max(1, sum(each.free_bytes for each in disks) // max(1, len(disks)) // STEP_PART)
         self._taken_bytes = 0
         self._layouts: dict[tuple[int, bool], Layout | None] = {}  # thousands of segments need only a few
@@ -202,7 +195,7 @@ class Widening:
     def layout(self, data_bytes: int, object_bytes: int) -> Layout | None:
         key = -(-(self._taken_bytes + data_bytes) // self._step_bytes), object_bytes < WIDE_BYTES_MIN
         if key not in self._layouts:
-            self._layouts[key] = layout(self._disks, key[0] * self._step_bytes, rules=self._rules, object_bytes=object_bytes)
+            self._layouts[key] = layout(self._disks, key[0] * self._step_bytes, object_bytes=object_bytes)
         return self._layouts[key]
 
     def geometries(self, data_bytes: int, object_bytes: int) -> tuple[Geometry, ...]:
@@ -214,11 +207,11 @@ class Widening:
         self._taken_bytes += data_bytes
 
 
-def depends_on_speeds(disks: Sequence[Disk], rules: int) -> bool:
+def depends_on_speeds(disks: Sequence[Disk]) -> bool:
     """Whether slow uplinks could change the geometry."""
     has_options = any(len(row) > 1 for nodes, row in OPTIONS.items() if nodes <= len(disks))
     least_bytes = LIGHT_BYTES_MAX * SLOWEST_BYTES_PER_S // LINK_BYTES_PER_S
-    return rules >= Rules.V11 and has_options and any(each.size_bytes > least_bytes for each in disks)
+    return has_options and any(each.size_bytes > least_bytes for each in disks)
 
 
 def space(geometry: Geometry, sizes: Iterable[int]) -> int:
@@ -300,7 +293,7 @@ class _Filling(NamedTuple):
     disks: Sequence[Disk]
 
 
-def _fillings(disks: Sequence[Disk], *, is_light: bool) -> Iterator[_Filling]:
+def _fillings(disks: Sequence[Disk]) -> Iterator[_Filling]:
     """Each option of the table, on as many of the largest disks as its row is for, and up to the load that it bears.
 
     Another disk can only improve each of these or add more, so it never lowers the best.
@@ -310,9 +303,9 @@ def _fillings(disks: Sequence[Disk], *, is_light: bool) -> Iterator[_Filling]:
     for nodes, following in reversed(list(zip_longest(OPTIONS, list(OPTIONS)[1:], fillvalue=ANY_BYTES))):
         largest = by_size[: following - 1]
         speed = sum(speeds[: following - 1])
-        for geometry, held_bytes_max in OPTIONS[nodes][: 1 if is_light else None] if nodes <= len(disks) else ():
+        for geometry, held_bytes_max in OPTIONS[nodes] if nodes <= len(disks) else ():
             stored = geometry.n * level_of((each.offered_bytes for each in largest), geometry.n)
-            borne = stored if is_light else min(stored, held_bytes_max * speed // LINK_BYTES_PER_S)
+            borne = min(stored, held_bytes_max * speed // LINK_BYTES_PER_S)
             yield _Filling(borne * geometry.k // geometry.n, stored * LINK_BYTES_PER_S // speed, geometry, largest)
 
 

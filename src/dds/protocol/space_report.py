@@ -120,9 +120,9 @@ class Prospect:
     adds_losses: int = 0  # that new content survives
 
 
-def space_of(disks: Sequence[Disk], nodes: Mapping[int, str], role: str, rules: int) -> Space | None:
+def space_of(disks: Sequence[Disk], nodes: Mapping[int, str], role: str) -> Space | None:
     """`nodes`: the IDs by number. None if the disks are too few to store anything."""
-    if (found := _layout(disks, role, rules)) is None:
+    if (found := _layout(disks, role)) is None:
         return None
     limiting = set(found.limiting)
     uses = [
@@ -138,20 +138,20 @@ def space_of(disks: Sequence[Disk], nodes: Mapping[int, str], role: str, rules: 
         for each in sorted(disks, key=lambda each: (-each.size_bytes, each.number))
     ]
     sizes = sorted({median_high(each.size_bytes for each in disks), uses[0].size_bytes})
-    additions = [_addition(size, found, _layout([*disks, Disk(NEW_DISK, size)], role, rules) or found) for size in sizes]
+    additions = [_addition(size, found, _layout([*disks, Disk(NEW_DISK, size)], role) or found) for size in sizes]
     geometry = f"{found.geometry.k}+{found.geometry.m}"
     figures = found.used_bytes, found.usable_bytes, found.free_bytes, found.safe_bytes
     return Space(role, geometry, round(found.nines, 1), *figures, uses, additions)
 
 
-def prospect(others: Sequence[Disk], own: Disk, role: str, rules: int, month_rent: Callable[[int], int]) -> Prospect:
+def prospect(others: Sequence[Disk], own: Disk, role: str, month_rent: Callable[[int], int]) -> Prospect:
     """`month_rent`: for so many bytes of fragments."""
     disks = [*others, own]
-    if (found := _layout(disks, role, rules)) is None:
+    if (found := _layout(disks, role)) is None:
         return Prospect(role, None, False, 0, month_rent(own.size_bytes), 0)
     usable = found.filled.get(own.number, 0)
     part = min(usable, sum(each.used_bytes for each in disks) * usable // max(1, sum(found.filled.values())))
-    added = _addition(own.size_bytes, _layout(others, role, rules), found)
+    added = _addition(own.size_bytes, _layout(others, role), found)
     is_limited = _is_limited(usable, own.size_bytes)
     return Prospect(role, usable, is_limited, added.adds_bytes, month_rent(usable), month_rent(part), added.adds_losses)
 
@@ -166,11 +166,9 @@ def _addition(size_bytes: int, before: Layout | None, after: Layout) -> Addition
     return Addition(size_bytes, after.usable_bytes - before.usable_bytes, after.geometry.m - before.geometry.m)
 
 
-def _layout(disks: Sequence[Disk], role: str, rules: int) -> Layout | None:
+def _layout(disks: Sequence[Disk], role: str) -> Layout | None:
     """An outage changes no figure, or alerts would follow it. But an offline node that holds nothing offers no room."""
     if role == ASN and len(disks) < ARCHIVE_NODES_MIN:
         return None
     is_empty = not any(each.used_bytes for each in disks)
-    return layout(
-        [each._replace(is_online=True) for each in disks if each.is_online or each.used_bytes or is_empty], rules=rules
-    )
+    return layout([each._replace(is_online=True) for each in disks if each.is_online or each.used_bytes or is_empty])

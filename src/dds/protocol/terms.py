@@ -18,11 +18,9 @@ from dds.ledger import rent
 from dds.ledger.months import month_price
 from dds.ledger.notice import unpaid_epochs
 from dds.ledger.params import Params
-from dds.ledger.records import Chain, Contract, Course, Holding, Segment, SponsorEntry
+from dds.ledger.records import Chain, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rent import Quote, quote_rent
-from dds.ledger.rules.rates import is_rated, missing_rent
-from dds.ledger.rules.settlement import carried
-from dds.ledger.versions import Rules
+from dds.ledger.rules.rates import missing_rent
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import AMOUNT_MAX, MILLION, apportion, format_tokens, mul_div_ceil
@@ -66,22 +64,20 @@ class LedgerSnapshot:
     endowments: Mapping[bytes, int] = field(default_factory=dict)
     endowed: Mapping[bytes, Contract] = field(default_factory=dict)  # the keyless contracts of objects' endowments
     budget: Budget | None = None  # the publisher's; None if it never set one
-    rules: int = 1
-    rules_epoch: int = 0  # since when they hold
+    rules_epoch: int = 0  # when the present rules began; earlier epochs have no record of pins, pauses or lapses
     clock: int = 0  # the rent clock in `epoch`
-    notice_epochs: int = 0  # of a release by the publisher now; 0 before rules 10
+    notice_epochs: int = 0  # of a release by the publisher now
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """The extension of one segment. `join`: a bitmap of the stripes that `contract` must sponsor first."""
+    """The extension of one segment. `join`: a bitmap of the stripes that `contract` does not sponsor yet."""
 
     segment_id: SegmentID
     contract: bytes
     epochs: int  # to add; 0 when joining, since the number is known only afterwards
     join: int
     cost: Quote  # at most
-    term: int = 0  # the term that the contract needs while it joins, which it pays for; 0: unchanged
     price: int = 0  # per MiB-epoch, at most
 
 
@@ -146,7 +142,7 @@ def _segment_end(books: LedgerSnapshot, segment: Segment | None, stripes: int, *
 
 
 def restorable_end(books: LedgerSnapshot, needs: Needs) -> int | None:
-    """Rules 10: like `content_end`, plus the time for which nodes then keep the object unpaid."""
+    """Like `content_end`, plus the time for which nodes then keep the object unpaid."""
 
     def kept(segment: Segment) -> Segment:
         sponsors = (replace(each, end_epoch=each.end_epoch + unpaid_epochs(books.params, each)) for each in segment.sponsors)
@@ -196,15 +192,7 @@ def plan_segment(books: LedgerSnapshot, segment_id: SegmentID, wish: Wish) -> St
         raise TermOver("its term has ended", hint=PUT_AGAIN)
     own = [entry for entry in living if _pays(books, entry.contract)]
     whole = [entry for entry in own if not wish.stripes & ~entry.stripes]
-    if books.rules >= Rules.V10:
-        return _prepaying(books, segment_id, segment, whole or own, wish)
-    if whole:
-        entry = max(whole, key=lambda entry: entry.end_epoch)
-        if entry.end_epoch >= wish.end_epoch:
-            return None
-        cost = _cost(books, segment, entry, entry.stripes, wish.end_epoch)
-        return Step(segment_id, entry.contract, wish.end_epoch - entry.end_epoch, 0, cost)
-    return _joining(books, segment_id, segment, own, wish)
+    return _prepaying(books, segment_id, segment, whole or own, wish)
 
 
 def _pays(books: LedgerSnapshot, contract_id: bytes) -> bool:
@@ -215,7 +203,7 @@ def _pays(books: LedgerSnapshot, contract_id: bytes) -> bool:
 def _prepaying(
     books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish
 ) -> Step | None:
-    """Rules 10: one payment adds the missing stripes and time to the publisher's longest sponsorship.
+    """One payment adds the missing stripes and time to the publisher's longest sponsorship.
 
     A released one counts last, and is taken back even if its notice outlasts the wish: it would not be renewed.
     """
@@ -242,32 +230,15 @@ def _require_paying(books: LedgerSnapshot, contract_id: bytes) -> None:
         )
 
 
-def _joining(books: LedgerSnapshot, segment_id: SegmentID, segment: Segment, own: Sequence[SponsorEntry], wish: Wish) -> Step:
-    """Join as a sponsor of stripes that the publisher does not pay for yet.
-
-    A joining contract pays for its current term, so that term is shortened temporarily if less is wanted.
-    """
-    contract_id = own[0].contract if own else wish.contract
-    _require_paying(books, contract_id)
-    begins = books.epoch + 2  # the next epoch, plus one that may begin meanwhile
-    usual, wanted = books.contracts[contract_id].term_epochs, max(1, wish.end_epoch - books.epoch)
-    end = max(wish.end_epoch, begins + min(usual, wanted))
-    entry = own[0] if own else SponsorEntry(contract_id, 0, segment.price, books.epoch, books.epoch, 0, 0)
-    cost = _cost(books, segment, replace(entry, price=max(entry.price, segment.price)), entry.stripes | wish.stripes, end)
-    return Step(segment_id, contract_id, 0, wish.stripes, cost, wanted if wanted < usual else 0)
-
-
 def _price(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
     """The highest price that an extension may be charged.
 
     Raises:
         UnavailableError: the price is above the contract's limit.
     """
-    today = books.chain.lane(segment.role).price
-    is_todays = entry.sealed or books.rules >= Rules.V10  # the sealing surcharge is exempt from the limit
-    price = today if is_todays else max(entry.price, today)
+    price = books.chain.lane(segment.role).price
     limit = books.contracts[entry.contract].price_max
-    if books.rules >= Rules.V10 and segment.room is not None:  # it costs little, and objects are lost without it
+    if segment.room is not None:  # it costs little, and objects are lost without it
         limit = AMOUNT_MAX
     if price > limit:
         raise above_limit(books.params, books.contracts[entry.contract], price)
@@ -286,19 +257,7 @@ def above_limit(params: Params, contract: Contract, price: int) -> UnavailableEr
 def _cost(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry, stripes: int, end: int) -> Quote:
     """The most that the ledger charges to pay `stripes` until `end`, assuming holders earned every unsettled epoch."""
     price = _price(books, segment, entry)
-    if is_rated(segment):
-        return quote_rent(books.params, rent.more_time(segment, entry, stripes, end, price)[0])
-    size = rent.sponsored_bytes(segment.stripes, stripes)
-    due = rent.rent(size, max(price, entry.price), end - settled_before(segment, entry)) + carried(entry) - entry.prepaid
-    return quote_rent(books.params, max(0, due))
-
-
-def settled_before(segment: Segment, entry: SponsorEntry) -> int:
-    """The first epoch that some holder has not been paid for yet."""
-    if is_rated(segment):
-        return segment.charged
-    held = [each.settled_epoch for each in segment.assignments if each.state == Holding.ACTIVE]
-    return max(entry.start_epoch, min(held, default=entry.start_epoch))
+    return quote_rent(books.params, rent.more_time(segment, entry, stripes, end, price)[0])
 
 
 def wishes(contents: Iterable[tuple[Needs, int, bytes]]) -> dict[SegmentID, Wish]:
@@ -353,5 +312,5 @@ def last_epoch_end(books: LedgerSnapshot, entry: SponsorEntry) -> int:
 def refund(books: LedgerSnapshot, segment: Segment, entry: SponsorEntry) -> int:
     """The estimated refund for releasing a sponsorship now, in base units; its last epochs are charged in full."""
     size = rent.sponsored_bytes(segment.stripes, entry.stripes)
-    due = rent.rent(size, entry.price, max(0, last_epoch_end(books, entry) - settled_before(segment, entry)))
+    due = rent.rent(size, entry.price, max(0, last_epoch_end(books, entry) - segment.charged))
     return max(0, entry.prepaid - due) + entry.reserve

@@ -7,7 +7,7 @@ from typing import Final
 
 PIN_BYTES: Final = 8
 PINS_MAX: Final = 32  # of one publisher on one segment
-UNRECORDED: Final = bytes(PIN_BYTES)  # stands for a sponsorship that began before rules 9
+UNRECORDED: Final = bytes(PIN_BYTES)  # stands for a sponsorship that is older than pins
 OVERFLOW: Final = b"\xff" * PIN_BYTES  # stands for those that did not fit; no catalog knows it
 
 

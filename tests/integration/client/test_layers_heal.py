@@ -10,9 +10,9 @@ import pytest
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.contents import Repair
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.results import PutOptions
 from dds.client.write import dedup
 from dds.client.write.put import KeptPack, KeptSource, Put
@@ -64,7 +64,7 @@ async def pack(paid: PaidNetwork, posts: list[bytes]) -> tuple[SegmentID, list[C
     with Catalog(paid.directory / "catalog.sqlite") as catalog:
 
         def put(**more: object) -> Put:
-            desk = open_payment(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
+            desk = open_payment(paid.ledger, CREATOR, OPTIONS, accept, SharedByPuts())
             return Put(paid.network, catalog, paid.directory / "spool", OPTIONS, lambda _: None, serve=False, desk=desk, **more)
 
         packed = await put().run_pack(KeptPack(copies, bytes(32)), MIB)

@@ -7,9 +7,9 @@ import sqlite3
 from contextlib import closing
 
 from dds.client.discovery import manifest_search
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.read import sources
 from dds.client.results import PutOptions
 from dds.primitives.units import MIB
@@ -48,7 +48,7 @@ async def test_a_small_network_gives_a_post_in_one_answer_without_the_dht(tmp_pa
 
 async def test_a_sessions_put_asks_the_ledger_no_more_often_beside_another(tmp_path):
     async with paid_network(tmp_path, 4) as paid:
-        claims = EscrowClaims()
+        claims = SharedByPuts()
         other, *desks = [open_payment(paid.ledger, CREATOR, OPTIONS, accept, claims) for _ in range(4)]
 
         async def requests(number):

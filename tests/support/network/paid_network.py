@@ -21,9 +21,9 @@ from msgspec.structs import replace
 from dds.client.discovery.network import Network
 from dds.client.objects.removal import end_rent, sponsorships
 from dds.client.payment.books import read_books
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.results import PutOptions, PutResult
 from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import Params
@@ -80,7 +80,7 @@ class PaidNetwork:
     directory: Path
 
     async def put(self, source: Path, options: PutOptions) -> PutResult:
-        desk = open_payment(self.ledger, CREATOR, options, accept, EscrowClaims())
+        desk = open_payment(self.ledger, CREATOR, options, accept, SharedByPuts())
         return await put(self.network, self.directory / "creator", source, options, desk=desk)
 
     async def stop_rent(self, catalog: Catalog, contents: Collection[CID]) -> None:

@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import replace
 from typing import Final
 
-from dds.client.objects.removal import end_rent
 from dds.client.payment.books import read_books
 from dds.client.session import open_client
 from dds.ledger.records import Course
@@ -18,18 +17,16 @@ from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.protocol.keeping import own_sponsors
 from dds.storage.homes.home import write_client_config
-from dds.wire.ledger import ExtendSegments, OpenContract, Pay, Reencode, Reserve
+from dds.wire.ledger import OpenContract, Pay, Unsponsor
 from harness.sim.tester.changes import EXIT_S, WIDENING_EPOCHS
 from harness.sim.tester.errands import DAEMON_ROUND_S
 from harness.sim.tester.objects import SLOW_UPLINK
-from harness.sim.tester.oracle import Object, Site
+from harness.sim.tester.oracle import Object
 from harness.sim.tester.preludes.stage import YEAR, Stage, expect
-from harness.sim.tester.sites import Sites
 from harness.sim.tester.users import LARGE_BYTES, require
 from harness.sim.tester.world import DAY_S, HOUR_S, Host
 
 ODD_EPOCHS: Final = 241  # whose rent is no whole number of base units
-UPGRADE_EPOCHS: Final = 4  # in place of three weeks
 
 
 class Terms(Stage):
@@ -79,29 +76,26 @@ class Terms(Stage):
         old = await self._store(user, {"old": self._file()[""]}, *YEAR)
         await self._store(user, self._file(), "--term", "4y")  # so that the catalog needs no payment
         new = await self._store(user, {**old.files, "new": self._file()[""]}, *YEAR)
-        with (
-            self._overtaking((Pay,), lambda: self._leave_only(other, 0)),
-            self._overtaking((ExtendSegments,), lambda: self._empty_escrows(other)),
-        ):
+        with self._overtaking((Pay,), lambda: self._leave_only(other, 0)):
             await self._renew(home, new)
         require(await self._world.pay(user.account))
         require(await self._renew(home, new))
 
-    async def shared_escrow(self) -> None:
-        """Two homes open the same contract, one takes the other's deposit, and a put joins and seals a stranger's data."""
+    async def shared_contract(self) -> None:
+        """Two homes open the same contract, one empties its escrow, and a put joins and seals a stranger's data."""
         user, home = await self._newcomer()
         user.homes.append(other := await self._users.restore(user))
         with self._overtaking((OpenContract,), lambda: self._put(user, other, self._file(), *YEAR)):
             await self._store(user, self._file(), *YEAR)
         await self.dds(home, "contract topup", (await self._changes.contracts(home))[0], 1, "--yes")
-        with self._overtaking((Reserve,), lambda: self._empty_escrows(other)):
+        with self._overtaking((Pay,), lambda: self._empty_escrows(other)):
             await self._put(user, home, self._file(), *YEAR)
         foreign = await self._store(self._users.all[0], self._file(), *YEAR)
         await self._store(user, foreign.files, "--term", "2y")
         await self._store(user, self._file(), "--sealed", *YEAR)
 
-    async def escrow_upgrade(self) -> None:
-        """The network grows, and objects take their terms and escrows along to other contracts."""
+    async def funded_upgrade(self) -> None:
+        """The network grows, and objects keep their terms and escrows in other geometries."""
         user, home = await self._newcomer()
         await self._store(user, self._file(), "--term", "2y")
         moving = await self._store(user, self._file(), *self._narrow(), *YEAR)
@@ -114,7 +108,7 @@ class Terms(Stage):
         await top_up()
         await self._changes.grow(4)
         await self._world.next_epoch()
-        with self._overtaking((Reencode,), top_up):
+        with self._overtaking((Pay,), top_up):
             await self.dds(home, "tier upgrade", "--yes")
         await self.dds(home, "tier move", moving.content, "--to", "custom", "-k", 2, "-m", 2, "--term", "3y", "--yes")
 
@@ -134,29 +128,6 @@ class Terms(Stage):
         await self.dds(home, "compact", "--purge", "--yes")
         for segment in self._ledger.segments():
             expect(sum(each.course != Course.LEAVING for each in segment.sponsors) <= 1, "a repacked segment is paid twice")
-
-    async def first_rules(self) -> None:
-        """A ledger begins under rules 1. What was promised then must hold under the newest."""
-        world = self._world
-        user, home = await self._newcomer()
-        kept, removed, moving = [await self._store(user, self._file(), *self._narrow(), "--term", "45d") for _ in range(3)]
-        await world.pass_epochs(3)
-        require(await self._renew(home, kept, "45d"))
-        await self._remove(user, home, removed)
-        await self.dds(home, "tier move", moving.content, "--to", "custom", "-k", 2, "-m", 2, "--yes")
-        await world.pass_epochs(UPGRADE_EPOCHS - 1)
-        expect(world.history.counts["ledger: rules-hold"] > 0, "the ledger keeps its first rules")
-
-    async def early_site(self) -> None:
-        """Before rules 8 a home fills its escrows for renewals, and an address has filler, which nodes free afterwards."""
-        user, home = await self._newcomer()
-        site = user.promises.sites["early"] = Site(name="early")
-        await Sites(self._users).publish_files(site, home, self._users.tree(), "1y")
-        before = await self._balance(home)
-        await self.dds(home, "renew", "--auto", 1, "--yes")
-        expect(0 < before - await self._balance(home) <= TOKEN, "the deposit for renewals is missing, or above its limit")
-        await self._world.pass_epochs(2 * UPGRADE_EPOCHS)
-        await self.dds(home, "renew", "--auto", 1, "--yes")
 
     async def shorter_notice(self) -> None:
         """It begins only when the former period is over, so a thief of the key gains nothing by it."""
@@ -231,7 +202,9 @@ class Terms(Stage):
                 key = client.network.key
                 (needs,) = client.catalog.terms.needs([parse_cid(stored.content)]).values()
                 books = await read_books(client.ledger(), key.public, needs, client.network.now_ms)
-                await end_rent(client.ledger(), key, [(at, each) for at in needs for each in own_sponsors(books, at)])
+                for at in needs:
+                    for each in own_sponsors(books, at):
+                        await client.ledger().submit(key, Unsponsor(each.contract, [at]))
 
         self._note(f"a script ends the rent of {stored.name}")
         await self._script(home, script())

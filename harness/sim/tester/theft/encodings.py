@@ -10,7 +10,6 @@ from typing import Final
 
 from dds.client.maintenance.repair.segment import open_stored
 from dds.client.objects.home_terms import all_contents, needs_of_home
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import PutPayment
 from dds.client.session import ClientSession
 from dds.client.transfer.restripe import StoredSegment, restripe
@@ -46,7 +45,7 @@ async def _replace(client: ClientSession, segment: SegmentID, spool: Path) -> No
         return random.randbytes(old.stripes[stripe].data_bytes)
 
     name = contract_class(CUSTOM_CLASS, *geometry)
-    payment = PutPayment(ledger, network.key, name, geometry, TERM, None, lambda offer: True, EscrowClaims())
+    payment = PutPayment(ledger, network.key, name, geometry, TERM, None, lambda offer: True)
     await payment.begin(old.data_bytes)
     sizes = sizes_by_index(stripe_shapes(geometry, old.data_bytes))
     placing = Placing(network, client.catalog, spool, payment, [], lambda sent: None)

@@ -278,7 +278,7 @@ class Store(View):
         return self._journal.free_bytes
 
     def shorten_commits(self, since_ms: int) -> None:
-        """Let commits name the versions that ended after `since_ms`. Releases before rules 10 cannot read them."""
+        """Let commits name the versions that ended after `since_ms`."""
         assert not self._has_upkeep  # it prunes the history, and makes checkpoints during commits
         self._journal.history_since_ms = since_ms
 

@@ -9,7 +9,7 @@ from typing import Final
 from dds.client.buckets.packs import paying
 from dds.client.objects.renewal_loop import Keeper, is_due
 from dds.client.payment.put_terms import TERM
-from dds.client.payment.renewal_budget import Funded, budget_limit, ensure_budget, is_supported, provide_budget
+from dds.client.payment.renewal_budget import Funded, budget_limit, ensure_budget, provide_budget
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import PutOptions
@@ -44,7 +44,7 @@ class Terms:
             LedgerRefused, RemoteError, UnavailableError
         """
         client, ledger, key = self._client, self._ledger, self._client.network.key
-        if ledger is None or not await is_supported(ledger):
+        if ledger is None:
             return
         if limit := client.home.client_config().renew_limit:
             await ensure_budget(ledger, key, limit)

@@ -8,8 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.client.revoked import succession_error
-from dds.ledger.records import ACCOUNTS, UPGRADE, WORKING_KEYS
-from dds.ledger.versions import Rules
+from dds.ledger.records import ACCOUNTS, WORKING_KEYS
 from dds.ledger_client.client import open_ledger
 from dds.primitives.errors import DDSError
 from dds.protocol.verdict import Check
@@ -49,8 +48,6 @@ async def examine_identity(home: Home) -> list[Check]:
             return []
         account = home.identity().public
         async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
-            if (upgrade := await ledger.find(UPGRADE)) is None or upgrade.version < Rules.V10:
-                return []
             if (error := await succession_error(ledger, account)) is not None:
                 return [Check("identity", "fail", error.message, error.hint or "")]
             is_server = servers_of(home) or gateway_node(home) or any(home.root.glob(f"{KEYS_DIRECTORY}/*"))

@@ -17,7 +17,6 @@ from dds.client.payment.books import find_all
 from dds.ledger.host_records import Voters
 from dds.ledger.records import KNOWN_RULES, PARAMS, UPGRADE, VOTERS, Upgrade
 from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.poll import bond_share
 from dds.placement.roles import storage_role
@@ -74,7 +73,7 @@ def check_sources(sources: Mapping[str, bool]) -> Iterator[Check]:
 
 def check_contracts(books: LedgerSnapshot, usual: StandingTerms) -> Iterator[Check]:
     """Before rules 10, a put could leave its --term or --max-price in the contract. No later put sets them back."""
-    if books.rules < Rules.V10 or not books.rules_epoch:
+    if not books.rules_epoch:
         return
     params = books.params
     for identifier, contract in books.contracts.items():

@@ -15,8 +15,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
 from dds.ledger.danger import needed_shape
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, ENDED, NODES, PARAMS, SEGMENTS, STANDINGS, UPGRADE, Holding, Standing, Upgrade, number_key
-from dds.ledger.versions import Rules
+from dds.ledger.records import CHAIN, ENDED, NODES, PARAMS, SEGMENTS, STANDINGS, Holding, Standing, number_key
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.lookup import Presence, at_least
@@ -90,9 +89,9 @@ def by_audits(standing: Standing, params: Params, epoch: int, *, is_audited: boo
 
 async def _registered(ledger: LedgerClient, segment: SegmentID) -> tuple[int, list[_Holder]] | None:
     """Return k and the holders, including failed ones that may take their share back, and those of an expired segment."""
-    entry, upgrade, params, chain = await ledger.find_many([(SEGMENTS, segment), (UPGRADE, b""), (PARAMS, b""), (CHAIN, b"")])
+    entry, params, chain = await ledger.find_many([(SEGMENTS, segment), (PARAMS, b""), (CHAIN, b"")])
     is_paid = entry is not None
-    if not is_paid and (upgrade or Upgrade()).version >= Rules.V8 and (ended := await ledger.find(ENDED, segment)):
+    if not is_paid and (ended := await ledger.find(ENDED, segment)):
         entry = ended.segment
     if entry is None:
         return None

@@ -23,7 +23,7 @@ from dds.client.keys.site_versions import history_after_theft
 from dds.client.keys.succession import Succession, scratch_client
 from dds.client.payment.books import find_all
 from dds.client.payment.executor import Executor
-from dds.client.payment.renewal_budget import budget_limit, is_supported, set_budget, warn_of_draining
+from dds.client.payment.renewal_budget import budget_limit, set_budget, warn_of_draining
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.session import ClientSession, open_client
 from dds.client.sites.site_head import (
@@ -43,8 +43,7 @@ from dds.client.sites.sites import TERM_SLACK_MS, Site, pay_for, promised_until,
 from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger.key_records import WorkingKey
-from dds.ledger.records import CONTRACTS, UPGRADE, Upgrade, contract_id
-from dds.ledger.versions import Rules
+from dds.ledger.records import CONTRACTS, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
@@ -120,8 +119,7 @@ async def create_build_key(
         await register(ledger, root, name, salt)
         await warn_of_draining(ledger, client.network.key, client.catalog.path, budget)
         await Executor(ledger, client.network.key).transfer(identity.public, budget)
-        if await is_supported(ledger):  # the site outlives its last build for as long as the key has money
-            await set_budget(ledger, identity, budget)
+        await set_budget(ledger, identity, budget)  # the site outlives its last build for as long as the key has money
     secret = BuildSecret(name, identity.seed, replace(config, accept_quotes=True, ack="all", host="127.0.0.1"))
     if directory is not None:
         await asyncio.to_thread(secret.make_home, directory)
@@ -249,9 +247,7 @@ async def is_build_key(home: Home, root: SigningKey, name: str) -> bool:
 
 
 async def register(ledger: LedgerClient, root: SigningKey, name: str, salt: bytes) -> bool:
-    """Make it a working key. Returns False before rules 10, and if a thief has made that impossible."""
-    if (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V10:
-        return False
+    """Make it a working key. Returns False if a thief has made that impossible."""
     try:
         await Executor(ledger, root).add_key(derive_working_key(root, name, salt), name, salt)
     except LedgerRefused as error:
@@ -289,7 +285,7 @@ async def _seal(client: ClientSession, head: SiteHead, salt: bytes) -> None:
 async def _empty_account(ledger: LedgerClient, key: SigningKey, owner: bytes) -> int:
     """For a key that the ledger cannot freeze. Refusals are ignored: it must not be able to block its revocation."""
     executor = Executor(ledger, key)
-    if await is_supported(ledger) and await budget_limit(ledger, key):
+    if await budget_limit(ledger, key):
         with suppress(LedgerRefused):
             await set_budget(ledger, key, 0)
     identifiers = [contract_id(key.public, name) for name in built_in_contracts()]

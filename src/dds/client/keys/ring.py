@@ -13,8 +13,7 @@ from dds.client.discovery.network import Network, open_network
 from dds.client.payment.books import find_all
 from dds.client.sites.delegation import spare_addresses
 from dds.ledger.key_records import WorkingKey
-from dds.ledger.records import ACCOUNTS, KEY_RINGS, UPGRADE, WORKING_KEYS
-from dds.ledger.versions import Rules
+from dds.ledger.records import ACCOUNTS, KEY_RINGS, WORKING_KEYS
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
 from dds.primitives.keys import SigningKey
@@ -91,7 +90,6 @@ def key_name(text: str) -> str:
 
 
 async def read_ring(ledger: LedgerClient, root: bytes) -> Ring:
-    """Empty before rules 10."""
     if (ring := await ledger.find(KEY_RINGS, root)) is None:
         return Ring({}, b"", {})
     keys = dict(zip(ring.keys, await find_all(ledger, WORKING_KEYS, ring.keys), strict=True))
@@ -135,12 +133,9 @@ async def open_as_root(home: Home, root: SigningKey) -> AsyncIterator[Network]:
 
 
 @asynccontextmanager
-async def as_root(home: Home, root: SigningKey, *, needs_rules: bool = True) -> AsyncIterator[tuple[Network, LedgerClient]]:
+async def as_root(home: Home, root: SigningKey) -> AsyncIterator[tuple[Network, LedgerClient]]:
     """As `open_as_root`. Raises InputError if the network has no working keys."""
     async with open_as_root(home, root) as network:
-        ledger = network.configured_ledger()
-        upgrade = None if ledger is None else await ledger.find(UPGRADE)
-        if ledger is None or (needs_rules and (upgrade is None or upgrade.version < Rules.V10)):
-            hint = "it changes once its nodes have upgraded; see: dds ledger status" if ledger else None
-            raise InputError(f"working keys need a network whose ledger follows rules {Rules.V10}", hint=hint)
+        if (ledger := network.configured_ledger()) is None:
+            raise InputError("working keys need a network with a ledger")
         yield network, ledger

@@ -18,7 +18,7 @@ from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RESCUE
 from dds.client.objects.home_terms import HomeTerms, Term, contract_of, needs_by, present_need
-from dds.client.objects.removal import claim
+from dds.client.objects.removal import note_borrowed
 from dds.client.objects.renewal import RenewalResult
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.executor import new_contract
@@ -30,7 +30,6 @@ from dds.client.read.fetcher import Fetcher
 from dds.client.transfer.manifest import require_enough, spread_manifest
 from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES, Geometry, contract_class
 from dds.ledger.records import CONTRACTS, Holding, Segment
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
@@ -182,14 +181,14 @@ class Adoption:
             raise UnavailableError("it is no longer paid for: its term has ended", hint=RESCUE)
         name = theirs.class_name
         geometry = theirs.k, theirs.m
-        if books.rules >= Rules.V10 and adopted.note.class_name in (CUSTOM_CLASS, *SIZED_CLASSES):
+        if adopted.note.class_name in (CUSTOM_CLASS, *SIZED_CLASSES):
             # Their contract may be named for another geometry, and the catalog records this one's.
             widest = max((run for each in segments if each for run in each.stripes), key=lambda run: (run.k, run.m))
             stored = stored_geometry(adopted.note.class_name, widest, [Geometry(*geometry)])
             if stored in SIZED_CLASSES.get(adopted.note.class_name, [stored]):
                 geometry = stored
                 name = contract_class(adopted.note.class_name, *stored)
-        return new_contract(name, *geometry, books.params, books.chain, books.rules)
+        return new_contract(name, *geometry, books.params)
 
     async def begin(self) -> None:
         """Publish this home's manifests and add the objects to the catalog. Call after the quote is accepted and before paying.
@@ -200,7 +199,7 @@ class Adoption:
         for each in self.contents:
             if each.manifest.publisher == self.network.key.public:
                 for segment in sorted(each.needs.keys() - await asyncio.to_thread(self.catalog.terms.needed, each.needs)):
-                    await claim(self.network, self.catalog, self.ledger, segment)
+                    await note_borrowed(self.network, self.catalog, self.ledger, segment)
             await take_over(self.network, self.catalog, each, self.contracts[each.note.cid])
 
     async def end(self, result: RenewalResult) -> None:

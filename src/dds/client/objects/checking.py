@@ -164,7 +164,7 @@ class Check:
         return replace(found, unused=unused, extended=extended, released=len(released), cost=cost, problems=problems)
 
     async def paid_rooms(self) -> list[Room]:
-        """All heads and logs that the key pays for, listed or not. The ledger knows them from rules 8 on."""
+        """All heads and logs that the key pays for, listed or not."""
         books, _ = await self._sponsored(await asyncio.to_thread(self._used))
         return [entry.room.room for at, entry in books.segments.items() if entry and entry.room and running(books, at)]
 

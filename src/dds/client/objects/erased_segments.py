@@ -13,7 +13,6 @@ from dds.client.payment.executor import Executor
 from dds.ledger.notice import default_notice_epochs
 from dds.ledger.params import Params
 from dds.ledger.records import ENDED, Segment
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.ids import SegmentID
 from dds.protocol.keeping import erased_until, needs_date, running
@@ -56,7 +55,7 @@ def _first_dates(catalog: Catalog, params: Params) -> dict[SegmentID, int]:
 
 async def find_erased(ledger: LedgerClient, publisher: bytes, books: LedgerSnapshot | None) -> dict[SegmentID, int]:
     """Return those of the segments that hold erased data, each with its last epoch. Paying for one removes that mark."""
-    if books is None or books.rules < Rules.V10:
+    if books is None:
         return {}
     found = await _with_ended(ledger, books)
     return {at: end for at, segment in found.items() if (end := erased_until(books, segment, publisher))}

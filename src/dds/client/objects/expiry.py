@@ -1,7 +1,7 @@
 """Messages about content whose term has ended. Nodes keep it for a while, which matters to a user with no other copy.
 
 Estimates how long the content remains available and gives advice, most urgent first. It never advises forgetting content that
-may still exist. While nodes hold it, a payment revives it (revival.py); under older rules it can only be stored again.
+may still exist. While nodes hold it, a payment revives it (revival.py).
 protocol/garbage_collection.py decides when a node deletes it.
 """
 
@@ -11,7 +11,6 @@ from typing import Final
 
 from dds.ledger.notice import expired_epochs
 from dds.ledger.params import Params
-from dds.ledger.versions import Rules
 from dds.protocol.garbage_collection import grace_ms
 from dds.protocol.terms import PUT_AGAIN, LedgerSnapshot, TermOver
 from dds.runtime.dates import date_text
@@ -30,7 +29,7 @@ SEE_FIRST: Final = f"check with 'dds get' whether it is still available; {PUT_AG
 
 def held_until_ms(params: Params, ends_ms: int, books: LedgerSnapshot | None = None) -> int:
     """Estimate until when nodes with free space keep content whose term ended at `ends_ms`, by the rules of that time."""
-    if books is None or books.rules < Rules.V10 or params.epoch_of(ends_ms) < books.rules_epoch:
+    if books is None or params.epoch_of(ends_ms) < books.rules_epoch:
         return ends_ms + grace_ms(params)
     return ends_ms + expired_epochs(params) * params.epoch_ms
 

@@ -33,7 +33,6 @@ from dds.ledger.records import (
     contract_id,
 )
 from dds.ledger.records import Segment as LedgerSegment
-from dds.ledger.rules.rates import is_rated
 from dds.ledger.rules.recovery import is_open
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
@@ -454,6 +453,5 @@ def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[
 
 def kept_until_ms(books: LedgerSnapshot, ahead: LedgerSnapshot, stripes: Mapping[SegmentID, int]) -> int | None:
     """Estimate until when an object lasts with automatic renewals; None if the ledger does not renew it."""
-    segments = [books.segments.get(segment_id) for segment_id in stripes]
-    end = content_end(ahead, stripes) if all(each is not None and is_rated(each) for each in segments) else None
+    end = content_end(ahead, stripes) if all(map(books.segments.get, stripes)) else None
     return None if end is None else paid_until_ms(books.params, end)

@@ -25,7 +25,6 @@ from dds.client.objects.receipts import HeldReceipts, last_holders
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.contracts import find_contracts, stand_ins
-from dds.client.payment.escrowed.steps import executor_for
 from dds.client.payment.executor import Executor, Held, new_contract
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
@@ -35,16 +34,13 @@ from dds.ledger.records import (
     NUMBERS,
     ROLLBACKS,
     SEGMENTS,
-    UPGRADE,
     Contract,
     Ended,
     Segment,
-    Upgrade,
     contract_id,
     number_key,
 )
 from dds.ledger.rules.recovery import is_open
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
@@ -148,7 +144,7 @@ class Recovering:
         needs = {**found.needs, **{cid: each.needs for cid, each in others.items()}}
         segments = [segment for each in needs.values() for segment in each]
         books = await read_books(self.ledger, self.network.key.public, segments, self.network.now_ms)
-        self._executor = executor_for(books, self.ledger, self.network.key, self.network.now_ms)
+        self._executor = Executor(self.ledger, self.network.key, self.network.now_ms)
         self._ended = {
             at: each.segment for ended in (await find_revivable(self.ledger, needs)).values() for at, each in ended.items()
         }
@@ -176,7 +172,7 @@ class Recovering:
             end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
         k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
         k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
-        contract = new_contract(contract_class(note.class_name, k, m), k, m, params, books.chain, books.rules)
+        contract = new_contract(contract_class(note.class_name, k, m), k, m, params)
         missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
         return _Lost(note, needs, missing, contract, end, adopted)
 
@@ -185,10 +181,7 @@ class Recovering:
         return entry is None or (segment in self._ended and bool(need.stripes & entry.released))
 
     async def _require_open(self, books: LedgerSnapshot) -> None:
-        upgrade, until = await self.ledger.find_many([(UPGRADE, b""), (ROLLBACKS, b"")])
-        if (version := (upgrade or Upgrade()).version) < Rules.V7:
-            message = f"the ledger uses rules {version}; registering content again requires rules {Rules.V7} or later"
-            raise UnavailableError(message, hint=INSTEAD)
+        until = await self.ledger.find(ROLLBACKS)
         if not is_open(until, books.epoch):
             hint = "nodes report a restore within five minutes, so try again. Otherwise, within a week: dds recover --upload"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
@@ -282,7 +275,7 @@ class Recovering:
             return None
         name = "standard" if role == ASN else ARCHIVE_CLASS
         k, m = CLASSES[name] if role == ASN else (body.segment.stripes[0].k, max(1, body.segment.stripes[0].m))
-        return replace(lost, contract=new_contract(name, k, m, books.params, books.chain, books.rules))
+        return replace(lost, contract=new_contract(name, k, m, books.params))
 
     async def _collect(self, books: LedgerSnapshot, payers: Mapping[SegmentID, _Lost]) -> dict[SegmentID, Held]:
         needs: dict[bytes, dict[SegmentID, Need]] = {}
@@ -310,7 +303,7 @@ class Recovering:
     ) -> RenewalOffer:
         """`payments`: each with its contract."""
         self._renewal_max = sum(cost.total for cost in renewals)
-        deposit = self._renewal_max + self._executor.from_account(books, [(each, cost.total) for each, cost in payments])
+        deposit = self._renewal_max + sum(cost.total for _, cost in payments)
         costs = [*(cost for _, cost in payments), *renewals]
         balance = await require_balance(self.ledger, self.network.key, deposit)
         rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
@@ -423,7 +416,7 @@ async def find_revivable(
         ]
         for cid, each in needs.items()
     }
-    if not any(lacking.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V8:
+    if not any(lacking.values()):
         return {}
     gone = [at for at in segments if living[at] is None]
     found = {at: each for at, each in zip(gone, await find_all(ledger, ENDED, gone), strict=True) if each is not None}

@@ -15,7 +15,7 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from dds.client.discovery.annotations import annotate, own_annotations
+from dds.client.discovery.annotations import own_annotations
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
@@ -24,8 +24,7 @@ from dds.client.payment.executor import Executor
 from dds.client.payment.holds import releasing_segments
 from dds.ledger.notice import EXPIRED_MS
 from dds.ledger.pins import pins_of
-from dds.ledger.records import CONTRACTS, SEGMENTS, UPGRADE, SponsorEntry
-from dds.ledger.versions import Rules
+from dds.ledger.records import CONTRACTS, SEGMENTS, SponsorEntry
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
@@ -42,7 +41,7 @@ from dds.runtime.dates import iso_text
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.clock import wall_clock_ms
-from dds.wire.annotations import Annotation, Purpose
+from dds.wire.annotations import Purpose
 from dds.wire.catalog import Tombstone
 from dds.wire.pins import PIN_BYTES, UNRECORDED
 
@@ -164,15 +163,6 @@ class Release:
             await asyncio.to_thread(catalog.database.batch, "recording a release", record)
         return {at for at in ending if running(books, at)}
 
-    async def leave(self, segment: SegmentID, contract: bytes) -> None:
-        """End one contract's rent of a segment that no object needs yet, if another contract of this key goes on paying."""
-        if await asyncio.to_thread(self.catalog.terms.needed, [segment]):
-            return
-        books = await read_books(self.ledger, self.key.public, [segment], self._now_ms)
-        paid = running(books, segment)
-        if any(each.contract != contract for each in paid):
-            await Executor(self.ledger, self.key).unsponsor([(segment, each) for each in paid if each.contract == contract])
-
     async def unused(
         self, segments: Collection[SegmentID], going: Collection[CID] = (), which: Which = every
     ) -> set[SegmentID]:
@@ -225,24 +215,17 @@ class Release:
         return wall_clock_ms() if self.network is None else self.network.now_ms()
 
 
-async def claim(
-    network: Network, catalog: Catalog, ledger: LedgerClient, segment: SegmentID, holders: Sequence[NodeID] = ()
-) -> bool:
-    """Call before first relying on a segment that another home of this key may have stored without a pin. Returns False if
-    one of the holders, by default the ledger's, has not taken the claim that this needs before rules 9.
+async def note_borrowed(network: Network, catalog: Catalog, ledger: LedgerClient, segment: SegmentID) -> None:
+    """Call before first relying on a segment that another home of this key may have stored without a pin. A catalog without
+    any pin of it would take UNRECORDED for its own, and could release it.
     """
-    entry, upgrade = await ledger.find_many([(SEGMENTS, segment), (UPGRADE, b"")])
+    entry = await ledger.find(SEGMENTS, segment)
     if entry is None or entry.room or UNRECORDED not in pins_of(entry, network.key.public):
-        return True
+        return
     contracts = await find_all(ledger, CONTRACTS, [each.contract for each in paying(entry)])
-    if not any(each and each.publisher == network.key.public for each in contracts):
-        return True
-    if upgrade is not None and upgrade.version >= Rules.V9:  # a catalog without any pin of it would take UNRECORDED for its own
+    if any(each and each.publisher == network.key.public for each in contracts):
         keeping = catalog.keeping
         await asyncio.to_thread(lambda: keeping.set_pins(keeping.pins([segment]) or {segment: [os.urandom(PIN_BYTES)]}))
-        return True
-    holders = holders or await active_holders(ledger, entry)
-    return await annotate(network, Annotation(Purpose.CLAIM, segment), holders) == len(holders)
 
 
 async def holders_of(
@@ -365,7 +348,3 @@ def sponsorships(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> list[t
 def unused_rent(books: LedgerSnapshot, segments: Iterable[SegmentID]) -> int:
     """Estimate the refund, in base units, if this publisher stops paying for these segments now."""
     return sum(refund(books, segment, entry) for at, entry in sponsorships(books, segments) if (segment := books.segments[at]))
-
-
-async def end_rent(ledger: LedgerClient, key: SigningKey, paid: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
-    await Executor(ledger, key).unsponsor(paid)  # released name

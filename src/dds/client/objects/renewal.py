@@ -22,11 +22,9 @@ from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
 from dds.client.payment.contracts import find_contracts, stand_ins
-from dds.client.payment.escrowed.steps import executor_for
 from dds.client.payment.executor import TOO_LATE, Executor
 from dds.client.payment.holds import Hold, holding
 from dds.ledger.records import ACCOUNTS, Contract, contract_id
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LedgerRefused, UnavailableError
@@ -75,7 +73,6 @@ class RenewalOffer:
     rent: int
     fee: int
     reserve: int  # for repairs; refunded if unused
-    deposit: int  # from the account; before rules 10, the rest is in escrow
     balance: int
     sharing: int = 0  # the home's other objects that use the same segments
     for_dependencies: int = 0  # the part of the total for the catalog, addresses and logs that these objects need
@@ -145,11 +142,11 @@ class Renewal:
         books = self.found.books
         if books is None:
             raise InputError("storage on this network is unpaid, so content has no term")
-        executor = self._executor = executor_for(books, self.ledger, self.key, self.clock_ms)
+        executor = self._executor = Executor(self.ledger, self.key, self.clock_ms)
         epochs = parse_term(self.term or TERM, books.params.epoch_ms)
         contracts = await self._default_contracts(books)
         books = replace(books, contracts={**books.contracts, **contracts})
-        if self.until and books.rules >= Rules.V10:  # a date that was promised is bounded by its quote alone
+        if self.until:  # a date that was promised is bounded by its quote alone
             unlimited = {name: replace_fields(each, price_max=AMOUNT_MAX) for name, each in books.contracts.items()}
             books = replace(books, contracts=unlimited)
         self._begun = await asyncio.to_thread(self.catalog.terms.begun, epochs, self.clock_ms())
@@ -160,7 +157,7 @@ class Renewal:
         prepaid: dict[bytes, dict[bytes, int]] = {}
         for step in steps:
             prepaid.setdefault(step.contract, {})[step.segment_id] = goal.segments[step.segment_id].end_epoch
-        offer = replace(offer, shortens_others=await asyncio.to_thread(draining, books, offer.deposit, prepaid))
+        offer = replace(offer, shortens_others=await asyncio.to_thread(draining, books, offer.total, prepaid))
         return books, goal, steps, offer
 
     async def _run(self, hold: Hold) -> RenewalResult:
@@ -177,9 +174,9 @@ class Renewal:
             await asyncio.to_thread(self.catalog.terms.begin, ends, epochs, self.clock_ms())
             await hold.paying({step.segment_id: () for step in steps})  # a concurrent removal must not leave them paid
             await executor.pay(books, goal.segments, steps)
-        if books.rules >= Rules.V9:  # after an adoption, a revival or a recovery
-            shared = [note for note in self.found.notes if note.cid in ends and not note.role.is_exclusive]
-            await executor.pin(hold, {at for note in shared for at in self.found.needs[note.cid]}, only_unpinned=True)
+        # After an adoption, a revival or a recovery they have no pin yet.
+        shared = [note for note in self.found.notes if note.cid in ends and not note.role.is_exclusive]
+        await executor.pin(hold, {at for note in shared for at in self.found.needs[note.cid]}, only_unpinned=True)
         rows = [self._row(note, books, ends, refused) for note in self.found.notes]
         done = {row.content: row.after_ms for row in rows if row.after_ms is not None}
         await asyncio.to_thread(self.catalog.terms.note_ends, done, self.clock_ms())
@@ -262,8 +259,7 @@ class Renewal:
 
     async def _offer(self, books: LedgerSnapshot, rows: list[Renewed], steps: Sequence[Step], epochs: int) -> RenewalOffer:
         """Build the quote. Raises InputError if the account has too little."""
-        deposit = self._executor.from_account(books, [(step.contract, step.cost.total) for step in steps])
-        balance = await require_balance(self.ledger, self.key, deposit)
+        balance = await require_balance(self.ledger, self.key, sum(step.cost.total for step in steps))
         costs, implied = [step.cost for step in steps], {at for each in self.implied for at in self.found.needs.get(each, ())}
         return RenewalOffer(
             rows,
@@ -271,7 +267,6 @@ class Renewal:
             sum(cost.rent for cost in costs),
             sum(cost.fee for cost in costs),
             sum(cost.reserve for cost in costs),
-            deposit,
             balance,
             self.sharing,
             sum(step.cost.total for step in steps if step.segment_id in implied),
@@ -295,13 +290,13 @@ async def keep_until(
     return await Renewal(ledger, network.key, catalog, found, confirm=confirm, clock_ms=network.now_ms, until=until).run()
 
 
-async def require_balance(ledger: LedgerClient, key: SigningKey, deposit: int) -> int:
-    """Return the account's balance. Raises InputError if it is less than `deposit`."""
+async def require_balance(ledger: LedgerClient, key: SigningKey, needed: int) -> int:
+    """Return the account's balance. Raises InputError if it is less than `needed`."""
     account = await ledger.find(ACCOUNTS, key.public)
     balance = 0 if account is None else account.balance
-    if balance < deposit:
+    if balance < needed:
         raise InsufficientBalance(
-            f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(deposit)}",
+            f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(needed)}",
             hint="renew less content, choose a shorter --term, or add tokens to the account (dds wallet show)",
         )
     return balance

@@ -1,5 +1,5 @@
-"""Renews marked objects (`dds renew --keep`, an S3 store's packs) where the renewal budget cannot: under ledger rules before 8,
-or under a contract that does not renew.
+"""Renews marked objects (`dds renew --keep`, an S3 store's packs) where the renewal budget cannot: under a contract that
+does not renew, or after the budget was turned off.
 
 It prevents double payment: it queries the ledger before each payment, leaves renewals from the escrow to the ledger, and after
 an unfinished payment waits until the ledger must have settled it. It never pays for lost content or for past time.

@@ -17,8 +17,7 @@ from dds.client.payment.books import find_all, read_books
 from dds.ledger.notice import NOTICE_MS
 from dds.ledger.params import Params
 from dds.ledger.point_records import Pauses, RestorePoint, point_id, series_id
-from dds.ledger.records import PARAMS, PAUSES, POINT_SERIES, RESTORE_POINTS, UPGRADE
-from dds.ledger.versions import Rules
+from dds.ledger.records import PARAMS, PAUSES, POINT_SERIES, RESTORE_POINTS
 from dds.primitives.errors import InputError, LimitError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
@@ -43,12 +42,10 @@ class Point:
 
 
 async def undo_period(network: Network) -> UndoPeriod:
-    """The account's notice period, or before rules 10 the nodes' grace. Raises as `RestorePoints`."""
+    """The account's notice period. Raises as `RestorePoints`."""
     if (ledger := network.configured_ledger()) is None:
         return UndoPeriod(NOTICE_MS)
     books = await read_books(ledger, network.key.public, [], network.now_ms)
-    if books.rules < Rules.V10:
-        return UndoPeriod(books.params.grace_ms)
     return notice_period(books, await ledger.find(PAUSES) or Pauses())
 
 
@@ -63,9 +60,7 @@ class RestorePoints:
         self._series = series_id(self._key.public, self._scope)
 
     async def is_supported(self) -> bool:
-        ledger = self._network.configured_ledger()
-        upgrade = None if ledger is None else await ledger.find(UPGRADE)
-        return upgrade is not None and upgrade.version >= Rules.V10
+        return self._network.configured_ledger() is not None
 
     async def mark(self, note: bytes) -> None:
         """Blocks are kept for ever, so a note holds pointers and no names. Also raises LedgerRefused."""
@@ -87,7 +82,7 @@ class RestorePoints:
 
     async def _read(self, which: slice) -> list[Point]:
         ledger = self._network.configured_ledger()
-        if ledger is None or not await self.is_supported():
+        if ledger is None:
             return []
         series, params = await ledger.find_many([(POINT_SERIES, self._series), (PARAMS, b"")])
         numbers: Sequence[int] = () if series is None else range(series.first, series.end)[which]

@@ -121,7 +121,7 @@ class Reviver:
         renew: Renew,
     ) -> RenewalResult:
         """`hidden`: the dependencies that have ended. They are reported only if they fail. `other`: the quote for `others`."""
-        balance = await require_balance(self.ledger, self.network.key, 0 if other is None else other.deposit)
+        balance = await require_balance(self.ledger, self.network.key, 0 if other is None else other.total)
         agreed = 0
         with quoted(confirm) as limiting:
 
@@ -147,14 +147,12 @@ class Reviver:
 
 
 def _together(revival: RenewalOffer, other: RenewalOffer, balance: int) -> RenewalOffer:
-    """Combine two quotes. Both may rely on the same escrow, so the deposit is an upper bound."""
     return RenewalOffer(
         [*revival.contents, *other.contents],
         other.term_ms,
         revival.rent + other.rent,
         revival.fee + other.fee,
         revival.reserve + other.reserve,
-        min(revival.total + other.deposit, revival.deposit + other.total),
         balance,
         shortens_others=other.shortens_others or revival.shortens_others,
     )

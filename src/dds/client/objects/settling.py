@@ -20,7 +20,6 @@ from dds.client.objects.removal import Release
 from dds.client.objects.renewal import RenewalResult, keep_until
 from dds.client.payment.books import read_books
 from dds.client.payment.holds import Hold, holding
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
@@ -31,7 +30,6 @@ from dds.protocol.keeping import SLACK_EPOCHS, covered_end, is_broken, is_leavin
 from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 
@@ -56,10 +54,7 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
                 notes.append(f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee + kept.reserve)}{included}")
     with _noting_failure(notes):
         if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
-            books = await read_books(ledger, network.key.public, due, network.now_ms)
-            # Without pins, the home that dropped the reference may have stored something there again.
-            certain = [at for at, is_own in due.items() if is_own or books.rules >= Rules.V9 or not running(books, at)]
-            await Release(ledger, network.key, catalog, network, is_shared).run(certain)
+            await Release(ledger, network.key, catalog, network, is_shared).run(due)
             await limit_erased(network, catalog, ledger)
     with _noting_failure(notes):
         await release_abandoned(network, catalog, ledger)
@@ -143,9 +138,6 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
                 end = covered_end(books, stripes, books.params.epoch_of(short[cid]))
                 released[cid] = max(least_ms, paid_until_ms(books.params, end))
     result, waiting = await _extend(network, catalog, ledger, short, released)
-    if books.rules < Rules.V9:  # if that home has removed the object itself, only this one knows that it is paid again
-        taken_back = {at for cid in short for at in needs[cid] if not running(books, at)}
-        await asyncio.to_thread(keeping.queue, taken_back, after_ms=now_ms + RESUMABLE_MS)
     broken = {*(row.content for row in result.contents if row.problem), *(each.cid for each in notes if each.cid not in needs)}
     again = {
         cid for cid in broken if promised.get(cid, 0) > now_ms and not any(is_unpaid(books, at) for at in needs.get(cid, ()))

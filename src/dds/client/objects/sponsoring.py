@@ -26,13 +26,11 @@ from dds.ledger.records import (
     READ_FUNDS,
     READ_OFFERS,
     SEGMENTS,
-    UPGRADE,
     Endowment,
     Segment,
     number_key,
 )
 from dds.ledger.tiering import open_lease, sponsorship_obstacle
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.heirs import account_names
 from dds.primitives.cid import CID, cid_text, parse_cid
@@ -71,21 +69,6 @@ class ReadSponsorship:
     operator_share_max: int  # the most that one operator's current nodes can still claim
     state: str  # "running", "stopped" or "closed"
     refund_epoch: int | None = None  # once stopped: the epoch from which the rest can be refunded
-
-
-async def has_rules(ledger: LedgerClient) -> bool:
-    upgrade = await ledger.find(UPGRADE)
-    return upgrade is not None and upgrade.version >= Rules.V7
-
-
-async def require_rules(ledger: LedgerClient) -> None:
-    """Raise InputError if the ledger's rules are too old."""
-    upgrade = await ledger.find(UPGRADE)
-    rules = Rules.V1 if upgrade is None else upgrade.version
-    if rules < Rules.V7:
-        raise InputError(
-            f"this needs ledger rules {Rules.V7}, but the ledger uses rules {rules}", hint="see: dds ledger status"
-        )
 
 
 async def locate(network: Network, catalog: Catalog, content: CID) -> Adopted:
@@ -135,9 +118,8 @@ async def sponsoring(
     """`over`: the term in which the amount is released. `price_max`: per KiB. `edges`: node numbers.
 
     Raises:
-        InputError: an argument is out of range, or the ledger's rules are too old.
+        InputError: an argument is out of range.
     """
-    await require_rules(ledger)
     (params,) = await ledger.find_many([(PARAMS, b"")])
     epochs = parse_term(over, params.epoch_ms) if over else min(RELEASE_EPOCHS_MAX, parse_term(RELEASE_TERM, params.epoch_ms))
     price = params.retrieval_price if price_max is None else price_max
@@ -253,7 +235,6 @@ async def endowing(network: Network, ledger: LedgerClient, found: Adopted, amoun
         UnavailableError: a segment is being moved, so that the gift might pay for the wrong stripes.
     """
     _check_amount(amount, "amount")
-    await require_rules(ledger)
     if None in (entries := await _entries(ledger, found)).values():
         raise UnavailableError(f"{found.note.name} is no longer paid for, so nothing was given", hint=RESCUE)
     found = await after_moves(ledger, found, entries)

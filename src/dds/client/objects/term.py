@@ -20,9 +20,7 @@ from dds.client.objects.stored_until import explained_text, is_estimate, until_t
 from dds.client.payment.books import read_books
 from dds.client.results import ContentStat
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS
-from dds.ledger.records import UPGRADE, Upgrade
 from dds.ledger.seals import sealed_stripes
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
 from dds.primitives.cid import CID, cid_text
@@ -58,7 +56,7 @@ async def add_term(stat: ContentStat, ledger: LedgerClient | None, catalog: Cata
     if needs and all(needs.values()):
         try:
             books = await read_books(ledger, stat.publisher, needs)
-            sealed = await _sealed(ledger, books, needs)
+            sealed = _sealed(books, needs)
             if await note_unregistered(ledger, catalog, stat.publisher, {stat.content: needs}, books):
                 return replace(stat, term="unregistered")
         except DDSError as error:
@@ -97,8 +95,6 @@ def _class_now(stat: ContentStat, books: LedgerSnapshot) -> str:
     if weakest is None or all(each.former is None for each in segments):
         return stat.class_name
     named = Tier(weakest.class_name.partition("-")[0], weakest.k, weakest.m)
-    if books.rules < Rules.V10:  # a move changes the contract
-        return named.class_name
     if all(each.role == ASN for each in segments):
         return ARCHIVE_CLASS
     # Two classes can have one geometry, and a funded contract goes on paying after a move. So the encoding's own name is first.
@@ -108,9 +104,9 @@ def _class_now(stat: ContentStat, books: LedgerSnapshot) -> str:
     return CUSTOM_CLASS if tier is None else tier.class_name
 
 
-async def _sealed(ledger: LedgerClient, books: LedgerSnapshot, needs: Mapping[SegmentID, int]) -> str | None:
+def _sealed(books: LedgerSnapshot, needs: Mapping[SegmentID, int]) -> str | None:
     found = {each: sealed_stripes(segment) & needs[each] for each in needs if (segment := books.segments.get(each))}
-    if not any(found.values()) or (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V5:
+    if not any(found.values()):
         return None
     return "all" if found == needs else "partly"
 

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger.notice import notice_epochs
-from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
@@ -27,8 +26,7 @@ from dds.ledger.records import (
     Upgrade,
     contract_id,
 )
-from dds.ledger.rules.rates import is_rated, told_in_epochs
-from dds.ledger.versions import Rules
+from dds.ledger.rules.rates import told_in_epochs
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
@@ -72,28 +70,22 @@ async def read_books(
     if params is None or chain is None:
         raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
     own = {
-        identifier: in_force(contract, params, upgrade)
+        identifier: contract
         for identifier, contract in zip(payers, contracts, strict=True)
         if contract is not None and contract.publisher == publisher
     }
     endowed = {name: each for name, each in zip(payers, contracts, strict=True) if each is not None and each.publisher == name}
-    renewing = [*own, *endowed] if any(each is not None and is_rated(each) for each in found) else []
+    renewing = [*own, *endowed]
     pools = zip(renewing, await find_all(ledger, ENDOWMENTS, renewing), strict=True)
     endowments = {identifier: each.pool for identifier, each in pools if each is not None and each.pool}
     epoch = max(chain.epoch, params.epoch_of(clock_ms()))
-    # Where rent is paid by rate, epochs without a block are not charged, so they postpone the end dates.
+    # Epochs without a block are not charged, so they postpone the end dates.
     later = [None if each is None else told_in_epochs(each, epoch, chain.epoch) for each in found]
-    budget = await read_budget(ledger, publisher, own) if has_budgets(upgrade) else None
-    entries, rules = dict(zip(wanted, later, strict=True)), upgrade or Upgrade()
+    budget = await read_budget(ledger, publisher, own)
+    entries, since_epoch = dict(zip(wanted, later, strict=True)), (upgrade or Upgrade()).since_epoch
     clock = 0 if rent is None else rent.clock
-    notice = notice_epochs(params, chosen, epoch) if rules.version >= Rules.V10 else 0
-    return LedgerSnapshot(
-        params, chain, epoch, own, entries, endowments, endowed, budget, rules.version, rules.since_epoch, clock, notice
-    )
-
-
-def has_budgets(upgrade: Upgrade | None) -> bool:
-    return upgrade is not None and upgrade.version >= Rules.V8
+    notice = notice_epochs(params, chosen, epoch)
+    return LedgerSnapshot(params, chain, epoch, own, entries, endowments, endowed, budget, since_epoch, clock, notice)
 
 
 async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[bytes, Contract]) -> Budget | None:

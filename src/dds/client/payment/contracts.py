@@ -1,4 +1,4 @@
-"""Looks up a publisher's contracts. From rules 10 on, an object's class no longer tells which one renews it.
+"""Looks up a publisher's contracts. An object's class does not tell which one renews it.
 
 protocol/contract_choice.py chooses. Source: docs/spec/lifetime.md, "Which contract renews".
 """
@@ -11,9 +11,7 @@ from typing import Final
 
 from dds.client.payment.books import find_all
 from dds.erasure.geometry import built_in_contracts, default_contracts
-from dds.ledger.price_limit import NO_LIMIT, in_force
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, PARAMS, UPGRADE, Contract, contract_id
-from dds.ledger.versions import Rules
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
 from dds.protocol.contract_choice import Funds, choose_contract
@@ -33,12 +31,7 @@ def living(publisher: bytes, found: Mapping[bytes, Contract | None]) -> dict[byt
 
 
 async def find_contracts(ledger: LedgerClient, identifiers: Collection[bytes]) -> dict[bytes, Contract | None]:
-    """With the price limits that are in force."""
-    found = dict(zip(identifiers, await find_all(ledger, CONTRACTS, list(identifiers)), strict=True))
-    if not any(each and each.price_max != NO_LIMIT for each in found.values()):
-        return found
-    params, upgrade = await ledger.find_many([(PARAMS, b""), (UPGRADE, b"")])
-    return {name: each and in_force(each, params, upgrade) for name, each in found.items()}
+    return dict(zip(identifiers, await find_all(ledger, CONTRACTS, list(identifiers)), strict=True))
 
 
 async def find_pools(ledger: LedgerClient, identifiers: Collection[bytes]) -> dict[bytes, int]:
@@ -51,7 +44,7 @@ async def stand_ins(
 ) -> dict[bytes, bytes]:
     """For contracts that objects' classes name, the open ones that a put in those classes would use now."""
     defaults = default_ids(publisher)
-    if books.rules < Rules.V10 or defaults.keys().isdisjoint(named):
+    if defaults.keys().isdisjoint(named):
         return {}
     contracts = living(publisher, await find_contracts(ledger, defaults))
     pools = await find_pools(ledger, contracts) if len(contracts) > 1 else {}

@@ -48,14 +48,14 @@ def including(offer: Offer, params: Params, chain: Chain, now_ms: int, needed: I
     price = chain.lane(storage_role("standard")).price
     epoch = max(chain.epoch, params.epoch_of(now_ms))
     quote = with_dependencies(params, epoch, price + share_ppm(price, PRICE_SLACK_PPM), offer.quote, needed)
-    return replace(offer, quote=quote, deposit=max(0, quote.total - offer.escrow))
+    return replace(offer, quote=quote)
 
 
 def affordable(offer: Offer, what: str) -> Offer:
     """Raises InsufficientBalance, but not for the catalog's part: that can be paid later."""
-    if offer.balance < offer.deposit - offer.for_catalog:
+    if offer.balance < offer.total - offer.for_catalog:
         raise InsufficientBalance(
-            f"insufficient balance: the account has {format_tokens(offer.balance)} but needs {format_tokens(offer.deposit)} "
+            f"insufficient balance: the account has {format_tokens(offer.balance)} but needs {format_tokens(offer.total)} "
             f"for {what}",
             hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
         )

@@ -1,7 +1,7 @@
 """The one place that pays for storage, and that pins and releases it, within the open spending limits.
 
 Decides how that is batched and repeated. protocol/terms.py and put_terms.py decide what is paid, and objects/removal.py what is
-unused. escrowed/ pays on ledgers before rules 10. Source: docs/spec/quotes.md; docs/spec/catalog.md, "Promises", "Releasing".
+unused. Source: docs/spec/quotes.md; docs/spec/catalog.md, "Promises", "Releasing".
 """
 
 from __future__ import annotations
@@ -23,9 +23,8 @@ from dds.erasure.geometry import built_in_contracts
 from dds.ledger.params import Params
 from dds.ledger.pins import pins_of
 from dds.ledger.price_limit import NO_LIMIT
-from dds.ledger.records import SEGMENTS, Chain, Contract, SponsorEntry
+from dds.ledger.records import SEGMENTS, Contract, SponsorEntry
 from dds.ledger.rent import Quote
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient, TxDone
 from dds.ledger_client.spending import spendable
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
@@ -67,7 +66,6 @@ from dds.wire.ledger import (
     SetContract,
     SetRenewing,
     Transfer,
-    Unsponsor,
     WithdrawEscrow,
 )
 from dds.wire.pins import PIN_BYTES
@@ -130,10 +128,6 @@ class Executor:
                 steps += [step] if step is not None else []
         return steps
 
-    def from_account(self, books: LedgerSnapshot, costs: Sequence[tuple[bytes, int]]) -> int:
-        """How much of these costs, each with its contract, the account pays."""
-        return sum(cost for _, cost in costs)
-
     async def pay(self, books: LedgerSnapshot, asked: Mapping[SegmentID, Wish], steps: Sequence[Step]) -> None:
         """Send the steps of a `plan`. A refusal for one segment is recorded, and does not block the others."""
         groups: dict[tuple[bytes, int, int], list[Step]] = {}
@@ -145,7 +139,7 @@ class Executor:
                 await self._prepay(asked, group[at : at + BATCH_MAX], end)
 
     async def take_back(self, books: LedgerSnapshot, released: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
-        """Rules 10: give released sponsorships their former ends, which is free and needs no plan. Refusals: as in `pay`."""
+        """Give released sponsorships their former ends, which is free and needs no plan. Refusals: as in `pay`."""
         for contract in dict.fromkeys(entry.contract for _, entry in released):
             entries = {at: entry for at, entry in released if entry.contract == contract}
             asked = {at: Wish(entry.stripes, entry.prepaid_end, contract) for at, entry in entries.items()}
@@ -172,7 +166,7 @@ class Executor:
         self, terms: PutTerms, class_name: str, width: int, m: int, fragment_bytes_max: int, purpose: Purpose = Purpose.CONTENT
     ) -> TxDone:
         purchase = Reserve(terms.contract, 1, width, m, fragment_bytes_max)
-        if purpose != Purpose.CONTENT and self.ledger.upgrade.version >= Rules.V11:
+        if purpose != Purpose.CONTENT:
             purchase = ReserveUpkeep(terms.contract, 1, width, m, fragment_bytes_max, is_repack=purpose == Purpose.REPACK)
         return await self._buy(
             terms.contract, Pay(purchase, terms.price, 0, term_epochs=terms.drawn_epochs, class_name=class_name)
@@ -243,7 +237,7 @@ class Executor:
     async def pin(
         self, hold: Hold, segments: Collection[SegmentID], *, only_unpinned: bool = False, job: bytes | None = None
     ) -> set[SegmentID]:
-        """Rules 9: keep other homes from releasing these segments. One may just have done so: look at the ledger afterwards.
+        """Keep other homes from releasing these segments. One may just have done so: look at the ledger afterwards.
         `only_unpinned` skips those with a pin that this catalog knows, which suffices for an object that it already lists.
 
         It ends their drafts, unless it is for a put that will do so itself. That names its `job`, and gets the drafts.
@@ -270,7 +264,7 @@ class Executor:
         return drafts
 
     async def finish_drafts(self, segments: Collection[SegmentID], hold: Hold | None) -> None:
-        """Rules 11: give these drafts the full notice. Call it before the content that needs them is acknowledged.
+        """Give these drafts the full notice. Call it before the content that needs them is acknowledged.
         `hold`: None for exclusive segments, whose pins no catalog records.
 
         Raises:
@@ -289,20 +283,12 @@ class Executor:
     async def release(self, books: LedgerSnapshot, known: Mapping[SegmentID, Collection[bytes]]) -> None:
         """End the rent of these segments, except where the ledger has a pin besides the known ones."""
         paid = [(at, entry) for at in sorted(known) for entry in running(books, at)]
-        if books.rules < Rules.V9:
-            await self.unsponsor(paid)
-            return
         live = {at: live_pins(books, self.key.public, at) for at, _ in paid}
         ours = (KnownPins(at, sorted(pins.intersection(known[at]))) for at, pins in live.items())
         await self._in_batches(ReleaseSegments, [each for each in ours if each.pins or not live[SegmentID(each.segment_id)]])
 
-    async def unsponsor(self, paid: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
-        for contract in dict.fromkeys(entry.contract for _, entry in paid):
-            segments: list[bytes] = sorted(segment for segment, entry in paid if entry.contract == contract)
-            await self._in_batches(partial(Unsponsor, contract), segments)
-
     async def erase(self, segments: Collection[SegmentID], epochs_max: int = EPOCH_MAX) -> None:
-        """Rules 10: have nodes delete these released or expired segments within the default notice period."""
+        """Have nodes delete these released or expired segments within the default notice period."""
         await self._in_batches(partial(EraseSegments, epochs_max=epochs_max), sorted(map(bytes, segments)))
 
     # -- working keys: `key` is the root, and these raise LedgerRefused ---------------------------------------------------
@@ -354,7 +340,7 @@ async def deposit_for_reads(submit: Callable[[SigningKey, AnyBody], Awaitable[ob
     await submit(key, Deposit(amount))
 
 
-def new_contract(class_name: str, k: int, m: int, params: Params, chain: Chain, rules: int) -> OpenContract:
+def new_contract(class_name: str, k: int, m: int, params: Params) -> OpenContract:
     """A contract with the default terms and no money. No option of the command that needs it may end up in it."""
     return OpenContract(class_name, k, m, parse_term(TERM, params.epoch_ms), NO_LIMIT, 0)
 

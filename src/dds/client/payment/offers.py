@@ -25,9 +25,7 @@ class Offer:
     price: int  # current, per MiB-epoch
     price_max: int
     reference: int
-    escrow: int  # in the contract now, minus the claims of the session's other puts; 0 from rules 10 on
     balance: int
-    deposit: int  # from the account
     epoch_ms: int
     sealed: bool = False  # the quote includes sealing
     with_log: bool = False  # the quote includes the post log's anchor; if it is declined, one without the anchor follows
@@ -67,7 +65,6 @@ class Spent:
     rent: int = 0
     fee: int = 0
     reserve: int = 0
-    deposited: int = 0
     segments: int = 0
     sponsored: int = 0
 

@@ -1,6 +1,6 @@
 """Pays for the steps of one put from the account, and counts what the ledger has charged.
 
-put_payment.py decides when, and executor.py builds the transactions. escrowed/puts.py adapts this to earlier rules.
+put_payment.py decides when, and executor.py builds the transactions.
 Source: docs/spec/ledger.md, "Payments".
 """
 
@@ -8,16 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Coroutine, Sequence
-from typing import Any, ClassVar, Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from dds.client.payment.executor import FEES, Executor
 from dds.client.payment.headroom import Purpose
-from dds.client.payment.offers import Offer, Spent
-from dds.client.payment.put_plan import Means
+from dds.client.payment.offers import Spent
 from dds.client.payment.put_terms import NO_TERMS, PutTerms
-from dds.client.payment.reusing import Reused, plan_reuse, reuse_cost, unpaid
+from dds.client.payment.reusing import Reused, plan_reuse, unpaid
 from dds.client.payment.sealing import seal_due
-from dds.client.payment.unused_reservations import UnusedReservations
 from dds.erasure.geometry import (
     SIZED_CLASSES,
     WIDE_CLASS,
@@ -28,7 +26,6 @@ from dds.ledger.records import (
     CHAIN,
     RENT,
     SEGMENTS,
-    Contract,
     Rent,
 )
 from dds.ledger.rent import quote
@@ -39,11 +36,9 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.contract_choice import DEFAULT_NAMES
 from dds.protocol.terms import LedgerSnapshot
-from dds.storage.client_state.standing_terms import StandingTerms
 from dds.wire.ledger import (
     SegmentEntry,
 )
-from dds.wire.segment import EncodingRecord
 
 T = TypeVar("T")
 
@@ -55,10 +50,8 @@ class Payer:
     """Its payments raise LedgerRefused, OverLimit, and UnavailableError if the price has risen above `terms`."""
 
     terms: PutTerms = NO_TERMS
-    chooses_contract: ClassVar[bool] = True  # any contract can pay for any class
     purpose: Purpose = Purpose.CONTENT
     drafts: Collection[bytes] = ()  # the segments that `close` registers as drafts
-    reuse_cost = staticmethod(reuse_cost)
 
     def __init__(self, ledger: LedgerClient, key: SigningKey, class_name: str, geometry: Geometry, spent: Spent) -> None:
         self.ledger = ledger
@@ -71,26 +64,7 @@ class Payer:
         self.ends = set[int]()  # the first unpaid epoch of each stored or reused segment
         self.in_flight = set[asyncio.Task[Any]]()  # ledger requests
 
-    @property
-    def deposited(self) -> int | None:
-        """What left the account, if that can differ from what was spent."""
-        return None
-
-    def means(self, contract: Contract | None, balance: int, left: UnusedReservations) -> Means:
-        return Means(0, balance + left.earmarked + left.expired_earmarks)
-
-    async def begin(
-        self, contract: Contract | None, offer: Offer, cost_max: int, earmarked: int, standing: StandingTerms | None
-    ) -> None:
-        """Set money aside for an accepted quote. The account needs no preparation."""
-
-    async def withdraw_unspent(self) -> None:
-        """Return to the account what a failed put has set aside."""
-
-    def end(self) -> None:
-        """Let other puts use what `begin` has set aside."""
-
-    async def reserve(self, needed: int, geometry: Geometry, width: int, m: int, fragment_bytes_max: int) -> TxDone:
+    async def reserve(self, geometry: Geometry, width: int, m: int, fragment_bytes_max: int) -> TxDone:
         is_wide = self.class_name in DEFAULT_NAMES and geometry in SIZED_CLASSES[WIDE_CLASS]  # a repack names its payer
         name = contract_class(WIDE_CLASS, *geometry) if is_wide else self.class_name
         try:
@@ -100,16 +74,12 @@ class Payer:
                 raise price_has_risen() from None
             raise
 
-    async def close(self, entry: SegmentEntry, sizes: list[int], price: int, *, is_new: bool, keeps_end: bool) -> list[TxDone]:
+    async def close(self, entry: SegmentEntry, sizes: list[int], price: int, *, is_new: bool, keeps_end: bool) -> TxDone:
         """Register or re-encode a segment."""
         cost = quote(self.terms.params, sizes, price, self.terms.epochs).total
         if is_new:
-            return [await self.executor.register(self.terms, entry, cost, is_draft=entry.segment_id in self.drafts)]
-        return [await self.executor.reencode(self.terms, entry, cost, keeps_end=keeps_end)]
-
-    async def complete(self, record: EncodingRecord, price: int, rent_paid: int) -> None:
-        """Record the end of a segment that `close` has paid for."""
-        self.ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
+            return await self.executor.register(self.terms, entry, cost, is_draft=entry.segment_id in self.drafts)
+        return await self.executor.reencode(self.terms, entry, cost, keeps_end=keeps_end)
 
     async def seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
         if due := await seal_due(self.ledger, self.terms, segment_id, stripes):

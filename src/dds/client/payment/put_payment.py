@@ -20,19 +20,14 @@ from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.escrowed.puts import GIVE_BACK_ATTEMPTS_MAX as GIVE_BACK_ATTEMPTS_MAX
-from dds.client.payment.executor import FEES as FEES
 from dds.client.payment.headroom import Purpose, purpose
 from dds.client.payment.holds import current_hold
 from dds.client.payment.offers import Confirm, Declined, Reserved
-from dds.client.payment.put_payer import TOO_DEAR as TOO_DEAR
 from dds.client.payment.put_payer import price_has_risen
 from dds.client.payment.put_plan import extension_offer
-from dds.client.payment.put_quoting import REPLACED_READ_MAX as REPLACED_READ_MAX
-from dds.client.payment.put_quoting import PutQuoting
+from dds.client.payment.put_quoting import PutQuoting, SharedByPuts
 from dds.client.payment.put_terms import PutTerms
-from dds.client.payment.reusing import Reused
+from dds.client.payment.reusing import Reused, reuse_cost
 from dds.client.payment.sealing import SEALED_ALREADY
 from dds.client.payment.unused_reservations import Holders
 from dds.client.results import Payment, PutOptions
@@ -51,7 +46,6 @@ from dds.ledger.records import (
     reservation_id,
 )
 from dds.ledger.rent import quote
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.spending import amount_left, quote_left, require_within
@@ -72,7 +66,6 @@ from dds.wire.ledger import (
     SegmentEntry,
     stripe_runs,
 )
-from dds.wire.pins import UNRECORDED
 from dds.wire.segment import EncodingRecord
 
 told = logging.getLogger(TOLD)
@@ -113,7 +106,7 @@ class PutPayment(PutQuoting):
             InputError: the quote was declined, or cannot be paid.
         """
         self.is_repeated = bool(uploads)
-        offer, contract = await self._quote(data_bytes, uploads, segment)
+        offer = await self._quote(data_bytes, uploads, segment)
         if not self.confirm(offer):
             raise Declined(offer)
         self.cost_max = amount_left(offer.total)
@@ -121,12 +114,7 @@ class PutPayment(PutQuoting):
             price = max(self.terms.price_now, self.terms.price * self.cost_max // offer.total - 1)
             self._payer.terms = replace(self.terms, price=price)
         self._shortens_others = offer.shortens_others
-        await self._payer.begin(contract, offer, self.cost_max, self._left.earmarked, self.standing)
-        try:
-            await self._cancel(self._left.expired)
-        except BaseException:
-            self.end()
-            raise
+        await self._cancel(self._left.expired)
 
     def fix_end(self) -> int:
         """Return the epoch in which the term ends. However long the put takes, reused segments are not paid beyond it."""
@@ -198,7 +186,7 @@ class PutPayment(PutQuoting):
         needed = quote(self.terms.params, [fragment_bytes_max] * width, self.terms.price, self.terms.drawn_epochs).total
         require_within(needed)  # the signer would refuse only the registration, after the upload
         self._payer.purpose = Purpose.UPKEEP if self.is_dependency else purpose.get()
-        done = await self._payer.reserve(needed, self.geometry, width, m, fragment_bytes_max)
+        done = await self._payer.reserve(self.geometry, width, m, fragment_bytes_max)
         identifier = next(event.evidence for event in done.events if event.name == "reserved")
         self._open.add(identifier)
         return identifier
@@ -231,17 +219,16 @@ class PutPayment(PutQuoting):
             LedgerRefused
             UnavailableError: the segment already exists and cannot be paid for.
         """
-        entry, rules = _entry(reserved, record, payload, receipts), self.ledger.upgrade
-        if (hold := current_hold()) is not None:  # rules 9 may begin before the block
-            pins = [first_pin(reserved.id)] * (max(rules.version, rules.next_version) >= Rules.V9)
-            await hold.paying({record.segment_id: [*pins, UNRECORDED] if pins and rules.version < Rules.V9 else pins})
-            if self.is_drafting and self.job is not None and rules.version >= Rules.V11:
+        entry = _entry(reserved, record, payload, receipts)
+        if (hold := current_hold()) is not None:
+            await hold.paying({record.segment_id: [first_pin(reserved.id)]})
+            if self.is_drafting and self.job is not None:
                 await hold.drafting([record.segment_id], self.job)
                 if self.job is not None:  # or `finish_drafts` has begun, and would miss it
                     self._drafts.add(record.segment_id)
                     self._payer.drafts = self._drafts
         try:
-            rent_paid = await self._payer.shielded(self._close(reserved, record, entry))
+            await self._payer.shielded(self._close(reserved, record, entry))
         except LedgerRefused as refusal:
             if refusal.refusal == RESTORABLE:
                 raise UnavailableError(
@@ -253,7 +240,7 @@ class PutPayment(PutQuoting):
             await self._cancel([reserved.id])
             await self.reuse(record.segment_id, record, set(range(len(record.stripes))))
             return False
-        await self._complete(reserved, record, rent_paid)
+        await self._complete(record)
         return True
 
     async def reencode(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> None:
@@ -261,24 +248,22 @@ class PutPayment(PutQuoting):
 
         Raises:
             LedgerRefused: the old encoding remains in place.
-            UnavailableError: the new encoding is in place, but paid only for the contract's term.
         """
         entry = _entry(reserved, record, payload, receipts)
-        await self._complete(reserved, record, await self._payer.shielded(self._close(reserved, record, entry, is_new=False)))
+        await self._payer.shielded(self._close(reserved, record, entry, is_new=False))
+        await self._complete(record)
 
-    async def _close(self, reserved: Reserved, record: EncodingRecord, entry: SegmentEntry, *, is_new: bool = True) -> int:
-        """Pay for a reservation's segment, and return the rent."""
+    async def _close(self, reserved: Reserved, record: EncodingRecord, entry: SegmentEntry, *, is_new: bool = True) -> None:
+        """Pay for a reservation's segment."""
         sizes = sizes_by_index(list(record.stripes))
         done = await self._payer.close(entry, sizes, reserved.price, is_new=is_new, keeps_end=self.keeps_end)
         self._open.discard(reserved.id)
         self.spent.segments += 1
-        for each in done:
-            self._payer.charge(each, reserved.price)
-        return sum(event.amount for each in done for event in each.events if event.name == "rent")
+        self._payer.charge(done, reserved.price)
 
-    async def _complete(self, reserved: Reserved, record: EncodingRecord, rent_paid: int) -> None:
-        """Pay for the rest of a new encoding's term, and for its seals."""
-        await self._payer.complete(record, reserved.price, rent_paid)
+    async def _complete(self, record: EncodingRecord) -> None:
+        """Record a new encoding's end, and pay for its seals."""
+        self._payer.ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
         self.paid[record.segment_id] = (1 << len(record.stripes)) - 1
         await self._seal(record.segment_id, set(range(len(record.stripes))))
 
@@ -294,7 +279,6 @@ class PutPayment(PutQuoting):
             segments=spent.segments,
             sponsored=spent.sponsored,
             until_ms=paid_until_ms(self.terms.params, self.paid_end_epoch),
-            deposited=self._payer.deposited,
             shortens_others=self._shortens_others if spent.total or spent.sponsored else "",  # undoing a release is free
         )
 
@@ -315,12 +299,12 @@ class PutPayment(PutQuoting):
         if (hold := current_hold()) is not None:
             await hold.add(segments)
             await hold.paying(dict.fromkeys(segments, ()))
-        async with self.claims.sponsoring:
+        async with self.shared.sponsoring:
             self.spent.sponsored += await self._payer.pay_shares(reused)
-        if hold is not None and self.ledger.upgrade.version >= Rules.V9:
+        if hold is not None:
             unpinned = set(segments) - self._drafts
             self._drafts |= await self._payer.shielded(self._payer.executor.pin(hold, unpinned, job=self.job))
-            async with self.claims.sponsoring:
+            async with self.shared.sponsoring:
                 await self._payer.pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
             self.paid[record.segment_id] = self.paid.get(record.segment_id, 0) | sum(1 << each for each in stripes)
@@ -332,7 +316,7 @@ class PutPayment(PutQuoting):
 
     def _cost(self, terms: PutTerms, chain: Chain, segment: Segment, reused: Reused) -> int:
         try:
-            return self._payer.reuse_cost(terms, chain, segment, reused, sealed=self.sealed)
+            return reuse_cost(terms, chain, segment, reused, sealed=self.sealed)
         except UnavailableError:
             return AMOUNT_MAX
 
@@ -359,7 +343,7 @@ class PutPayment(PutQuoting):
     async def agree_to_extend(self, cost: int, cost_max: int) -> None:
         """Ask for another quote. Raises as `agree_until`."""
         unspent = quote_left()
-        if not self.confirm(extension_offer(self.terms, cost, cost_max, unspent, await self._means())):
+        if not self.confirm(extension_offer(self.terms, cost, cost_max, unspent, await self._balance())):
             raise InputError("the quote was not accepted")
         require_within(unspent + cost)  # the rest of the upload must still fit
 
@@ -370,7 +354,7 @@ class PutPayment(PutQuoting):
 
     async def extend(self, paid: Sequence[Reused]) -> None:
         """Raises as `reuse`."""
-        async with self.claims.sponsoring:
+        async with self.shared.sponsoring:
             await self._payer.pay_shares(paid)
 
     # -- finishing --------------------------------------------------------------------------------------------------------
@@ -402,12 +386,6 @@ class PutPayment(PutQuoting):
                 "the put's unused funds were not returned (%s): a later put or 'dds contract withdraw' gets them back",
                 error or "the ledger does not answer",
             )
-        finally:
-            self.end()
-
-    def end(self) -> None:
-        """Must be called however the put ends; `fail` calls it."""
-        self._payer.end()
 
     async def _refund(self, keep: Collection[bytes]) -> None:
         await asyncio.gather(*self._payer.in_flight, return_exceptions=True)
@@ -419,7 +397,6 @@ class PutPayment(PutQuoting):
                 format_tokens(contract.reserved),
                 duration_text(self.terms.params.reservation_epochs * self.terms.params.epoch_ms),
             )
-        await self._payer.withdraw_unspent()
 
 
 def _entry(reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> SegmentEntry:
@@ -438,15 +415,15 @@ def open_payment(
     key: SigningKey,
     options: PutOptions,
     confirm: Confirm,
-    claims: EscrowClaims,
+    shared: SharedByPuts,
     standing: StandingTerms | None = None,
 ) -> PutPayment:
-    """Create the payment for one put. All puts of a session share `ledger` and `claims`."""
+    """Create the payment for one put. All puts of a session share `ledger` and `shared`."""
     geometry = class_geometry(options.class_name, options.k, options.m)
     class_name, k, m = options.usual or (options.class_name, *geometry)
     name = contract_class(class_name, k, m)
     payment = PutPayment(
-        ledger, key, name, geometry, options.term, options.price_max, confirm, claims, standing, usual=Geometry(k, m)
+        ledger, key, name, geometry, options.term, options.price_max, confirm, shared, standing, usual=Geometry(k, m)
     )
     payment.sealed, payment.until_ms_min = options.sealed, options.until_ms_min
     return payment

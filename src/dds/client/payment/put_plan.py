@@ -14,7 +14,6 @@ from dds.client.payment.offers import Offer
 from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms
 from dds.erasure.geometry import Geometry, stored_bytes
 from dds.ledger.rent import quote_rent
-from dds.ledger.versions import Rules
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.primitives.units import GIB
@@ -55,16 +54,7 @@ class Demand:
     missing: Missing | None = None
 
 
-class Means(NamedTuple):
-    """The money that a put may use, in base units."""
-
-    escrow: int
-    balance: int
-
-
-def plan_put(
-    asked: PutTerms, demand: Demand, means: Means, nodes: int, capacities: Collection[int], rules: int = Rules.V10
-) -> PutPlan:
+def plan_put(asked: PutTerms, demand: Demand, balance: int, nodes: int, capacities: Collection[int]) -> PutPlan:
     """`capacities`: of the nodes, in bytes. Raises as `PutTerms.offer`."""
     terms = asked
     geometry = demand.geometry
@@ -72,11 +62,11 @@ def plan_put(
     data_bytes = demand.data_bytes or 0
     whole = list(segments_of(geometry, data_bytes) if demand.segments is None else map(reserved_shapes, demand.segments))
     new = whole if missing is None else _segments(geometry, missing.packed_bytes, missing.section_bytes)
-    rise_ppm = own_rise_ppm(sum(map(stored_bytes, new)), nodes, capacities, rules)
-    if terms.funds is not None and (rise_ppm or demand.data_bytes is None):
+    rise_ppm = own_rise_ppm(sum(map(stored_bytes, new)), nodes, capacities)
+    if rise_ppm or demand.data_bytes is None:
         terms = terms.allowing_rise(rise_ppm, up_to_limit=demand.has_price_limit)
     if missing is None:
-        offer = terms.offer(whole, data_bytes, *means, sealed=demand.sealed)
+        offer = terms.offer(whole, data_bytes, balance, sealed=demand.sealed)
         if demand.data_bytes is None:
             rate = terms.cost(_segments(geometry, GIB), terms.price, sealed=demand.sealed)
             offer = replace(offer, per_gib=rate.total)
@@ -86,20 +76,20 @@ def plan_put(
     storing = cost(new)
     saved = cost(whole).total - storing.total
     if saved <= missing.reuse_cost:
-        return plan_put(asked, replace(demand, missing=None), means, nodes, capacities, rules)
+        return plan_put(asked, replace(demand, missing=None), balance, nodes, capacities)
     extending = missing.reuse_cost_max * terms.price // max(1, terms.price_now)
     repacking = cost(_segments(geometry, missing.repack_bytes)).total
     bound = _adding(terms, storing, min(saved, extending + repacking))
     needed = terms.needed(new, sealed=demand.sealed) + missing.reuse_cost  # without allowances for what may not happen
     renewed_bytes = storing.stored_bytes + sum(map(stored_bytes, missing.extended))
-    return PutPlan(terms, terms.offer_of(bound, needed, renewed_bytes, *means, sealed=demand.sealed), missing)
+    return PutPlan(terms, terms.offer_of(bound, needed, renewed_bytes, balance, sealed=demand.sealed), missing)
 
 
-def extension_offer(terms: PutTerms, cost: int, cost_max: int, unspent: int, means: Means) -> Offer:
+def extension_offer(terms: PutTerms, cost: int, cost_max: int, unspent: int, balance: int) -> Offer:
     """A running put's next quote. It replaces the accepted one, so it includes what is `unspent` of that."""
     amount = unspent + cost_max + share_ppm(cost_max, PRICE_SLACK_PPM)
     bound = _adding(terms, terms.cost([], terms.price, sealed=False), amount)
-    return replace(terms.offer_of(bound, cost, 0, *means, sealed=False), is_extension=True)
+    return replace(terms.offer_of(bound, cost, 0, balance, sealed=False), is_extension=True)
 
 
 def _segments(geometry: Geometry, *sizes: int) -> list[list[StripeShape]]:

@@ -11,14 +11,11 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
-from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.escrowed.puts import for_rules
 from dds.client.payment.executor import new_contract
 from dds.client.payment.offers import Confirm, Offer, Spent
 from dds.client.payment.put_payer import Payer
-from dds.client.payment.put_plan import Demand, Means, Missing, plan_put
+from dds.client.payment.put_plan import Demand, Missing, plan_put
 from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
-from dds.client.payment.sealing import require_seals
 from dds.client.payment.space import SpaceCheck
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.erasure.geometry import (
@@ -26,7 +23,6 @@ from dds.erasure.geometry import (
     Geometry,
     built_in_contracts,
 )
-from dds.ledger.price_limit import in_force
 from dds.ledger.records import (
     ACCOUNTS,
     CONTRACTS,
@@ -57,6 +53,14 @@ REPLACED_READ_MAX: Final = 16  # segments of an earlier version whose payers are
 
 
 @dataclass(slots=True)
+class SharedByPuts:
+    """What the concurrent puts of one session share."""
+
+    swept: dict[bytes, int] = field(default_factory=dict)  # by contract, the last epoch found free of expired reservations
+    sponsoring: asyncio.Lock = field(default_factory=asyncio.Lock)  # so that only one of two puts counts a payment as due
+
+
+@dataclass(slots=True)
 class PutQuoting:
     """What a put asks for, and the terms on which it would be paid."""
 
@@ -67,7 +71,7 @@ class PutQuoting:
     term: str  # "30d", or a number of epochs; empty: the contract's usual term
     price_max: int | None  # per MiB-epoch; None: the contract's limit if it has one, or a multiple of the quoted price
     confirm: Confirm
-    claims: EscrowClaims = field(default_factory=EscrowClaims)  # shared by the session's puts
+    shared: SharedByPuts = field(default_factory=SharedByPuts)
     standing: StandingTerms | None = None  # the usual terms of this home's contracts
     segments: list[list[StripeShape]] | None = None  # the segments to store, if known; they make the quote exact
     spent: Spent = field(default_factory=Spent)
@@ -77,9 +81,9 @@ class PutQuoting:
     has_budget: bool = False  # the identity has a renewal budget; set by `offer` and `begin`
     usual: Geometry | None = field(default=None, kw_only=True)  # the contract's, if that is another
     replaces: Collection[SegmentID] = field(default=(), kw_only=True)  # the money that renews these renews the new data
-    contract: bytes | None = field(default=None, kw_only=True)  # rules 10: pays, whatever the class
-    keeps_end: bool = field(default=False, kw_only=True)  # rules 10: a re-encoding ends exactly when the old one did
-    is_dependency: bool = field(default=False, kw_only=True)  # rules 10: the contract's price limit does not apply
+    contract: bytes | None = field(default=None, kw_only=True)  # pays, whatever the class
+    keeps_end: bool = field(default=False, kw_only=True)  # a re-encoding ends exactly when the old one did
+    is_dependency: bool = field(default=False, kw_only=True)  # the contract's price limit does not apply
     find_missing: Callable[[], Awaitable[Missing | None]] | None = field(default=None, kw_only=True)  # for a repeated put
     space: SpaceCheck | None = field(default=None, kw_only=True)  # None: it may use what is kept for catalogs
     fixed_end: int = field(default=0, kw_only=True)  # what `fix_end` returned for an earlier attempt
@@ -103,7 +107,7 @@ class PutQuoting:
         Raises:
             InputError: the price is above the limit, or the account has too little.
         """
-        return (await self._quote(data_bytes))[0]
+        return await self._quote(data_bytes)
 
     async def agree_until(self, end_epoch: int, packed_bytes: int, reused: Sequence[list[StripeShape]]) -> None:
         """Ask for a second quote, to keep so much new data and these segments until `end_epoch`. Pays nothing.
@@ -113,15 +117,15 @@ class PutQuoting:
         """
         price = self.terms.price + share_ppm(self.terms.price, PRICE_SLACK_PPM)  # an extension adds its own allowance
         terms = replace(self.terms, epochs=end_epoch - self.terms.epoch, price=price, fixed_end=0)
-        funds = await self._means()
-        offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, *funds, sealed=self.sealed)
+        balance = await self._balance()
+        offer = terms.offer([*segments_of(self.geometry, packed_bytes), *reused], packed_bytes, balance, sealed=self.sealed)
         if not self.confirm(replace(offer, keeps_ms=terms.until_ms)):
             raise InputError("the quote was not accepted: the earlier copy stays as it is", hint="accept it with --yes")
         require_within(offer.total)
 
-    async def _means(self) -> Means:
-        account, contract = await self.ledger.find_many([(ACCOUNTS, self.key.public), (CONTRACTS, self.terms.contract)])
-        return self._payer.means(contract, 0 if account is None else account.balance, UnusedReservations())
+    async def _balance(self) -> int:
+        account = await self.ledger.find(ACCOUNTS, self.key.public)
+        return 0 if account is None else account.balance
 
     def storing_cost(self, packed_bytes: int) -> int:
         """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""
@@ -132,25 +136,23 @@ class PutQuoting:
         absent, self._absent = self._absent, None
         return absent == segment
 
-    async def _quote(
-        self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None
-    ) -> tuple[Offer, Contract | None]:
+    async def _quote(self, data_bytes: int | None, uploads: Sequence[Holders] = (), segment: SegmentID | None = None) -> Offer:
         contract, balance, epoch = await self._read_terms(segment)
         identifier = self.terms.contract
         if contract is not None:
-            if uploads or self.claims.swept.get(identifier) != epoch:
+            if uploads or self.shared.swept.get(identifier) != epoch:
                 self._left = await left_reservations(self.ledger, identifier, contract, epoch, uploads)
             if not self._left.expired:
-                self.claims.swept[identifier] = epoch
+                self.shared.swept[identifier] = epoch
         missing = None if self.find_missing is None else await self.find_missing()
         new_bytes = data_bytes if missing is None else missing.packed_bytes + missing.section_bytes
         warning = "" if self.space is None else await self.space.check(new_bytes)
         demand = Demand(self.geometry, data_bytes, self.segments, self.sealed, self.price_max is not None, missing)
-        means = self._payer.means(contract, balance, self._left)
+        balance += self._left.earmarked + self._left.expired_earmarks
         nodes = self.ledger.numbers
-        plan = plan_put(self.terms, demand, means, nodes.count, nodes.capacities.values(), self.ledger.upgrade.version)
+        plan = plan_put(self.terms, demand, balance, nodes.count, nodes.capacities.values())
         self._payer.terms, offer, self.missing = plan
-        return replace(offer, narrowed=warning), contract
+        return replace(offer, narrowed=warning)
 
     async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
         """Set `terms`, usually with one request. Returns the contract if it is open, the balance and the ledger's epoch."""
@@ -166,45 +168,35 @@ class PutQuoting:
         if params is None or chain is None:
             raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
         entries = iter(rest)
-        found = {name: (each := next(entries)) and in_force(each, params, self.ledger.upgrade) for name in names}
+        found = {name: next(entries) for name in names}
         former = {each.contract for _ in replaced for each in paying(next(entries))}
         self._absent = segment if next(entries, None) is None else None
         self.has_budget = budget is not None and budget.limit > 0
         self.sealed &= self.class_name != ARCHIVE_CLASS  # archive data is always sealed
-        if self.sealed:
-            await require_seals(self.ledger)
         balance = 0 if account is None else account.balance
-        rules = self.ledger.upgrade
-        self._payer = for_rules(self._payer, rules.version, self.claims)
-        funds = None
-        if self._payer.chooses_contract:
-            others = (
-                {contract_id(publisher, name) for name in built_in_contracts()}
-                if self.has_budget and len(names) == 1
-                else set()
-            )
-            found |= await find_contracts(self.ledger, sorted((former | others) - found.keys()))
-            contracts = living(publisher, found)
-            pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
-            pools[identifier] = 0 if pool is None else pool.pool
-            budgeted = None
-            if self.has_budget:
-                budgeted = LedgerSnapshot(params, chain, chain.epoch, {}, {}, budget=Budget(budget.limit, balance, contracts))
-            funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, budgeted)
-            identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier
-            if self.contract:  # each of a repack's payers must pay for itself
-                funds = replace(funds, contracts={each: contracts[each] for each in contracts.keys() & {identifier}})
+        others = (
+            {contract_id(publisher, name) for name in built_in_contracts()} if self.has_budget and len(names) == 1 else set()
+        )
+        found |= await find_contracts(self.ledger, sorted((former | others) - found.keys()))
+        contracts = living(publisher, found)
+        pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
+        pools[identifier] = 0 if pool is None else pool.pool
+        budgeted = None
+        if self.has_budget:
+            budgeted = LedgerSnapshot(params, chain, chain.epoch, {}, {}, budget=Budget(budget.limit, balance, contracts))
+        funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, budgeted)
+        identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier
+        if self.contract:  # each of a repack's payers must pay for itself
+            funds = replace(funds, contracts={each: contracts[each] for each in contracts.keys() & {identifier}})
         self._reservations = 0 if found[identifier] is None else found[identifier].reservations
         contract = living(publisher, found).get(identifier)
         if contract is None and identifier == contract_id(publisher, self.class_name):
-            self._payer.executor.opening[identifier] = new_contract(
-                self.class_name, *self._payer.geometry, params, chain, rules.version
-            )
+            self._payer.executor.opening[identifier] = new_contract(self.class_name, *self._payer.geometry, params)
         standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
-        if standing is None and funds is not None and contract is not None and contract.opened_epoch >= rules.since_epoch:
+        if standing is None and contract is not None and contract.opened_epoch >= self.ledger.upgrade.since_epoch:
             standing = contract.term_epochs  # no put has left its own term there
         price_max = self.price_max
-        if funds is not None and self.is_dependency and price_max is None:
+        if self.is_dependency and price_max is None:
             price_max = funds.price * PRICE_HEADROOM
         terms = settle_terms(
             identifier,
@@ -216,6 +208,6 @@ class PutQuoting:
             price_max=price_max,
             until_ms_min=self.until_ms_min,
         )
-        terms = replace(terms, funds=funds, fixed_end=0 if funds is None else self.fixed_end)
+        terms = replace(terms, funds=funds, fixed_end=self.fixed_end)
         self._payer.terms = replace(terms, fixed_end=0) if terms.is_half_over(terms.epoch) else terms
         return contract, balance, chain.epoch

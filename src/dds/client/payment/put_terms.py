@@ -42,8 +42,7 @@ class PutTerms:
     price_now: int
     reference: int
     limit: int  # the put's own price limit, or else the contract's
-    is_usual_doubtful: bool = False  # the ledger's term is short, and may be left from another home's put
-    funds: Funds | None = None  # None before rules 10, when a put pays through its contract's escrow
+    funds: Funds | None = None  # the money that renews; None until the ledger has been read
     fixed_end: int = 0  # of a long put: the `end_epoch` that it had when it began
 
     @property
@@ -57,11 +56,6 @@ class PutTerms:
         if up_to_limit:
             price = max(price, ceiling(self.reference, self.params))
         return replace(self, price=min(self.limit, price))
-
-    @property
-    def may_be_reset(self) -> bool:
-        """Whether another put may set a longer term for the contract meanwhile."""
-        return self.is_usual_doubtful or self.drawn_epochs != self.usual_epochs
 
     @property
     def drawn_epochs(self) -> int:
@@ -90,23 +84,21 @@ class PutTerms:
         price = first_term_price(price, self.epochs) if sealed else price
         return segments_quote(self.params, segments, data_bytes, price, self.epochs)
 
-    def offer(
-        self, segments: Sequence[list[StripeShape]], data_bytes: int, escrow: int, balance: int, *, sealed: bool = False
-    ) -> Offer:
-        """Return the maximum cost of these segments. `escrow`: the part of the contract's escrow that this put may use.
+    def offer(self, segments: Sequence[list[StripeShape]], data_bytes: int, balance: int, *, sealed: bool = False) -> Offer:
+        """Return the maximum cost of these segments.
 
         Raises:
             InputError: the price is above the limit, or the account has too little.
         """
         bound = self.cost(segments, self.price, data_bytes, sealed=sealed)
-        return self.offer_of(bound, self.needed(segments, sealed=sealed), bound.stored_bytes, escrow, balance, sealed=sealed)
+        return self.offer_of(bound, self.needed(segments, sealed=sealed), bound.stored_bytes, balance, sealed=sealed)
 
     def needed(self, segments: Sequence[list[StripeShape]], *, sealed: bool) -> int:
         """The money that a put of these segments must have. A rise beyond the usual allowance may not come."""
-        is_rising = self.funds is not None and self.price > self.price_now + share_ppm(self.price_now, PRICE_SLACK_PPM)
+        is_rising = self.price > self.price_now + share_ppm(self.price_now, PRICE_SLACK_PPM)
         return self.cost(segments, self.price_now if is_rising else self.price, sealed=sealed).total
 
-    def offer_of(self, bound: PutQuote, needed: int, renewed_bytes: int, escrow: int, balance: int, *, sealed: bool) -> Offer:
+    def offer_of(self, bound: PutQuote, needed: int, renewed_bytes: int, balance: int, *, sealed: bool) -> Offer:
         """Like `offer`. `needed`: the part of `bound` that must be at hand. `renewed_bytes`: what renewals must cover too."""
         if self.price_now > self.limit:
             price = month_price_text(self.price_now, self.params.epoch_ms)
@@ -114,8 +106,6 @@ class PutTerms:
                 f"the price is {price}, above your limit",
                 hint="raise --max-price, or its default with 'dds contract set', or wait: dds market price",
             )
-        deposit = max(0, bound.total - escrow)
-        needed -= escrow
         if balance < needed:
             raise InsufficientBalance(
                 f"insufficient balance: the account has {format_tokens(balance)} but needs {format_tokens(needed)}",
@@ -127,9 +117,7 @@ class PutTerms:
             self.price_now,
             self.limit,
             self.reference,
-            escrow,
             balance,
-            deposit,
             self.params.epoch_ms,
             sealed,
             shortens_others=note,
@@ -164,7 +152,7 @@ def settle_terms(
     if usual is None:
         usual = default if contract is None else contract.term_epochs
     epoch = max(chain.epoch, params.epoch_of(now_ms))  # an idle ledger reports an old epoch
-    is_doubtful = standing_epochs is None and usual < default
+    is_doubtful = standing_epochs is None and usual < default  # the contract's short term may be left from an old put
     epochs = parse_term(term, params.epoch_ms) if term else default if is_doubtful else usual
     # New data gets one epoch beyond its term. Ignore that epoch here, or every put would outlast the previous one.
     if until_ms_min and (needed := params.epoch_of(until_ms_min - 1) + 1 - epoch) > epochs + 1:
@@ -179,5 +167,4 @@ def settle_terms(
         price_now=lane.price,
         reference=lane.reference,
         limit=price_max,
-        is_usual_doubtful=is_doubtful,
     )

@@ -27,7 +27,7 @@ class Prices:
         """
         segments = [segment for size in sizes for segment in segments_of(self.geometry, size)]
         longer = replace(self.terms, epochs=self.terms.epochs + more_epochs)
-        offer = longer.offer(segments, sum(sizes), self.offer.escrow, self.offer.balance)
+        offer = longer.offer(segments, sum(sizes), self.offer.balance)
         return replace(offer, quote=replace(offer.quote, term_epochs=self.terms.epochs))
 
 

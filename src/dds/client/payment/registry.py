@@ -123,7 +123,7 @@ class NodeCounts:
         if not (offered.is_complete or (found and found.is_ample)):
             found = await self._layout(network, await read(None), new_bytes, object_bytes, avoid)
         if found is not None and role == SSN:
-            ledger.numbers.load_bytes = found.load_bytes
+            ledger.numbers.load_bytes = found.held_bytes
         return found
 
     async def _layout(
@@ -132,15 +132,15 @@ class NodeCounts:
         disks = offered.disks
         is_large = object_bytes is None or object_bytes >= WIDE_BYTES_MIN  # a small put should not wait for more answers
         is_measured = sum(each.used_bytes for each in disks) >= HELD_BYTES_MIN * len(disks)
-        if is_large and is_measured and depends_on_speeds(disks, offered.rules):
+        if is_large and is_measured and depends_on_speeds(disks):
             speeds = await self._measured(network, [each for each in offered.ids.values() if each not in avoid])
             disks = [each._replace(bytes_per_s=speeds.get(offered.ids[each.number], each.bytes_per_s)) for each in disks]
         width_max = self.at_most(ANY_BYTES) - 1
-        found = layout(disks, new_bytes, rules=offered.rules, object_bytes=object_bytes, width_max=width_max)
+        found = layout(disks, new_bytes, object_bytes=object_bytes, width_max=width_max)
         if found is None or found.class_name != WIDE_CLASS or not avoid:
             return found
         width_max = min(width_max, supply_of(disks).available - len(avoid) - 1)
-        return layout(disks, new_bytes, rules=offered.rules, object_bytes=object_bytes, width_max=width_max)
+        return layout(disks, new_bytes, object_bytes=object_bytes, width_max=width_max)
 
     async def _measured(self, network: Network, nodes: Sequence[NodeID]) -> Speeds:
         if self._speeds is None or not 0 <= self._clock_ms() - self._speeds[1] < REUSED_MS:

@@ -1,4 +1,4 @@
-"""Sets and reads an identity's renewal budget on the ledger (rules 8). The ledger does the renewing.
+"""Sets and reads an identity's renewal budget on the ledger. The ledger does the renewing.
 
 Source: docs/spec/lifetime.md.
 """
@@ -12,20 +12,18 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
-from dds.client.payment.books import find_all, has_budgets, read_books
+from dds.client.payment.books import find_all, read_books
 from dds.client.revoked import require_current
 from dds.erasure.geometry import CUSTOM_CLASS, contract_class
 from dds.ledger.months import month_price
 from dds.ledger.price_limit import NO_LIMIT
-from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, UPGRADE, contract_id
+from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, contract_id
 from dds.ledger.rent import quote_rent
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import storage_role
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.primitives.money import AMOUNT_MAX, format_tokens, short_tokens
-from dds.primitives.units import GIB
+from dds.primitives.money import format_tokens, short_tokens
 from dds.protocol.contract_choice import draining
 from dds.protocol.renewal_forecast import budget_outlook, held_back
 from dds.protocol.terms import MONTH_MS, Budget, LedgerSnapshot
@@ -34,8 +32,6 @@ from dds.storage.client_state.catalog import Catalog
 from dds.wire.ledger import SetRenewalBudget
 
 SHORT_MS: Final = 2 * MONTH_MS  # warn if the balance lasts less than this
-AMPLE_BYTES_MIN: Final = 256 * GIB  # a default limit covers the rent of at least this many fragment bytes
-AMPLE_FACTOR: Final = 4  # and this multiple of the busiest month, since data and prices grow while the user is away
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,15 +39,11 @@ class Funded:
     """The state of automatic renewal. Amounts are in base units."""
 
     month_cost: int
-    deposited: int  # into escrow; only before rules 8
+    deposited: int  # always 0; a documented field of `dds renew --auto --json`
     covered_ms: int | None  # how long the money renews everything at today's price
     not_renewing: list[str]  # contracts that the ledger does not renew; they are not funded
-    problem: str = ""
-    budget: int | None = None  # the limit on the ledger; None: its rules have no budgets
-
-
-async def is_supported(ledger: LedgerClient) -> bool:
-    return has_budgets(await ledger.find(UPGRADE))
+    problem: str
+    budget: int  # the limit on the ledger
 
 
 async def set_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
@@ -67,22 +59,22 @@ async def ensure_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> No
         await ledger.submit(key, SetRenewalBudget(limit))
 
 
+async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog, limit: int) -> Funded:
+    """As `ensure_budget`, and return the state. Raises RemoteError, UnavailableError, LedgerRefused."""
+    await ensure_budget(ledger, key, limit)
+    return budget_state(await read_budget_books(ledger, key, catalog))
+
+
 async def provide_budget(ledger: LedgerClient, key: SigningKey, catalog: Catalog, replacing: int | None = None) -> Funded:
-    """Give the identity an ample limit if it never had one, or if its limit is `replacing` and is no longer ample.
+    """Turn renewal on without a limit, if the identity never had a budget or its limit is `replacing`.
 
     Raises:
         As `set_budget`. UnavailableError
     """
     await require_current(ledger, key.public)
-    books = await read_budget_books(ledger, key, catalog)
-    if books.budget is None or books.budget.limit == replacing == 0:  # contracts are read only while the budget is on
-        await set_budget(ledger, key, replacing := _ample_limit(books))
-        books = await read_budget_books(ledger, key, catalog)
-    assert books.budget is not None
-    if books.budget.limit == replacing and (limit := _ample_limit(books)) > replacing:
-        await set_budget(ledger, key, limit)
-        books = replace(books, budget=replace(books.budget, limit=limit))
-    return budget_state(books)
+    if await budget_limit(ledger, key) in (None, replacing):
+        await set_budget(ledger, key, NO_LIMIT)
+    return budget_state(await read_budget_books(ledger, key, catalog))
 
 
 async def budget_limit(ledger: LedgerClient, key: SigningKey) -> int | None:
@@ -99,15 +91,6 @@ async def warn_of_draining(ledger: LedgerClient, key: SigningKey, catalog_file: 
         books = await read_budget_books(ledger, key, catalog)
     if effect := draining(books, amount):
         logging.getLogger(TOLD).warning("%s", effect)
-
-
-def _ample_limit(books: LedgerSnapshot) -> int:
-    """Return a default limit: none from rules 11 on, since it would end content. Before, a power of ten."""
-    if books.rules >= Rules.V11:
-        return NO_LIMIT
-    least = month_price(max(lane.price for lane in books.chain.lanes), AMPLE_BYTES_MIN, books.params)
-    needed = max(least, AMPLE_FACTOR * budget_outlook(books, books.budget).limit_needed if books.budget else 0)
-    return min(AMOUNT_MAX, int(10 ** len(str(needed))))
 
 
 async def read_budget_books(ledger: LedgerClient, key: SigningKey, catalog: Catalog) -> LedgerSnapshot:

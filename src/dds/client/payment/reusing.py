@@ -11,7 +11,6 @@ from dds.client.payment.put_terms import PutTerms
 from dds.ledger import rent
 from dds.ledger.records import Chain, Contract, Segment
 from dds.ledger.seals import first_term_price
-from dds.ledger.versions import Rules
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.wire.segment import EncodingRecord
@@ -35,7 +34,7 @@ def plan_reuse(terms: PutTerms, chain: Chain, segment: Segment | None, reused: R
     at = reused[0].segment_id
     stripes = wanted_stripes(segment, *reused)
     payers = dict.fromkeys(terms.payers, Contract(b"", "", 0, 0, terms.epochs, today))
-    books = LedgerSnapshot(terms.params, chain, chain.epoch, payers, {at: segment}, rules=Rules.V10)
+    books = LedgerSnapshot(terms.params, chain, chain.epoch, payers, {at: segment})
     own = [each for each in segment.sponsors if each.contract in payers and not stripes & ~each.stripes]
     ends = [each.end_epoch for each in own]
     end = max([chain.epoch + terms.epochs_from(chain.epoch) + (not own), *ends])  # a new sponsorship begins with the next epoch

@@ -10,7 +10,6 @@ from dds.client.payment.renewal_budget import SHORT_MS, budget_problem, budget_s
 from dds.ledger.months import month_epochs
 from dds.ledger.records import EARNINGS, NODES, NUMBERS, OPERATORS, STANDINGS, number_key
 from dds.ledger.rules.standing import is_offline
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.ids import account_text
 from dds.primitives.money import short_tokens
@@ -51,8 +50,6 @@ async def _read_income(ledger: LedgerClient, account: bytes, own_node: bytes, bo
 def forecast_findings(books: LedgerSnapshot, account: bytes, income: int) -> list[Finding]:
     """`income`: base units per epoch."""
     params, budget = books.params, books.budget if books.budget and books.budget.limit else None
-    if budget is None and books.rules < Rules.V8:  # a running program refills the escrow, which no forecast sees
-        return []
     epoch = first_shortfall(books, income, (SHORT_MS if budget else UNBUDGETED_MS) // params.epoch_ms)
     if epoch is None:
         if budget is None or budget_outlook(books, budget).limit_needed <= budget.limit or not budget_problem(books, budget):

@@ -11,9 +11,8 @@ from typing import Final
 from dds.client.payment.executor import Sealing
 from dds.client.payment.put_terms import PutTerms
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, SEGMENTS, UPGRADE, Upgrade
+from dds.ledger.records import CHAIN, SEGMENTS
 from dds.ledger.seals import first_term_price, seal_cost
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
 from dds.primitives.amounts import duration_text
@@ -22,14 +21,6 @@ from dds.primitives.ids import SegmentID
 
 SEALED_ALREADY: Final = "sealed-already"
 ROUNDED_UNITS: Final = 2  # base units: both the rent and a sponsor's fractional debt are rounded up
-
-
-async def require_seals(ledger: LedgerClient) -> None:
-    """Raise InputError if the ledger's rules do not support sealing on request."""
-    rules = (await ledger.find(UPGRADE) or Upgrade()).version
-    if rules < Rules.V6:
-        message = f"sealing on request requires rules {Rules.V6} or later, but this ledger uses rules {rules}"
-        raise InputError(message, hint="omit --sealed; 'dds ledger status' shows when new rules take effect")
 
 
 async def seal_due(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, stripes: set[int]) -> Sealing | None:

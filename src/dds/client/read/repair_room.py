@@ -61,7 +61,7 @@ async def _lack(ledger: LedgerClient, role: str, segments: Sequence[Stored]) -> 
     while True:
         offered = await read_offered(ledger, role, enough=enough)
         online = {offered.ids[disk.number]: disk for disk in offered.disks if disk.is_online}
-        lack = lack_of_room(segments, online, offered.rules)
+        lack = lack_of_room(segments, online)
         if enough is None or offered.is_complete or not any(lack):
             return lack
         enough = None

@@ -50,7 +50,7 @@ async def with_address(client: ClientSession, head: SiteHead, options: PutOption
             needed = catalog_dependencies(chain, [(size, max(0, ends_ms - lead_ms)) for size, ends_ms in parts], 0, load_bytes)
             more = including(both, params, chain, now_ms, needed)
             both = replace(more, for_catalog=both.for_catalog + more.total - both.total)
-        is_rising = offer.deposit - offer.for_catalog > offer.balance  # the put allowed that: the rise may not come
+        is_rising = offer.total - offer.for_catalog > offer.balance  # the put allowed that: the rise may not come
         return confirm(both if is_rising else affordable(both, "the site and its address"))
 
     return confirm_both

@@ -239,8 +239,7 @@ async def publish(
     if stored.payment is not None:  # add the cost of the address
         ends = await asyncio.to_thread(client.catalog.terms.ends, anchors_of(head))  # shared data may be paid for longer
         until_ms = min([stored.payment.until_ms, *(each.ends_ms for each in ends.values())])
-        deposited = None if stored.payment.deposited is None else max(0, spent.debited)
-        payment = structs.replace(stored.payment, until_ms=until_ms, deposited=deposited, **spent.reported)
+        payment = structs.replace(stored.payment, until_ms=until_ms, **spent.reported)
         stored = replace(stored, payment=payment)
     withdraws = keep is not None and (keep == 1 or keep < head.history.keep)
     return replace(done, stored=stored, notes=[*warned, *done.notes], warned=warned, withdraws=withdraws)

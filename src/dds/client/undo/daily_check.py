@@ -30,7 +30,6 @@ from dds.client.undo.intent import was_on_purpose
 from dds.client.undo.live import Live, LiveObjects
 from dds.client.undo.served import SEGMENTS_AT_ONCE, ServedCopies
 from dds.ledger.records import SponsorEntry
-from dds.ledger.versions import Rules
 from dds.ledger_client.spending import separately
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
@@ -108,8 +107,6 @@ async def check_releases(
     if (ledger := network.configured_ledger()) is None:
         return None
     books = await read_books(ledger, network.key.public, [], network.now_ms)
-    if books.rules < Rules.V10:
-        return None
     client.catalog.check_writable()
     with separately():
         return await _Check(client, books.notice_epochs * books.params.epoch_ms, reading_s, walk_s_max).run(settle_s)

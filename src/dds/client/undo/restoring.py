@@ -33,7 +33,6 @@ from dds.client.undo.choosing import Choice, SiteChange
 from dds.client.undo.histories import EarlierVersion, earlier_versions, outlived
 from dds.client.undo.manifests import publish_again
 from dds.client.undo.removed import RemovedRow, find_removed
-from dds.ledger.versions import Rules
 from dds.ledger_client.spending import quoted
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
@@ -195,8 +194,7 @@ class _Restoring:
             await asyncio.to_thread(catalog.database.batch, "recording a restore", lambda: self._relist(books, erased))
             client.batching.changed()
             if ledger is not None and books is not None:
-                if books.rules >= Rules.V9:
-                    await Executor(ledger, network.key).pin(hold, segments)  # another home may be about to release them
+                await Executor(ledger, network.key).pin(hold, segments)  # another home may be about to release them
                 paid = await self._pay(catalog, confirm)
         await for_each([*self._ends_ms], self._confirm_manifest)
         for site in self.choice.sites.values():

@@ -28,7 +28,6 @@ from dds.client.buckets.store import Store, open_store
 from dds.client.erasing import purge_due, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX
 from dds.client.objects.paid import paid_ends
-from dds.client.payment.renewal_budget import is_supported
 from dds.client.recent_work import PROBE_BYTES, RecentWork
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
@@ -517,10 +516,8 @@ async def open_uploads(
     network, so that another machine can release what users delete.
 
     Raises:
-        ConfigError: the ledger's rules are too old, or the catalog is turned off. As `open_store`.
+        ConfigError: the catalog is turned off. As `open_store`.
     """
-    if (ledger := client.network.configured_ledger()) is not None and not await is_supported(ledger):
-        raise ConfigError("uploads need ledger rules 8, which renew them", hint="upgrade the network's nodes and ledger hosts")
     if (mode := catalog_mode(client.home)) == CatalogMode.OFF:
         raise ConfigError("uploads need this home's catalog on the network", hint="run: dds catalog sync")
     if mode == CatalogMode.UNSET:

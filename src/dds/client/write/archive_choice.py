@@ -15,7 +15,6 @@ from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions, on_network
 from dds.client.write.class_choice import Choice, choose_class
 from dds.erasure.geometry import ARCHIVE_CLASS, ARCHIVES
-from dds.ledger.versions import Rules
 from dds.placement.policy import Facts, Policy
 from dds.placement.roles import ASN, more_nodes
 from dds.primitives.errors import LedgerRefused
@@ -66,7 +65,7 @@ async def _archive_disks(options: PutOptions, network: Network, config: ClientCo
     if options.class_name != ARCHIVE_CLASS or options.k is not None or config.archive in ARCHIVES or not config.ledger:
         return None
     offered = await counts.offered(network.ledger(config.ledger_access), ASN, None)
-    return offered.disks if offered.rules >= Rules.V11 else None
+    return offered.disks
 
 
 def _fitted(options: PutOptions, config: ClientConfig, disks: list[Disk] | None, data_bytes: int) -> PutOptions:

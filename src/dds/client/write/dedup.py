@@ -32,7 +32,7 @@ from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
-from dds.client.write.claims import claim_if_borrowed
+from dds.client.write.borrowed import note_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
 from dds.client.write.stored_segments import Stored, StoredSegments
@@ -442,8 +442,7 @@ class Reuse:
         if stored.entry is not None and all(each.has_notice for each in stored.entry.sponsors):
             return None  # it may hold erased data, and fingerprints outlive a withdrawal
         await self._fetcher.index(segment)
-        if not await claim_if_borrowed(self._stored, self._catalog, segment_id, sorted(stored.confirmed)):
-            return None
+        await note_if_borrowed(self._stored, self._catalog, segment_id)
         is_ours = is_own(self._network, self._catalog, segment.publisher)
         sizes = array("I", (entry.stored_bytes for entry in segment.entries or ()))
         geometry = Geometry(segment.record.width - m, m)

@@ -27,7 +27,6 @@ from dds.client.write.reuse_paid import packed_bytes, reused_shapes
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.erasure.geometry import ARCHIVE_CLASS, SIZED_CLASSES, class_geometry
 from dds.ledger.records import CONTRACTS
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import amount_left
 from dds.primitives.cid import CID
@@ -183,9 +182,9 @@ class Replacement:
         assert self.desk is not None
         if renewal.total <= amount_left(renewal.total):
             return True
-        empty = self.desk.terms.offer([], 0, renewal.total - renewal.deposit, renewal.balance)
+        empty = self.desk.terms.offer([], 0, renewal.balance)
         quote = replace(empty.quote, rent=renewal.rent, fee=renewal.fee, reserve=renewal.reserve)
-        return self.desk.confirm(replace(empty, quote=quote, deposit=renewal.deposit, keeps_ms=self._own_end_ms()))
+        return self.desk.confirm(replace(empty, quote=quote, keeps_ms=self._own_end_ms()))
 
     def _count(self, paid: RenewalResult) -> None:
         assert self.desk is not None
@@ -279,8 +278,7 @@ async def refer_to(
     async with relying(network, catalog, ledger) as hold:
         if ledger is not None:
             await hold.add(needs.get(content, ()))
-            if ledger.upgrade.version >= Rules.V9:
-                await Executor(ledger, network.key).pin(hold, needs.get(content, ()))
+            await Executor(ledger, network.key).pin(hold, needs.get(content, ()))
             paid = await _extend(network, catalog, ledger, content, until_ms, confirm)
         await asyncio.to_thread(catalog.database.batch, "recording a reference", record)
     return paid

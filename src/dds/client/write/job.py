@@ -225,6 +225,5 @@ class Job:
                     fee=paid.fee + each.fee,
                     reserve=paid.reserve + each.reserve,
                     segments=paid.segments + each.segments,
-                    deposited=None if paid.deposited is None else paid.deposited + each.total,
                 )
         return replace(result, payment=paid, sent_bytes=max(result.sent_bytes, self.sent_bytes))

@@ -20,7 +20,6 @@ from dds.client.objects.settling import relying
 from dds.client.read.dag_check import DagCheck, InnerBlocks
 from dds.client.results import Payment, PutOptions, PutResult, noted_class, noted_geometry
 from dds.client.transfer.manifest import are_enough, spread_manifest
-from dds.client.write.anchor_source import has_rooms
 from dds.client.write.dedup import HOME
 from dds.client.write.holder_places import places_of
 from dds.client.write.put import Put
@@ -120,14 +119,13 @@ class PackPublishing:
     packed: Packed
 
     async def publish(self, objects: Sequence[PackObject]) -> dict[bytes, Manifest]:
-        """Returns the manifests of the objects that were published, by `KeptSource.key`. Before rules 8 there are none, because
-        a repair may move the segment to nodes that do not know packs.
+        """Returns the manifests of the objects that were published, by `KeptSource.key`.
 
         Raises:
             LinkDown, RemoteError, StorageError. CorruptError: a local copy is damaged. As `DagCheck.require`.
         """
         published: dict[bytes, Manifest] = {}
-        if not await has_rooms(self.network.configured_ledger()):
+        if self.network.configured_ledger() is None:
             return published
         check = DagCheck(self.network, self.catalog)
         inner = InnerBlocks()

@@ -21,7 +21,6 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.segment_sender import SegmentOutcome, SegmentSender
 from dds.erasure.segment_builder import ClosedSegment
-from dds.ledger.versions import Rules
 from dds.placement.roles import too_few
 from dds.placement.selection import Bend, Draw, SpreadLimits, draw
 from dds.primitives.errors import UnavailableError
@@ -92,7 +91,7 @@ class Placing:
         there = {} if ended is None else ended.there()
         order = order if ended is None else ended.in_place(order)
         sender = SegmentSender(self.network, order, upload_id, path, is_resumed, self.count, contract, ticket, fast_m, there)
-        if self.desk is not None and self.desk.ledger.upgrade.version >= Rules.V8:  # no node of an older release takes part
+        if self.desk is not None:
             sender.inline_bytes_max = COMMIT_INLINE_BYTES_MAX
         if self.desk is not None and reserved is not None:
             sender.forwarding_ticket = partial(self.desk.ticket, reserved)

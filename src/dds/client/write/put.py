@@ -202,8 +202,6 @@ class Put(PutThread):
         finally:
             self._stop = True
             await self._cancel_all()
-            if self.desk is not None:
-                self.desk.end()
             await reuse.close()
 
     async def _finish_drafts(self) -> None:
@@ -214,7 +212,9 @@ class Put(PutThread):
         """Call before a survey. In a new home, the quote then leaves out what the history's newest version has stored."""
         is_listed = self.options.follows is not None and await asyncio.to_thread(shares_catalog, self.catalog)
         if is_listed and (previous := await asyncio.to_thread(self._unknown_version, source)):
-            stored = StoredSegments(self.network, None)  # no claim: the other homes read in the catalog what this one needs
+            stored = StoredSegments(
+                self.network, None
+            )  # nothing is borrowed: the other homes read in the catalog what this one needs
             reuse = Reuse(self.network, self.catalog, self._geometry(), NETWORK, [], stored, is_default=True)
             try:
                 await reuse.learn_version(previous)

@@ -18,7 +18,7 @@ from dds.client.payment.offers import Reserved
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
 from dds.client.transfer.restripe import StoredSegment
-from dds.client.write.claims import claim_if_borrowed
+from dds.client.write.borrowed import note_if_borrowed
 from dds.client.write.ended_segments import EndedSegment
 from dds.client.write.job import Job
 from dds.client.write.packer import Twin
@@ -194,9 +194,8 @@ class NewSegments:
     async def twin(self, record: EncodingRecord) -> Twin:
         """Check whether the network already has this segment ID. Without a ledger, the segment is simply stored again."""
         found, holders = await self.stored.twin(record)
-        if found is Twin.WHOLE and not await claim_if_borrowed(self.stored, self.catalog, record.segment_id, holders):
-            return Twin.UNFIT
         if found is Twin.WHOLE:
+            await note_if_borrowed(self.stored, self.catalog, record.segment_id)
             self._twins[record.segment_id] = holders
         return found
 

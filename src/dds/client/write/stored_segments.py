@@ -30,7 +30,6 @@ from dds.ledger.records import (
     PARAMS,
     REPLACED,
     SEGMENTS,
-    UPGRADE,
     WORKING_KEYS,
     Chain,
     Contract,
@@ -39,7 +38,6 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.records import Segment as LedgerSegment
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
@@ -110,8 +108,7 @@ class StoredSegments:
 
     @property
     def can_widen(self) -> bool:
-        """Before rules 10 each class has its own contract, and no upgrade can move a segment that two of them pay for."""
-        return self.desk is not None and self.desk.terms.funds is not None
+        return self.desk is not None
 
     def losses_survived(self, segments: Iterable[SegmentID], m: int) -> int:
         """How many more nodes the weakest of a put's segments may lose, if its new ones may lose `m`."""
@@ -185,8 +182,8 @@ class StoredSegments:
     async def _registered(self, holders: Holders) -> dict[SegmentID, Stored]:
         assert self.desk is not None
         ledger = self.desk.ledger
-        wanted: list[Key] = [(CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), *((SEGMENTS, each) for each in holders)]
-        chain, params, upgrade, *entries = await ledger.find_many(wanted)
+        wanted: list[Key] = [(CHAIN, b""), (PARAMS, b""), *((SEGMENTS, each) for each in holders)]
+        chain, params, *entries = await ledger.find_many(wanted)
         known: list[LedgerSegment] = [entry for entry in entries if entry is not None]
         self._entries |= {each: (chain, entry) for each, entry in zip(holders, entries, strict=True) if entry is not None}
         payers = list({each.contract for entry in known for each in entry.sponsors})
@@ -202,11 +199,7 @@ class StoredSegments:
         moved = [
             at
             for at, entry in zip(holders, entries, strict=True)
-            if entry
-            and entry.former
-            and upgrade
-            and upgrade.version >= Rules.V10
-            and own.isdisjoint(each.contract for each in entry.sponsors)
+            if entry and entry.former and own.isdisjoint(each.contract for each in entry.sponsors)
         ]
         replaced = dict(zip(moved, await ledger.find_many([(REPLACED, at) for at in moved]), strict=True))
 
@@ -264,7 +257,7 @@ class StoredSegments:
     async def _is_restorable(self, payment: PutPayment, record: EncodingRecord) -> bool:
         """Whether another's working key has let this ID expire. That is rare, so only a put that has failed once asks."""
         ledger = payment.ledger
-        ended = await ledger.find(ENDED, record.segment_id) if ledger.upgrade.version >= Rules.V10 else None
+        ended = await ledger.find(ENDED, record.segment_id)
         if ended is None or ended.segment.room is not None:
             return False
         others = [each.publisher for each in ended.segment.lapses if each.publisher != payment.key.public]

@@ -18,14 +18,14 @@ from dds.client.discovery.network import Network
 from dds.client.links import link_text
 from dds.client.objects.shares import is_share
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
-from dds.client.payment.escrowed.auto_renewal import fund_renewals
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, Declined, NoSpace, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.payment.registry import NodeCounts
+from dds.client.payment.renewal_budget import fund_renewals
 from dds.client.payment.space import SpaceCheck
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write.anchor_source import Filler, has_rooms
+from dds.client.write.anchor_source import Filler
 from dds.client.write.changing_source import with_changes
 from dds.client.write.class_choice import Choice, Explanation, explain_put
 from dds.client.write.fitting import Fitting, is_upkeep, may_narrow
@@ -63,7 +63,6 @@ from dds.placement.sizing import (
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnoughNodes
 from dds.primitives.ids import ID_BYTES
-from dds.primitives.money import format_tokens
 from dds.primitives.units import SLOT_BYTES_MIN
 from dds.protocol.quote import packed_bytes_max
 from dds.protocol.references import anchor_reference
@@ -114,14 +113,14 @@ class Storing(Fitting):
         network: Network,
         catalog: Catalog,
         home: Home,
-        claims: EscrowClaims,
+        shared: SharedByPuts,
         standing: StandingTerms,
         repair: RepairSegment | None = None,
     ) -> None:
         """`repair` lets a put reuse an earlier segment that lacks holders; without it, its blocks are uploaded again."""
         super().__init__(network, home)
         self._catalog = catalog
-        self._claims, self._standing = claims, standing
+        self._shared, self._standing = shared, standing
         self._repair = repair
 
     async def put(
@@ -214,11 +213,10 @@ class Storing(Fitting):
         return await self._fitted(partial(self.choose, facts, options), store)
 
     async def put_anchor(self, name: str, room: Room, options: PutOptions, confirm: Confirm = accept) -> PutResult:
-        """Like `put_bytes`, for the anchor of a head or log. From rules 8 on, nothing is uploaded."""
+        """Like `put_bytes`, for the anchor of a head or log. Nothing is uploaded."""
         self._catalog.check_writable()
         size = anchor_bytes(room.log_bytes)
-        with surviving_outages():
-            is_room = await has_rooms(self.network.configured_ledger())
+        is_room = self.network.configured_ledger() is not None
         anchor = await asyncio.to_thread(find_anchor, room)
 
         async def store(choice: Choice) -> PutResult:
@@ -364,18 +362,17 @@ class Storing(Fitting):
         )
 
     async def fund_renewals(self) -> list[str]:
-        """Fund renewals and return notes for the put, which succeeds whatever happens here."""
+        """Apply `renew_limit` and return notes for the put, which succeeds whatever happens here."""
         config, network = self._home.client_config(), self.network
         if not (config.ledger and config.renew_limit):
             return []
         ledger = network.ledger(config.ledger_access)
         try:
             with separately():  # renew_limit bounds it
-                funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit, network.now_ms())
+                funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit)
         except DDSError as error:
-            return [f"no money was set aside for renewals: {error.message}"]
-        moved = f"set {format_tokens(funded.deposited)} of your account aside for automatic renewal"
-        return [*([moved] if funded.deposited else []), *([funded.problem] if funded.problem else [])]
+            return [f"the renewal budget was not checked: {error.message}"]
+        return [funded.problem] if funded.problem else []
 
     async def explain(self, source: Path | BinaryIO, options: PutOptions) -> Explanation:
         return await self.explain_choice(source, await self.choose(source, options, new_bytes=None))
@@ -435,7 +432,7 @@ class Storing(Fitting):
         if not address:
             return None
         ledger = self.network.ledger(address)
-        payment = open_payment(ledger, self.network.key, options, confirm, self._claims, self._standing)
+        payment = open_payment(ledger, self.network.key, options, confirm, self._shared, self._standing)
         if not is_upkeep(options):
             payment.space = SpaceCheck(self.network, ledger, self._counts, options)
         return payment

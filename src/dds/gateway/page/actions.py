@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from dds.client import receipts, removing
 from dds.client.objects.stored_until import at_least_text
-from dds.client.receipts import readable_text, refund_text, sources_text, stored_until
+from dds.client.receipts import readable_text, refund_text, stored_until
 from dds.client.session import ClientSession
 from dds.client.sites import sites
 from dds.client.sites.by_address import renew_with_sites
@@ -200,8 +200,9 @@ def publication_lines(done: sites.Publication) -> list[str]:
 
 
 def _quote_lines(offer: RenewalOffer) -> list[str]:
-    source = ", paid from your account" if offer.deposit >= offer.total else f": {sources_text(offer.total, offer.deposit)}"
-    return [f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}{source}."]
+    return [
+        f"Adding {duration_text(offer.term_ms)} costs at most {short_tokens(offer.total, up=True)}, paid from your account."
+    ]
 
 
 def _term_line(client: ClientSession, row: Renewed, verb: str = "is", until: str = "") -> str:

@@ -112,7 +112,7 @@ class Auditor:
                 group.create_task(self._show_life(asked))
 
     async def _show_life(self, asked: Asked) -> None:
-        """Rules 11: if witnesses could not read from this node although it ran, tell the ledger that it is not off."""
+        """If witnesses could not read from this node although it ran, tell the ledger that it is not off."""
         await self._clock.until(asked.epoch, SPREAD_PART)  # by then late reports have arrived
         try:
             (record,) = await self._ledger.find_many([(EPOCHS, number_key(asked.epoch - 1))])

@@ -1,6 +1,6 @@
 """The reads that a storage node must serve to the epoch's witnesses: leaves to check a doubtful possession proof.
 
-From rules 7 on, a holder that shows them nothing fails the audit, so these reads must be free.
+A holder that shows them nothing fails the audit, so these reads must be free.
 Source: docs/spec/proofs.md, "Folds for witnesses".
 """
 

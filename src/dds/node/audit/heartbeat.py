@@ -1,4 +1,4 @@
-"""Tells the ledger that this node is running, when neither audits nor witness reports show it (rules 7).
+"""Tells the ledger that this node is running, when neither audits nor witness reports show it.
 
 Decides how often the node checks. ledger/rules/presence.py defines the penalty for missing heartbeats.
 
@@ -24,8 +24,6 @@ CHECKS_PER_TIMEOUT: Final = 4  # within `offline_epochs`
 
 
 class HeartbeatSender:
-    """Before rules 7 the ledger does not track liveness, so no heartbeat is ever due."""
-
     def __init__(self, key: SigningKey, ledger: LedgerPort) -> None:
         self._key, self._ledger, self._clock = key, ledger, EpochClock(ledger)
         self._params: Params | None = None

@@ -1,4 +1,4 @@
-"""A witness dials storage nodes, and tells the ledger if one answers elsewhere than the ledger says (rules 8).
+"""A witness dials storage nodes, and tells the ledger if one answers elsewhere than the ledger says.
 
 protocol/locating.py chooses the nodes and what is worth a report. Source: docs/spec/locations.md, "Observing".
 """
@@ -13,8 +13,7 @@ from typing import Final, NamedTuple
 from dds.ledger.location_records import LocationVote, Survey
 from dds.ledger.locations import Located, located, with_database
 from dds.ledger.params import Params
-from dds.ledger.records import EPOCHS, LOCATION_VOTES, NODES, NUMBERS, PARAMS, STANDINGS, SURVEY, UPGRADE, Standing, number_key
-from dds.ledger.versions import Rules
+from dds.ledger.records import EPOCHS, LOCATION_VOTES, NODES, NUMBERS, PARAMS, STANDINGS, SURVEY, Standing, number_key
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.part import Part
@@ -71,9 +70,9 @@ class Locator(Part):
 
     async def observe(self, epoch: int) -> None:
         """Do this epoch's work, if the node is on its committee. Raises DDSError if the ledger is unreachable or refuses."""
-        keys = (EPOCHS, number_key(epoch)), (NUMBERS, self._key.public), (UPGRADE, b""), (SURVEY, b"")
-        record, own, upgrade, survey = await self._ledger.find_many(keys)
-        if upgrade is None or upgrade.version < Rules.V8 or record is None or own is None or own.number not in record.committee:
+        keys = (EPOCHS, number_key(epoch)), (NUMBERS, self._key.public), (SURVEY, b"")
+        record, own, survey = await self._ledger.find_many(keys)
+        if record is None or own is None or own.number not in record.committee:
             return
         subjects = await self._subjects(record.node_count, epoch, survey)
         starts = await gather_all([self._subnet_of(each.node_id) for each in subjects])

@@ -1,7 +1,7 @@
 """A witness requests possession proofs (folds) for a few sealed segments, and searches a doubtful share for a missing leaf.
 
 Decides when this happens. A fold alone never counts against a node: a loss is a leaf that the holder cannot prove under the
-ledger's root, even after time to rebuild it (recheck.py). From rules 7 on, a holder that twice provides neither fold nor leaves
+ledger's root, even after time to rebuild it (recheck.py). A holder that twice provides neither fold nor leaves
 loses this witness's vote for the epoch but is not slashed. protocol/possession_round.py selects the segments and the doubtful
 holders.
 Source: docs/spec/proofs.md, "Folds for witnesses".
@@ -17,8 +17,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, UPGRADE, number_key
-from dds.ledger.versions import Rules
+from dds.ledger.records import EPOCHS, NODES, PARAMS, SEGMENTS, number_key
 from dds.ledger_client.watch import EpochClock, LedgerPort
 from dds.node.audit.recheck import Rechecker
 from dds.node.peers.address_lookup import Learn, dialable
@@ -52,7 +51,6 @@ class _Asking:
     holders: dict[int, NodeID]
     timeout_s: float
     nonce: bytes
-    is_strict: bool  # rules 7: a holder that shows nothing loses its pass
     folds: dict[int, bytes | None] = field(default_factory=dict)
 
 
@@ -84,8 +82,8 @@ class Possession:
         """
         if not scanned:
             return
-        upgrade, params, record = await self._ledger.find_many([(UPGRADE, b""), (PARAMS, b""), (EPOCHS, number_key(epoch))])
-        if upgrade is None or upgrade.version < Rules.V6 or record is None:
+        params, record = await self._ledger.find_many([(PARAMS, b""), (EPOCHS, number_key(epoch))])
+        if record is None:
             return
         drawn = drawn_segments(record.beacon, scanned)
         entries = zip(drawn, await self._ledger.find_many([(SEGMENTS, each) for each in drawn]), strict=True)
@@ -99,11 +97,11 @@ class Possession:
             }
             found = await dialable(self._learn, known.values())
             holders = {index: node for index, node in known.items() if node in found}
-            asking = _Asking(folding, holders, timeout_s, secrets.token_bytes(ID_BYTES), upgrade.version >= Rules.V7)
+            asking = _Asking(folding, holders, timeout_s, secrets.token_bytes(ID_BYTES))
             await gather_all([self._fold(asking, index) for index in holders])
             doubts = doubted(record.beacon, folding, asking.folds)
             self._shares.add(len(doubts), "doubted")
-            unreached = holders.keys() - asking.folds.keys() if asking.is_strict else ()
+            unreached = holders.keys() - asking.folds.keys()
             await gather_all([self._settle(asking, index, tell, wait) for index in (*doubts, *unreached)])
 
         await gather_all([check_one(each) for each in foldings if each is not None and each.holders])
@@ -127,7 +125,7 @@ class Possession:
         folding, node = asking.folding, asking.holders[index]
         seek = partial(self._rechecker.seek, node, folding.segment_id, index, folding.stripes, folding.facts)
         found = await seek() if index in asking.folds else LeafOutcome.OFFLINE
-        if found is LeafOutcome.HELD or not (asking.is_strict or isinstance(found, Target)):
+        if found is LeafOutcome.HELD:
             return
         await wait()
         if isinstance(found, Target):
@@ -137,7 +135,7 @@ class Possession:
                 leaf = f"{id_text(found.segment_id)} #{index}, stripe {found.stripe}, leaf {found.leaf}"
                 event(_log, logging.WARNING, "a fold has led to a lost leaf", node=id_text(node), leaf=leaf)
                 await tell(FoundLost(node, found))
-            if held is LeafOutcome.LOST or not asking.is_strict:
+            if held is LeafOutcome.LOST:
                 return
         await self._fold(asking, index)
         if owes_leaves(folding, asking.folds, index) and await seek() is not LeafOutcome.HELD:

@@ -20,8 +20,7 @@ from typing import Final, Protocol
 from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.segments import open_segment
 from dds.ledger.facts import Found, target_at, was_audited
-from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, STANDINGS, UPGRADE, EpochRecord, number_key
-from dds.ledger.versions import Rules
+from dds.ledger.records import EPOCHS, NODES, NUMBERS, REFUSALS, STANDINGS, EpochRecord, number_key
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock, LedgerPort, look_up
 from dds.node.part import Part
@@ -77,7 +76,6 @@ class Prober(Part):
         self._clock, self._suspects, self._learn = EpochClock(ledger), Suspects(), learn
         self._probes: dict[int, asyncio.Task[None]] = {}
         self._first_epoch: int | None = None
-        self.rules = 0  # the ledger's, in the last epoch that it watched
         self._is_warm = False
         self._undialled: set[NodeID] = set()
         self._room = asyncio.Semaphore(PROBES_AT_ONCE)
@@ -103,15 +101,14 @@ class Prober(Part):
 
     async def _watch(self, epoch: int, period_epochs: int | None) -> None:
         keys = (EPOCHS, number_key(epoch)), (REFUSALS, number_key(max(0, epoch - 1))), (NUMBERS, self._key.public)
-        record, said, own, upgrade = await self._ledger.find_many([*keys, (UPGRADE, b"")])
-        if upgrade is None or upgrade.version < Rules.V7 or record is None or own is None:
+        record, said, own = await self._ledger.find_many(keys)
+        if record is None or own is None:
             return
-        self.rules = upgrade.version
         self._suspects.hear([] if said is None else [number for number, _ in said.votes], epoch)
         numbers = range(record.node_count) if own.number in record.committee else ()
         watched = [number for number in numbers if number != own.number and was_audited(record, number)]
         doubted: list[int] = []
-        if numbers and self.rules >= Rules.V11:
+        if numbers:
             doubted = await self._doubted()
             watched += [number for number in await self._still_unreadable(record) if number != own.number]
         self._probes = {number: task for number, task in self._probes.items() if not task.done()}
@@ -157,25 +154,23 @@ class Prober(Part):
             found = await self._choose(number)
         except DDSError:
             return Read(Outcome.UNKNOWN)
-        if found is None and self.rules < Rules.V11:
-            return Read(Outcome.UNKNOWN)
         node = NodeID(entry.node_id)
         try:
             await locate(self._learn, node)
             clients = [self._reach.stranger(node) for _ in range(3)]
         except DDSError as error:  # no reader finds its address either, unless this witness has only just started
-            is_lost = isinstance(error, PeerUnreachable) and self.rules >= Rules.V11 and self._is_warm
+            is_lost = isinstance(error, PeerUnreachable) and self._is_warm
             return Read(Outcome.FAILED if is_lost else Outcome.UNKNOWN)
         try:
             return Read(await (self._greet(node, clients[0]) if found is None else self._read_target(node, *found, clients)))
         except (DDSError, TimeoutError) as error:
-            if await self._is_excused(number, node, error):
+            if await self._is_excused(number, error):
                 return Read(Outcome.UNKNOWN)
             event(_log, logging.INFO, "a probe failed", node=id_text(node), why=str(error) or "too slow")
             is_denied = isinstance(error, PeerRefused) and error.status == DENIED_STATUS
             return Read(Outcome.DENIED, found[0].segment_id) if is_denied and found else Read(Outcome.FAILED)
 
-    async def _is_excused(self, number: int, node: NodeID, error: Exception) -> bool:
+    async def _is_excused(self, number: int, error: Exception) -> bool:
         """Whether a failure says nothing against the node. A node declares its traffic cap by pausing its intake."""
         if isinstance(error, LocalError):
             return True

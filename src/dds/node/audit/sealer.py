@@ -15,9 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import Final
 
-from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Segment
+from dds.ledger.records import CHAIN, PARAMS, Segment
 from dds.ledger.seals import seals_of
-from dds.ledger.versions import Rules
 from dds.ledger_client.own_copy import lagging
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.garbage_collector import GarbageCollector
@@ -75,9 +74,7 @@ class Sealer(Part):
             DDSError: the ledger is unreachable, or the disk is full or fails.
         """
         held, self._held = self._held, {}
-        upgrade, chain, params = await self._ledger.find_many([(UPGRADE, b""), (CHAIN, b""), (PARAMS, b"")])
-        if upgrade is None or upgrade.version < Rules.V5:
-            return
+        chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
         loop = asyncio.get_running_loop()
         asked_s = loop.time()
         for segment_id in sorted(held, key=held.__getitem__):

@@ -23,9 +23,8 @@ from functools import partial
 from typing import Any, Final, assert_never
 
 from dds.ledger.facts import Reader, each, was_audited
-from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, OPERATORS, UPGRADE, EpochRecord, number_key
+from dds.ledger.records import CHAIN, EPOCHS, NODES, NUMBERS, OPERATORS, EpochRecord, number_key
 from dds.ledger.rules.witnesses import REVEAL_DELAY, abstention, beacon_commitment
-from dds.ledger.versions import Rules
 from dds.ledger_client.watch import EpochClock, LedgerPort, NodeKeys, look_up
 from dds.node.audit.auditor import spread
 from dds.node.audit.challenges import Challenges
@@ -394,8 +393,7 @@ def _seat_in(reader: Reader, *, node_id: bytes, epoch: int) -> EpochRecord | Non
 
 def _abstention(reader: Reader, *, node_id: bytes, machine: AuditRound) -> bytes | None:
     """Return the bitmap with which the witness abstains, or None if it votes."""
-    upgrade, mine = each(lambda: reader.find(UPGRADE), lambda: reader.find(NUMBERS, node_id))
-    if upgrade is None or upgrade.version < Rules.V11 or mine is None:
+    if (mine := reader.find(NUMBERS, node_id)) is None:
         return None
     node, record = each(lambda: reader.find(NODES, number_key(mine.number)), partial(_epoch_record, reader, machine.epoch))
     operator = None if node is None else reader.find(OPERATORS, node.operator)

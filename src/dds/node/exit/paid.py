@@ -16,16 +16,14 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from dds.ledger.params import Params
-from dds.ledger.records import CHAIN, PARAMS, UPGRADE, Node, NodeStatus, Upgrade
+from dds.ledger.records import CHAIN, PARAMS, Node, NodeStatus
 from dds.ledger.requirements import capacity_least
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE, GracefulExit
 from dds.node.exit.handover import ShareHandover
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
-from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
@@ -68,13 +66,11 @@ class PaidExit(GracefulExit):
         """Raises as `go_on` does."""
         node = await own_entry(self._ledger, self._node.key.public)
         if node.status == NodeStatus.RETIRING and node.assignments and not self.files.is_wished():
-            await self._check_rules()
             self.files.wish()
 
     async def go_on(self) -> float:
         node, params, epoch = await self._look()
         await self._close(node, params)
-        await self._check_rules()
         had_any = bool(node.assignments) and await self._hand_over(node)
         node, params, epoch = await self._look()
         if had_any or self._idle_epoch < 0 or not node.assignments:
@@ -96,16 +92,6 @@ class PaidExit(GracefulExit):
         node = await own_entry(self._ledger, self._node.key.public)
         chain, params = await self._ledger.find_many([(CHAIN, b""), (PARAMS, b"")])
         return node, params, chain.epoch
-
-    async def _check_rules(self) -> None:
-        """
-        Raises:
-            UnavailableError: nothing can be handed over yet; shares still end with their terms.
-        """
-        (found,) = await self._ledger.find_many([(UPGRADE, b"")])
-        version = (found or Upgrade()).version
-        if version < Rules.V3:
-            raise UnavailableError(f"the ledger uses rules {version}; handing over shares requires rules {Rules.V3} or later")
 
     async def _close(self, node: Node, params: Params) -> None:
         """Save the node's offer, then close it so that it gets no new assignments."""

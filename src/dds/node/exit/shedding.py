@@ -11,10 +11,9 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
-from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, Assignment, Holding, Node, NodeStatus, Segment, Upgrade
+from dds.ledger.records import PARAMS, SEGMENTS, Assignment, Holding, Node, NodeStatus, Segment
 from dds.ledger.requirements import capacity_least
 from dds.ledger.rules.rebalancing import BALANCED, REST_EPOCHS, is_at_rest
-from dds.ledger.versions import Rules
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock
 from dds.node.exit.graceful import SEGMENTS_AT_ONCE
@@ -107,8 +106,6 @@ class Shedding(Part):
     async def rebalance(self, epoch: int) -> None:
         """One day's part. Raises DDSError if the ledger is unreachable."""
         if epoch < REST_EPOCHS or not self._may_rebalance() or self._repair.absences.silent_ppm >= MASS_PPM:
-            return
-        if (await self._ledger.find(UPGRADE) or Upgrade()).version < Rules.V9:
             return
         node, failures, idle = await own_entry(self._ledger, self._key.public), 0, 0
         left, start = (

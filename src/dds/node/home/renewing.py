@@ -1,6 +1,6 @@
 """The daemon's renewal round: revives what has ended, and moves the settings of older releases to the renewal budget.
 
-Before ledger rules 8 it refills the escrow, and pays for marked objects that the ledger will not renew.
+It also pays for marked objects that the ledger will not renew.
 A health check older than a day is repeated before anything is paid. client/objects/renewal_loop.py does the rest.
 """
 
@@ -13,8 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from dds.client.objects.renewal_loop import Keeper, is_due
-from dds.client.payment.escrowed.auto_renewal import fund_renewals
-from dds.client.payment.renewal_budget import is_supported, provide_budget
+from dds.client.payment.renewal_budget import fund_renewals, provide_budget
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept
 from dds.node.home.rounds import ScheduledJob
@@ -53,7 +52,7 @@ class RenewalJob(Part):
         """
         catalog = await self.session.catalog()
         await revive_kept(self.session, now_ms)
-        await self._fund(catalog, now_ms)
+        await self._fund(catalog)
         keeps = await asyncio.to_thread(catalog.care.kept)
         ends = await asyncio.to_thread(catalog.terms.ends, keeps)
         kept = await asyncio.to_thread(catalog.terms.kept, keeps)
@@ -67,21 +66,18 @@ class RenewalJob(Part):
         network = await self.session.network()
         ledger = self.session.ledger(network)
         if ledger is not None:
-            if await is_supported(ledger):
-                await provide_budget(ledger, network.key, catalog)
+            await provide_budget(ledger, network.key, catalog)
             keeper = Keeper(network, catalog, ledger)
             await keeper.recover(sorted(lost))
             await keeper.renew([cid for cid in due if cid not in lost], now_ms)
 
-    async def _fund(self, catalog: Catalog, now_ms: int) -> None:
+    async def _fund(self, catalog: Catalog) -> None:
         if not (limit := (await self.session.config()).renew_limit):
             return
         network = await self.session.network()
         if (ledger := self.session.ledger(network)) is None:
             return
-        funded = await fund_renewals(ledger, network.key, catalog, limit, now_ms)
-        if funded.deposited:
-            event(_log, logging.INFO, "deposited for renewals", amount=funded.deposited)
+        funded = await fund_renewals(ledger, network.key, catalog, limit)
         if funded.problem and not self._is_short:
             event(_log, logging.WARNING, "not everything will be renewed", why=funded.problem)
         self._is_short = bool(funded.problem)

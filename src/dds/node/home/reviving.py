@@ -8,7 +8,6 @@ from collections.abc import Callable
 
 from dds.client.objects.renewal import RenewalOffer
 from dds.client.objects.revival import Reviver
-from dds.client.payment.renewal_budget import is_supported
 from dds.ledger.months import recent
 from dds.ledger.records import CHAIN, PARAMS, RENEWAL_BUDGETS
 from dds.ledger_client.client import LedgerClient
@@ -59,8 +58,6 @@ async def revive_kept(session: HomeSession, now_ms: int) -> None:
 
 async def _limit_left(ledger: LedgerClient, account: bytes) -> int:
     """Return what is left of the renewal budget for the current 30 days."""
-    if not await is_supported(ledger):
-        return 0
     budget, params, chain = await ledger.find_many([(RENEWAL_BUDGETS, account), (PARAMS, b""), (CHAIN, b"")])
     return 0 if budget is None else max(0, budget.limit - sum(paid for _, paid in recent(params, budget, chain.epoch)))
 
@@ -69,9 +66,9 @@ def _within(catalog: Catalog, limit: int, now_ms: int) -> Callable[[RenewalOffer
     """Return a confirmation that counts deposits against the monthly limit."""
 
     def confirm(offer: RenewalOffer) -> bool:
-        granted = catalog.care.count_deposit(offer.deposit, limit, now_ms, MONTH_MS)
-        if granted < offer.deposit:
+        granted = catalog.care.count_deposit(offer.total, limit, now_ms, MONTH_MS)
+        if granted < offer.total:
             catalog.care.count_deposit(-granted, limit, now_ms, MONTH_MS)
-        return granted == offer.deposit
+        return granted == offer.total
 
     return confirm

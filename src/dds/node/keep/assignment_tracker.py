@@ -33,7 +33,6 @@ from dds.ledger.records import (
     Segment,
     number_key,
 )
-from dds.ledger.versions import Rules
 from dds.ledger_client.heads import OtherLedger
 from dds.ledger_client.own_copy import lagging_reads
 from dds.node.keep.ledger_history import HistoryPort, LedgerHistory
@@ -173,8 +172,7 @@ class AssignmentTracker:
     ) -> dict[HoldKey, Fate]:
         """Look up replaced encodings. Makes no request for segments that still have their first."""
         holds = [hold for hold in shares if (entry := entries[hold.segment]) is None or entry.former is not None]
-        (upgrade,) = await self._ledger.find_many([(UPGRADE, b"")]) if holds else [None]
-        if upgrade is None or upgrade.version < Rules.V10:  # older hosts know no such table
+        if not holds:
             return {}
         rent, *found = await self._ledger.find_many([(RENT, b""), *((REPLACED, hold.segment) for hold in holds)])
         return {
@@ -190,7 +188,8 @@ class AssignmentTracker:
         if not ended:
             return {}
         gone = sorted({hold.segment for hold in ended if entries[hold.segment] is None})
-        upgrade, *found = await self._ledger.find_many([(UPGRADE, b""), *((ENDED, each) for each in gone)])
+        # Reading UPGRADE fails under rules that this release does not know, and then nothing is deleted.
+        _, *found = await self._ledger.find_many([(UPGRADE, b""), *((ENDED, each) for each in gone)])
         records = {segment: record for segment, record in zip(gone, found, strict=True) if record is not None}
         # A disk that returns may bring shares of which this node has no note, erased ones among them.
         ours = [
@@ -199,10 +198,7 @@ class AssignmentTracker:
             if hold.segment in records and was_assigned(records[hold.segment], hold.root, hold.place, number)
         ]
         await asyncio.to_thread(self._notes.note_ours, ours)
-        rules = 1 if upgrade is None else upgrade.version
-        return {
-            hold: retention_of(entries[hold.segment], records.get(hold.segment), hold.root, hold.place, rules) for hold in ended
-        }
+        return {hold: retention_of(entries[hold.segment], records.get(hold.segment), hold.root, hold.place) for hold in ended}
 
     async def _read(self, keys: Sequence[Key]) -> tuple[Protection, Chain, Params, list[Any]]:
         """Read entries from the history that the node follows. A rollback noticed meanwhile may have invalidated them."""

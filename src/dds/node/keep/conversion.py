@@ -15,8 +15,7 @@ from typing import Final
 
 from dds.content.anchors import is_anchor_of
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, NUMBERS, UPGRADE, Holding, Segment, room_of
-from dds.ledger.versions import Rules
+from dds.ledger.records import CHAIN, NUMBERS, Holding, Segment, room_of
 from dds.ledger_client.watch import LedgerPort
 from dds.node.part import Part
 from dds.primitives.errors import LedgerRefused
@@ -65,8 +64,8 @@ class Conversion(Part):
         anchors = await asyncio.to_thread(self._unconverted, entries)
         if not anchors:
             return
-        chain, upgrade, own = await self._ledger.find_many([(CHAIN, b""), (UPGRADE, b""), (NUMBERS, self._key.public)])
-        if upgrade is None or upgrade.version < Rules.V8 or own is None:
+        chain, own = await self._ledger.find_many([(CHAIN, b""), (NUMBERS, self._key.public)])
+        if own is None:
             return
         may_ask = True
         for segment_id, room in anchors.items():

@@ -13,8 +13,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, NODES, NUMBERS, ROLLBACKS, UPGRADE, number_key, recovery_id
-from dds.ledger.versions import Rules
+from dds.ledger.records import CHAIN, NODES, NUMBERS, ROLLBACKS, number_key, recovery_id
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.assignment_tracker import Verdicts
 from dds.node.keep.garbage_collector import GarbageCollector
@@ -123,8 +122,8 @@ class Recovery(Part):
 
     async def _report(self, rollback: Rollback) -> bool:
         """Report the rollback. Returns whether the ledger now has this operator's report."""
-        upgrade, number = await self._ledger.find_many([(UPGRADE, b""), (NUMBERS, self._key.public)])
-        if upgrade is None or upgrade.version < Rules.V7 or number is None:
+        (number,) = await self._ledger.find_many([(NUMBERS, self._key.public)])
+        if number is None:
             return False
         (node,) = await self._ledger.find_many([(NODES, number_key(number.number))])
         (report,) = await self._ledger.find_many([(ROLLBACKS, node.operator)])

@@ -24,7 +24,6 @@ from dds.client.alerts.channels import channels_of, ping
 from dds.client.alerts.delivery import PROCESS, Alerts
 from dds.client.alerts.trial import TRIAL_PATH, send_trial
 from dds.client.own_node import DISKS_PATH, HISTORY_FILE, catch_up, load_history
-from dds.ledger.versions import Rules
 from dds.ledger_client.node_standing import NodeStanding, read_standing
 from dds.node.context import NodeContext
 from dds.node.monitor.outside import Outside
@@ -289,7 +288,7 @@ class Monitor(Part):
     def _must_tell_pause(self) -> bool:
         if (found := self._standing) is None:
             return self._told_pause not in (None, self.is_paused)
-        if found.node is None or found.rules < Rules.V9:
+        if found.node is None:
             return False
         return self.is_paused != (found.standing is not None and found.standing.is_paused)
 

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.payment.put_payment import PutPayment, open_payment
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put import KeptSource, Packed, Put
@@ -40,7 +40,7 @@ class Sending:
     """All methods raise the errors of a put."""
 
     def __init__(self, session: HomeSession) -> None:
-        self._session, self._claims = session, EscrowClaims()
+        self._session, self._shared = session, SharedByPuts()
 
     async def put(self, job: Job, on_enough: OnEnough) -> OriginResult:
         """Send one object. `on_enough` is called once the network can serve it alone."""
@@ -94,7 +94,7 @@ class Sending:
     def _payment(self, network: Network, options: PutOptions, confirm: Confirm) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
         return (
-            None if ledger is None else open_payment(ledger, self._session.identity, options, confirm, self._claims, standing)
+            None if ledger is None else open_payment(ledger, self._session.identity, options, confirm, self._shared, standing)
         )
 
     def _source(self, job: Job) -> KeptSource:
@@ -119,7 +119,6 @@ def within_quotes(jobs: Sequence[Job], catalog: Path | None = None) -> Iterator[
     left = max(0, total - sum(job.spent for job in jobs))  # the catalog forgets a quote after 30 days
     recording = unattended(catalog, "repeating a put", work=f"put {jobs[0].id}", quoted=left) if catalog else nullcontext()
     with recording, spending_limit(left) as limit:
-        limit.in_escrow = max(0, sum(job.debited - job.spent for job in jobs))
 
         def confirm(offer: Offer) -> bool:
             is_covered = offer.total * offer.price <= total * offer.quote.price  # the offer's price allows for a further rise

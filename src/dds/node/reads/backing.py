@@ -13,7 +13,6 @@ from typing import Any, Final
 
 from dds.ledger.records import CHAIN, DEPOSITS, KEY_RINGS, PAID, UPGRADE, DepositEntry, Paid, signed_networks
 from dds.ledger.rules.retrieval import direct_key, grant_key
-from dds.ledger.versions import Rules
 from dds.ledger_client.heirs import last_heir
 from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError, UnavailableError
@@ -77,8 +76,7 @@ class Backings:
         if chain is None:
             raise UnavailableError("the ledger has no genesis state")
         self.networks = signed_networks(chain, upgrade)
-        if upgrade is not None and upgrade.version >= Rules.V10:
-            found[::ENTRIES] = await self._with_moved([payer[:ID_BYTES] for payer, _ in payers], found[::ENTRIES])
+        found[::ENTRIES] = await self._with_moved([payer[:ID_BYTES] for payer, _ in payers], found[::ENTRIES])
         at_ms = self._now_ms()
         backings = [
             _backing(grant, *found[ENTRIES * at : ENTRIES * (at + 1)], epoch=chain.epoch, at_ms=at_ms)

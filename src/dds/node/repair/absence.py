@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass
 
-from dds.ledger.records import CHAIN, EPOCHS, PARAMS, UPGRADE, Upgrade, number_key
+from dds.ledger.records import CHAIN, EPOCHS, PARAMS, number_key
 from dds.ledger_client.node_entries import node_entries
 from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import UnavailableError
@@ -32,9 +32,7 @@ class AbsenceWatcher:
 
     async def look(self, holders: AbstractSet[int]) -> None:
         """Learn which of these nodes are gone now."""
-        params, upgrade = await self.ledger.find_many([(PARAMS, b""), (UPGRADE, b"")])
+        (params,) = await self.ledger.find_many([(PARAMS, b"")])
         if params is None:
             raise UnavailableError("the ledger has no genesis state")
-        self.absences.learn(
-            await node_entries(self.ledger, self.absences.wanted(holders)), params, (upgrade or Upgrade()).version
-        )
+        self.absences.learn(await node_entries(self.ledger, self.absences.wanted(holders)), params)

@@ -1,4 +1,4 @@
-"""Tells the ledger of a rebuild that will outlast the next audit, for as long as it runs (rules 10).
+"""Tells the ledger of a rebuild that will outlast the next audit, for as long as it runs.
 
 Source: docs/spec/ledger.md, "Rebuilding a disk".
 """
@@ -11,10 +11,9 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from dds.ledger.records import CHAIN, STANDINGS, UPGRADE, Standing, number_key
+from dds.ledger.records import CHAIN, STANDINGS, Standing, number_key
 from dds.ledger.rules.absence import REBUILD_LEASE_EPOCHS
 from dds.ledger.rules.standing import is_rebuilding
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError
 from dds.primitives.keys import SigningKey
@@ -61,13 +60,11 @@ class RebuildNotice:
     async def declare(self, number: int) -> None:
         """Begin or renew it, if that is due. The rebuild goes on whatever the ledger answers."""
         try:
-            upgrade, chain, standing = await self._ledger.find_many(
-                [(UPGRADE, b""), (CHAIN, b""), (STANDINGS, number_key(number))]
-            )
+            chain, standing = await self._ledger.find_many([(CHAIN, b""), (STANDINGS, number_key(number))])
             is_due = (
                 self.see(standing, chain.epoch) <= REBUILD_LEASE_EPOCHS - RENEWED_EPOCHS and chain.epoch >= self._next_epoch
             )
-            if is_due and upgrade is not None and upgrade.version >= Rules.V10:
+            if is_due:
                 self._next_epoch = chain.epoch + 1
                 await self._ledger.submit(self._key, DeclareRebuild(number, is_finished=False))
                 self.is_declared = True

@@ -1,4 +1,4 @@
-"""A paid node moves fragments of its segments out of subnets that hold more of them than the network requires (rules 8).
+"""A paid node moves fragments of its segments out of subnets that hold more of them than the network requires.
 
 The fragments are healthy, so this is not urgent: one pass over the index of holders a day, and none during an outage.
 Source: docs/spec/locations.md, "Spreading".

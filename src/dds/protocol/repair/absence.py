@@ -21,7 +21,6 @@ from dds.ledger.danger import is_awaited
 from dds.ledger.params import Params
 from dds.ledger.quorums import is_judged, passes_needed, unreadable_in
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
-from dds.ledger.versions import Rules
 from dds.protocol.repair.health import Member, member_of
 from dds.protocol.repair.policy import MASS_NODES_MIN, MASS_PPM, Policy, ppm
 
@@ -73,15 +72,15 @@ class Absences:
         doubtful = {each for each in holders if each in self._suspects or each in self.silent or each not in self.members}
         return sorted(doubtful | self._failed if self._silent_ppm(len(self._failed)) >= MASS_PPM else doubtful)
 
-    def learn(self, entries: NodeEntries, params: Params, rules: int = Rules.V7) -> None:
-        """Take in the ledger's entries of the `wanted` nodes. `rules` is the ledger's rules version."""
+    def learn(self, entries: NodeEntries, params: Params) -> None:
+        """Take in the ledger's entries of the `wanted` nodes."""
         nodes = {number: node for number, (node, _) in entries.items() if node is not None}
         standings = {number: None if number in self._passed else standing for number, (_, standing) in entries.items()}
         missed = {number: 0 if standing is None else standing.missed_in_row for number, standing in standings.items()}
         self.params = params
         for number in self.silent.keys() & self.members.keys():
             self.members[number] = self.members[number]._replace(is_gone=False, is_silent=False)
-        self.members |= {number: member_of(node, standings[number], params, rules) for number, node in nodes.items()}
+        self.members |= {number: member_of(node, standings[number], params) for number, node in nodes.items()}
         self.silent = {number: missed[number] for number in nodes if self.members[number].is_silent}
         self.gone = {number: missed[number] for number in nodes if self.members[number].is_gone}
 

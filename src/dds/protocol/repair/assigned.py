@@ -22,7 +22,6 @@ from dds.ledger.location_records import Survey
 from dds.ledger.locations import crowding
 from dds.ledger.params import Params
 from dds.ledger.records import Assignment, Holding, Node, NodeStatus, Segment, receipt_contract, room_of
-from dds.ledger.versions import Rules
 from dds.placement.subnet import UNOBSERVED
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.repair.absence import NodeEntries
@@ -89,15 +88,13 @@ def named_by(entry: Segment, epoch: int) -> list[int]:
     return sorted({each.node for each in (*_held(entry).values(), *_awaited(entry, epoch).values())})
 
 
-def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Params, rules: int, nodes: NodeEntries) -> Assigned:
-    """`rules` is the ledger's rules version."""
+def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Params, nodes: NodeEntries) -> Assigned:
     held, waits = _held(entry), _awaited(entry, epoch)
     missed = {number: 0 if standing is None else standing.missed_in_row for number, (_, standing) in nodes.items()}
     left = {index: each.expires_epoch - epoch for index, each in waits.items()}
-    there, away = _live(held, nodes), dict[int, NodeID]()
-    if rules >= Rules.V2:
-        away = {index: node for index, node in there.items() if missed[held[index].node] >= params.down_epochs}
-        left |= {index: params.down_epochs - missed[each.node] for index, each in held.items() if index not in waits}
+    there = _live(held, nodes)
+    away = {index: node for index, node in there.items() if missed[held[index].node] >= params.down_epochs}
+    left |= {index: params.down_epochs - missed[each.node] for index, each in held.items() if index not in waits}
     if can_await_absent(*needed_shape(entry), sum(not missed[held[index].node] for index in there)):
         excused = {number for number, (_, standing) in nodes.items() if is_awaited(standing)}
         away = {index: node for index, node in away.items() if held[index].node not in excused}
@@ -105,7 +102,7 @@ def assigned_of(segment_id: SegmentID, entry: Segment, epoch: int, params: Param
     waits_ms = {index: epochs * params.epoch_ms for index, epochs in left.items()}
     known = Assigned(segment_id, entry, active, _live(waits, nodes), frozenset(), away, waits_ms)
     needed = {index for index in range(len(entry.assignments)) if rent.stripes_bytes(entry.stripes, index, entry.released) > 0}
-    silent = replaceable_at_once(entry, {index: missed[held[index].node] for index in there}) if rules >= Rules.V8 else set()
+    silent = replaceable_at_once(entry, {index: missed[held[index].node] for index in there})
     urgent = frozenset(index for index in silent & active.keys() if held[index].first_epoch + JUDGED_AFTER_EPOCHS <= epoch)
     return replace(known, free=frozenset(needed - known.active.keys() - known.pending.keys()), urgent=urgent)
 

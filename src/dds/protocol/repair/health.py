@@ -16,7 +16,6 @@ from typing import NamedTuple
 from dds.ledger.danger import is_endangered
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Standing
-from dds.ledger.versions import Rules
 from dds.placement.turns import order_of_turn, whose_turn
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.neighbours import NOBODY, Row
@@ -34,12 +33,10 @@ class Member(NamedTuple):
     is_silent: bool = False  # replaceable in an endangered segment
 
 
-def member_of(node: Node, standing: Standing | None, params: Params, rules: int = Rules.V7) -> Member:
+def member_of(node: Node, standing: Standing | None, params: Params) -> Member:
     missed = 0 if standing is None else standing.missed_in_row
     is_gone = node.status == NodeStatus.FAULTED or missed >= params.down_epochs
-    return Member(
-        NodeID(node.node_id), node.operator, node.region, node.subnet, is_gone, is_gone or (rules >= Rules.V8 and missed > 0)
-    )
+    return Member(NodeID(node.node_id), node.operator, node.region, node.subnet, is_gone, is_gone or missed > 0)
 
 
 @dataclass(frozen=True, slots=True)

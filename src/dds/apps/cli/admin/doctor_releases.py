@@ -54,7 +54,7 @@ async def _check(home: Home) -> Coverage | None:
 
 def _graded(coverage: Coverage | None) -> Check:
     if coverage is None:
-        return Check("releases", "ok", "not checked: before ledger rules 10, a removal has no notice period")
+        return Check("releases", "ok", "not checked: this home has no ledger")
     grade: Grade = "warn" if coverage.unknown or coverage.cancelled or coverage.incomplete or coverage.short else "ok"
     todo = UNLISTED_HINT if coverage.unregistered else AGAIN
     return Check("releases", grade, printable(coverage.text()), todo if coverage.unknown else "", asdict(coverage))

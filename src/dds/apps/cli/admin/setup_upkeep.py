@@ -39,7 +39,7 @@ class Renewal:
 
     def examine(self) -> Standing | None:
         from dds.apps.cli.money.gifts import balance_of
-        from dds.client.payment.renewal_budget import budget_limit, is_supported, limit_text
+        from dds.client.payment.renewal_budget import budget_limit, limit_text
         from dds.primitives.money import short_tokens
 
         config = self.session.open_home().client_config()
@@ -47,9 +47,7 @@ class Renewal:
             return None
 
         async def read(desk: LedgerSession) -> tuple[int | None, int]:
-            has_budgets = await is_supported(desk.client)
-            limit = await budget_limit(desk.client, desk.key) if has_budgets else config.renew_limit or None
-            return limit, await balance_of(desk, desk.key)
+            return await budget_limit(desk.client, desk.key), await balance_of(desk, desk.key)
 
         limit, balance = with_ledger(self.session, read)
         self._was_turned_off = limit == 0

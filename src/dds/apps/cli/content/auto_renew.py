@@ -12,12 +12,13 @@ from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError
 from dds.primitives.money import AMOUNT_MAX, TOKEN, format_tokens, parse_tokens, short_tokens
 
 if TYPE_CHECKING:
-    from dds.client.payment.escrowed.auto_renewal import Funded
+    from dds.client.payment.renewal_budget import Funded
     from dds.client.session import ClientSession
 
 OFF: Final = "off"
 ON: Final = "on"  # with no monthly limit
 OFFERED_LIMIT_MIN: Final = TOKEN  # per month: about a TiB of fragments at the starting price
+OFFERED_PUTS: Final = 24  # the offered limit also renews this many times the first put
 
 
 def parse_limit(amount: str) -> int:
@@ -44,17 +45,15 @@ def set_auto_renewal(session: Session, amount: str) -> None:
         left = "any money that was set aside for renewals is still used"
         session.result({"renew_limit": 0}, f"automatic renewal is off; {left}; see the dates: {command_hint('list', session)}")
         return
-    if funded.budget is not None:  # another home may have been faster
-        limit = funded.budget
+    limit = funded.budget  # another home may have been faster
     session.result({"renew_limit": limit, **fields(funded)}, "\n".join(_lines(session, limit, funded)))
 
 
 async def _set_on_ledger(client: ClientSession, limit: int) -> Funded | None:
     """Returns the new state, unless renewal is now off."""
-    from dds.client.payment.renewal_budget import is_supported, set_budget
+    from dds.client.payment.renewal_budget import set_budget
 
-    if await is_supported(client.ledger()):
-        await set_budget(client.ledger(), client.network.key, limit)
+    await set_budget(client.ledger(), client.network.key, limit)
     return await client.fund_renewals(limit) if limit else None
 
 
@@ -67,12 +66,10 @@ async def set_limit(session: Session, client: ClientSession, limit: int) -> None
 
 def keep_by_budget(session: Session, *, keep: bool) -> bool:
     """Set or report the budget for `renew --keep` and `--no-keep`. Returns whether it renews all of this home's objects."""
-    from dds.client.payment.renewal_budget import budget_state, is_supported, provide_budget, read_budget_books
+    from dds.client.payment.renewal_budget import budget_state, provide_budget, read_budget_books
 
-    async def work(client: ClientSession) -> Funded | None:
+    async def work(client: ClientSession) -> Funded:
         ledger, key = client.ledger(), client.network.key
-        if not await is_supported(ledger):
-            return None
         if not keep:
             return budget_state(await read_budget_books(ledger, key, client.catalog))
         if limit := client.home.client_config().renew_limit:
@@ -84,7 +81,7 @@ def keep_by_budget(session: Session, *, keep: bool) -> bool:
     except (RemoteError, UnavailableError) as error:  # the marks are saved, and the daemon acts on them
         session.say(f"warning: the renewal budget was not checked: {error.message}")
         return False
-    if funded is None or not funded.budget:
+    if not funded.budget:
         return False
     if keep:
         session.say(f"the ledger renews all your objects; to change the limit: {command_hint('renew --auto AMOUNT', session)}")
@@ -110,10 +107,8 @@ def is_first_put(session: Session) -> bool:
 
 def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
     """Ask a user who has just accepted the quote at a terminal; otherwise print one line. `paid` is the cost of that put."""
-    from dds.protocol.auto_renewal import AHEAD_MONTHS
-
     limit = OFFERED_LIMIT_MIN
-    while limit < AHEAD_MONTHS * paid:
+    while limit < OFFERED_PUTS * paid:
         limit *= 10
     is_script = yes or session.json or session.quiet or session.open_home().client_config().accept_quotes
     question = f"Keep everything renewed from your account, for at most {format_tokens(limit)} per month?"
@@ -129,7 +124,7 @@ def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
         funded = with_client(session, lambda client: _set_on_ledger(client, limit))
         lines = [] if funded is None else _lines(session, limit, funded)
     except DDSError as error:  # the put has succeeded
-        lines = [f"the limit is saved, and the next put or the daemon makes the deposit: {error.message}"]
+        lines = [f"the limit is saved, and the next put or the daemon sends it to the ledger: {error.message}"]
     for line in lines:
         session.say(line)
 
@@ -151,19 +146,13 @@ def _lines(session: Session, limit: int, funded: Funded) -> list[str]:
 
     payer = ", paid from your account" if limit == AMOUNT_MAX else " from your account"
     lines = [f"automatic renewal is on, {limit_text(limit)}{payer}"]
-    if funded.deposited:
-        lines.append(f"set {short_tokens(funded.deposited)} aside for renewals")
     if funded.covered_ms is not None and (funded.covered_ms or not funded.problem):
-        payer = "the money set aside" if funded.budget is None else "your balance"
         span = "over 100 years" if funded.covered_ms > 100 * YEAR_MS else f"about {duration_text(funded.covered_ms)}"
         lines.append(
-            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, {payer} pays for "
+            f"renewals cost about {short_tokens(funded.month_cost)} per month; while you are offline, your balance pays for "
             f"{span} of them at today's price"
         )
-    if funded.budget is None:
-        lines.append(f"each put sets more aside, and so does the daemon: {command_hint('daemon start', session)}")
-    else:
-        lines.append("the ledger keeps this limit, for all your homes; none of them needs to run")
+    lines.append("the ledger keeps this limit, for all your homes; none of them needs to run")
     for name in funded.not_renewing:
         lines.append(
             f"warning: the ledger does not renew contract {name}: {command_hint(f'contract set {name} --renew', session)}, "

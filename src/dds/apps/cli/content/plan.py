@@ -136,7 +136,7 @@ def _layout(real: Offered | None, nodes: int, wish: Wish) -> Layout | None:
 
     if real is not None:
         disks = [each._replace(bytes_per_s=wish.link_bytes_per_s) for each in real.disks]
-        return layout(disks, wish.size_bytes, rules=real.rules, object_bytes=wish.size_bytes)
+        return layout(disks, wish.size_bytes, object_bytes=wish.size_bytes)
     if (light := default_class(nodes)) is None:
         return None
     size_bytes = wish.held_bytes + int(wish.size_bytes * light.geometry.expansion) // nodes + MIB

@@ -384,7 +384,7 @@ def quote_prompt(
 
 def quote_lines(offer: Offer) -> list[str]:
     """The quote in one line, followed by its breakdown."""
-    from dds.client.receipts import sources_text, term_length
+    from dds.client.receipts import term_length
     from dds.protocol.quote import month_text, price_per_tib_month
 
     quote = offer.quote
@@ -405,7 +405,7 @@ def quote_lines(offer: Offer) -> list[str]:
         f"       rent {short_tokens(quote.rent)}, fee "
         f"{short_tokens(quote.fee)}, repair reserve {short_tokens(quote.reserve)} (refunded if unused)",
         f"       current price {short_tokens(price_per_tib_month(offer.price))} per TiB for {month_text(offer.epoch_ms)}; "
-        f"{sources_text(quote.total, offer.deposit)}",
+        f"{short_tokens(quote.total)} from your account",
     ]
 
 

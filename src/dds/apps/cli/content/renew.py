@@ -53,8 +53,7 @@ def renew(
         bool | None,
         typer.Option(
             "--keep/--no-keep",
-            help="Keep these objects renewed: turns the renewal budget on if it is off. Before ledger rules 8, the daemon "
-            "renews just these, one --term at a time. Pays nothing now.",
+            help="Keep these objects renewed: turns the renewal budget on if it is off. Pays nothing now.",
         ),
     ] = None,
     auto: Annotated[
@@ -184,7 +183,6 @@ def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[
 
 def quote_lines(offer: RenewalOffer) -> list[str]:
     from dds.apps.cli.common.ledger_text import duration_text
-    from dds.client.receipts import sources_text
 
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)
@@ -195,7 +193,6 @@ def quote_lines(offer: RenewalOffer) -> list[str]:
         f"{duration_text(offer.term_ms)}",
         f"       rent {short_tokens(offer.rent)}, fee {short_tokens(offer.fee)}, repair reserve "
         f"{short_tokens(offer.reserve)} (refunded if unused)",
-        *([f"       {sources_text(offer.total, offer.deposit)}"] if offer.deposit < offer.total else []),
         *([f"       {needed}"] if offer.for_dependencies else []),
         *([f"       {SHARED}"] * shares),
         *([f"       {whole}"] if offer.sharing else []),

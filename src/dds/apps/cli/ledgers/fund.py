@@ -10,8 +10,8 @@ from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesO
 from dds.apps.cli.common.session import Session, command, group
 from dds.apps.cli.ledgers.poll import tell_outcome
 from dds.apps.cli.money.wallet import positive_tokens
-from dds.ledger_client.poll import SHORT_CHARS, Poll, read_poll
-from dds.primitives.errors import InputError, UnavailableError
+from dds.ledger_client.poll import SHORT_CHARS, read_poll
+from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens
 
@@ -28,8 +28,8 @@ def app() -> typer.Typer:
 
 def show(session: Session) -> None:
     """Show the fund's balance and the proposed payments."""
-    poll = with_ledger(session, _with_fund)
-    lines = [f"the fund has {format_tokens(poll.fund or 0)}", *map(poll.text, poll.payouts)]
+    poll = with_ledger(session, lambda desk: read_poll(desk.client))
+    lines = [f"the fund has {format_tokens(poll.fund)}", *map(poll.text, poll.payouts)]
     session.result({"balance": poll.fund, "proposals": list(map(poll.row, poll.payouts))}, lines)
 
 
@@ -44,7 +44,7 @@ def give(session: Session, amount: AmountArgument, wallet: WalletOption = None, 
     units = positive_tokens(amount)
 
     async def work(desk: LedgerSession) -> None:
-        await _with_fund(desk)
+        await read_poll(desk.client)
         await desk.warn_of_draining(units)
         confirm(session, f"Give {format_tokens(units)} from {account_text(desk.key.public)} to the network's fund?", yes=yes)
         told(session, await desk.send(Transfer(FUND, units)), f"gave {format_tokens(units)} to the fund", amount=units)
@@ -73,7 +73,7 @@ def propose(
         raise InputError(f"--for takes up to {PURPOSE_CHARS_MAX} printable characters")
 
     async def work(desk: LedgerSession) -> None:
-        await _with_fund(desk)
+        await read_poll(desk.client)
         if await desk.is_unseen(to, target := desk.account(to)):
             session.say(f"warning: the ledger has never seen the account {id_text(target)}; check that it is typed correctly")
         confirm(session, f"Vote to pay {format_tokens(units)} from the fund to {account_text(target)}?", yes=yes)
@@ -85,10 +85,3 @@ def propose(
         await tell_outcome(desk, identifier, done)
 
     with_ledger(session, work, wallet=wallet)
-
-
-async def _with_fund(desk: LedgerSession) -> Poll:
-    if (poll := await read_poll(desk.client)).fund is None:
-        hint = "upgrade dds on all nodes and hosts; 'dds ledger status' then shows when rules 9 take effect"
-        raise UnavailableError("a network has a fund only from ledger rules 9 on", hint=hint)
-    return poll

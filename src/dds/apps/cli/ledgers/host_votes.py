@@ -210,18 +210,13 @@ async def _present(desk: LedgerSession) -> tuple[HostChange, Sequence[bytes]]:
     from collections import Counter
 
     from dds.ledger.host_records import Hosting
-    from dds.ledger.records import HOST_CHANGES, HOSTING, UPGRADE, Upgrade, number_key
-    from dds.ledger.versions import Rules
+    from dds.ledger.records import HOST_CHANGES, HOSTING, number_key
     from dds.ledger_client.survey import host_info
     from dds.runtime.tasks import gather_all
     from dds.wire.ledger import HostChange, HostSet
 
     client = desk.client
-    found, upgrade = await client.find_many([(HOSTING, b""), (UPGRADE, b"")])
-    if (upgrade or Upgrade()).version < Rules.V8:
-        hint = "upgrade dds on all nodes and hosts; 'dds ledger status' then shows when rules 8 take effect"
-        raise UnavailableError("hosts can be changed by a vote only from ledger rules 8 on", hint=hint)
-    hosting = found or Hosting()
+    hosting = await client.find(HOSTING) or Hosting()
     if hosting.present is not None and (last := await client.find(HOST_CHANGES, number_key(hosting.present.generation))):
         return last, hosting.expelled
     assert client.follower is not None

@@ -225,7 +225,6 @@ def topup(
 
     The escrow pays for renewing the contract's content. Any account can add to it.
     """
-    from dds.ledger.versions import Rules
     from dds.placement.roles import storage_role
     from dds.wire.ledger import TopUp
 
@@ -247,7 +246,7 @@ def topup(
         if record.renews:
             price = (await desk.chain()).lane(storage_role(record.class_name)).price
             text += f"; {lasting_text(record, price, escrow - record.reserved, params)}"
-        elif desk.client.upgrade.version >= Rules.V2:
+        else:
             text += f". Automatic renewal is off; to turn it on, run: dds contract set {contract} --renew"
         told(session, done, text, contract=id_text(identifier), amount=units)
 
@@ -282,8 +281,6 @@ def withdraw(
     AMOUNT may be 'all'.
     """
     from dds.client.payment.unused_reservations import left_reservations
-    from dds.ledger.records import UPGRADE, Upgrade
-    from dds.ledger.versions import Rules
     from dds.wire.ledger import CancelReservations, WithdrawEscrow
 
     asked = None if amount == "all" else positive_tokens(amount)
@@ -300,15 +297,10 @@ def withdraw(
         units, done = record.withdrawable if asked is None else asked, None
         if units == 0:
             done = await desk.left(lambda body: isinstance(body, WithdrawEscrow) and body.contract == identifier)
-            if done is None and (await desk.client.find(UPGRADE) or Upgrade()).version >= Rules.V10:  # puts leave nothing
+            if done is None:
                 text = f"withdrew {format_tokens(freed)}" if freed else "the escrow has nothing to withdraw"
                 session.result({"contract": id_text(identifier), "amount": freed}, text)
                 return
-            if done is None:
-                raise InputError(
-                    "the escrow has nothing to withdraw",
-                    hint="funds reserved for unfinished puts are locked until those end, and endowment funds can only pay rent",
-                )
             units, _ = refunded(done, desk.key.public)
         done = done or await desk.send(WithdrawEscrow(identifier, units))
         units += freed
@@ -323,7 +315,6 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
 
     Prepaid rent is refunded.
     """
-    from dds.ledger.versions import Rules
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
     async def work(desk: LedgerSession) -> None:
@@ -336,7 +327,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
         )
         done = await desk.send(CancelContract(identifier))
         back = sum(event.delta for event in done.events if event.account == record.publisher)
-        names = sorted({item.segment for item in standing.paying}) if desk.client.upgrade.version >= Rules.V2 else []
+        names = sorted({item.segment for item in standing.paying})
         for at in range(0, len(names), BATCH_MAX):  # otherwise prepaid rent is refunded only when each term ends
             settled = await desk.send(Settle(names[at : at + BATCH_MAX]))
             back += sum(event.delta for event in settled.events if event.account == record.publisher)

@@ -138,7 +138,7 @@ async def _standing(
 ) -> ContractStanding:
     from dds.ledger import rent
     from dds.ledger.records import ENDOWMENTS
-    from dds.ledger.rules.rates import is_rated, told_in_epochs
+    from dds.ledger.rules.rates import told_in_epochs
     from dds.placement.roles import storage_role
     from dds.protocol.renewal_forecast import outlook
 
@@ -151,7 +151,7 @@ async def _standing(
     params, chain, ahead = await desk.params(), await desk.chain(), None
     endowment = await desk.client.find(ENDOWMENTS, contract)
     pool = 0 if endowment is None else endowment.pool
-    if any(is_rated(segment) for _, segment in segments):
+    if segments:
         ahead = outlook(params, chain, record, contract, segments, pool)
     unnamed = max(0, record.segments - len(mine))
     size = sum(

@@ -247,19 +247,10 @@ def _give(session: Session, contract: str, units: int, wallet: str | None, *, ye
 
 def _spend(session: Session, contract: str, wallet: str | None) -> None:
     async def work(desk: LedgerSession) -> None:
-        from dds.ledger.records import UPGRADE
-        from dds.ledger.versions import Rules
-        from dds.wire.ledger import SpendEndowment
 
         identifier, _ = await desk.contract(contract)
-        rules = await desk.client.find(UPGRADE)
-        if rules is not None and rules.version >= Rules.V2:
-            nothing = {"contract": id_text(identifier), "amount": 0, "tx": None, "height": None, "events": []}
-            session.result(nothing, "nothing to move: the endowment pays automatically when the escrow runs out")
-            return
-        done = await desk.send(SpendEndowment(identifier))
-        moved = sum(event.amount for event in done.events if event.name == "endowment")
-        told(session, done, f"{short_tokens(moved)} moved into escrow", contract=id_text(identifier), amount=moved)
+        nothing = {"contract": id_text(identifier), "amount": 0, "tx": None, "height": None, "events": []}
+        session.result(nothing, "nothing to move: the endowment pays automatically when the escrow runs out")
 
     with_ledger(session, work, wallet=wallet)
 
@@ -285,20 +276,17 @@ def _show(session: Session, contract: str | None, wallet: str | None) -> None:
 async def coverage_of(desk: LedgerSession, contract: bytes, record: Contract) -> Coverage:
     from msgspec.structs import replace
 
-    from dds.ledger.records import ENDOWMENTS, LANES, RENT, UPGRADE
+    from dds.ledger.records import ENDOWMENTS, LANES, RENT
     from dds.ledger.records import Endowment as Empty
-    from dds.ledger.versions import Rules
     from dds.placement.roles import storage_role
 
     chain, params, role = await desk.chain(), await desk.params(), storage_role(record.class_name)
-    rules, rent = await desk.client.find(UPGRADE), await desk.client.find(RENT)
-    price = chain.lane(role).reference
-    if rules is not None and rules.version >= Rules.V2:  # the market's price without its peaks, whatever the contract's limit
-        price = chain.lane(role).price
-        if rent is not None and rent.calm:
-            price = min(price, -(-rent.calm[LANES.index(role)] // MILLION))
-        record = replace(record, price_max=max(price, record.price_max))
-        params = replace(params, repair_reserve_ppm=0)  # the first term's reserve serves all renewals
+    rent = await desk.client.find(RENT)
+    price = chain.lane(role).price  # without its peaks, whatever the contract's limit
+    if rent is not None and rent.calm:
+        price = min(price, -(-rent.calm[LANES.index(role)] // MILLION))
+    record = replace(record, price_max=max(price, record.price_max))
+    params = replace(params, repair_reserve_ppm=0)  # the first term's reserve serves all renewals
     return coverage(contract, record, await desk.client.find(ENDOWMENTS, contract) or Empty(), price, params)
 
 

@@ -152,7 +152,6 @@ def quote(
 ) -> None:
     """Estimate the cost of storing a given amount of data."""
     from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, class_geometry
-    from dds.ledger.versions import Rules
     from dds.ledger_client.disks import read_offered
     from dds.ledger_client.lanes import read_archive
     from dds.placement.roles import ASN
@@ -172,11 +171,11 @@ def quote(
         if name == ARCHIVE_CLASS and k is None:
             chosen = name, await read_archive(desk.client, session.open_home().client_config().archive, wanted)
             archive = await read_offered(desk.client, ASN)
-            if archive.rules >= Rules.V11 and (count := len(archive.disks)) < ARCHIVE_NODES_MIN:
+            if (count := len(archive.disks)) < ARCHIVE_NODES_MIN:
                 notes.append(f"Class archive needs {ARCHIVE_NODES_MIN} archive nodes, but the network has {count}.")
         if class_name is None and name != CUSTOM_CLASS:
-            disks, _, rules, _ = await read_offered(desk.client)
-            if (default := layout(disks, wanted, rules=rules, object_bytes=wanted)) is not None:
+            disks = (await read_offered(desk.client)).disks
+            if (default := layout(disks, wanted, object_bytes=wanted)) is not None:
                 chosen = default.class_name, default.geometry
                 notes.extend(space_lines(default))
         return estimate(params, chain, wanted, *chosen, parse_span(epochs or "30d", params)), params

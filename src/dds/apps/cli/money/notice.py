@@ -9,7 +9,7 @@ import typer
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, with_ledger
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
 from dds.apps.cli.common.session import Session, command_hint, with_client
-from dds.primitives.errors import DDSError, InputError, UnavailableError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted, printable
 
 
@@ -29,8 +29,7 @@ def notice(
     """
     from dds.client.undo.notice import short_undo
     from dds.ledger.notice import expired_epochs, notice_epochs, notice_epochs_max
-    from dds.ledger.records import CHAIN, NOTICES, PARAMS, UPGRADE
-    from dds.ledger.versions import Rules
+    from dds.ledger.records import CHAIN, NOTICES
     from dds.primitives.amounts import duration_text
     from dds.protocol.quote import parse_term
     from dds.protocol.terms import epoch_begins_ms
@@ -42,9 +41,7 @@ def notice(
     root = None if backup is None or period is None else root_key(session, backup, passphrase_file)
 
     async def work(desk: LedgerSession) -> tuple[dict[str, int | None], str, bool]:
-        params, upgrade = await desk.client.find_many([(PARAMS, b""), (UPGRADE, b"")])
-        if upgrade is None or upgrade.version < Rules.V10:
-            raise UnavailableError(f"a notice period requires ledger rules {Rules.V10}", hint="see: dds ledger status")
+        params = await desk.params()
         if period is not None:
             epochs = parse_term(period, params.epoch_ms)
             if epochs > notice_epochs_max(params):

@@ -26,9 +26,8 @@ def away(
 
     It costs only that time's pay. The limits are 14 days at a time and 28 in a year. Without an argument, shows the absence.
     """
-    from dds.ledger.records import STANDINGS, UPGRADE, Standing, Upgrade, number_key
+    from dds.ledger.records import STANDINGS, Standing, number_key
     from dds.ledger.rules.absence import COUNTED_EPOCHS_MIN, epochs_left
-    from dds.ledger.versions import Rules
     from dds.storage.homes.keyfile import load_key
     from dds.wire.ledger import AnnounceAbsence
 
@@ -43,8 +42,6 @@ def away(
 
     async def work(desk: LedgerSession) -> None:
         node, params = await desk.node(id_text(key.public)), await desk.params()
-        if (await desk.client.find(UPGRADE) or Upgrade()).version < Rules.V9:
-            raise InputError("announced absences need ledger rules 9", hint="see: dds ledger status")
         if span is not None or end:
             await desk.send(AnnounceAbsence(node.number, 0 if span is None else parse_span(span, params)), key)
         standing, epoch = await desk.client.find(STANDINGS, number_key(node.number)) or Standing(), (await desk.chain()).epoch

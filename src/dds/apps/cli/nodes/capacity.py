@@ -75,19 +75,18 @@ async def read_prospects(desk: LedgerSession, config: NodeConfig, number: int | 
     """One for each of the node's storage roles. `number`: None before it registers."""
     from dds.ledger.months import month_price
     from dds.ledger_client.disks import read_disks
-    from dds.ledger_client.space import read_rules
     from dds.placement.roles import STORAGE_ROLES
     from dds.protocol.space import Disk
     from dds.protocol.space_report import NEW_DISK, prospect
 
-    params, chain, rules, found = await desk.params(), await desk.chain(), await read_rules(desk.client), []
+    params, chain, found = await desk.params(), await desk.chain(), []
     for role in sorted(STORAGE_ROLES.intersection(config.roles)):
         disks = await read_disks(desk.client, role)
         used_bytes = sum(each.used_bytes for each in disks if each.number == number)
         own, others = Disk(NEW_DISK, config.capacity_bytes, used_bytes), [each for each in disks if each.number != number]
         # A lane without sellers still has its first price, and follows this node's ask from the next epoch on.
         price = chain.lane(role).price if others else config.ask_price_min or chain.lane(role).price
-        found.append(prospect(others, own, role, rules, partial(month_price, price, params=params)))
+        found.append(prospect(others, own, role, partial(month_price, price, params=params)))
     return found
 
 

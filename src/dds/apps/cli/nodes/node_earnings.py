@@ -20,7 +20,6 @@ from dds.primitives.money import short_tokens
 from dds.primitives.units import MIB, human_bytes
 
 if TYPE_CHECKING:
-    from dds.ledger.records import Segment
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import NodeConfig, NodeHome
 
@@ -168,28 +167,11 @@ def _storing(session: Session, files: NodeHome, config: NodeConfig, *, collect: 
 
 
 async def _collect(desk: LedgerSession, key: SigningKey, number: int) -> None:
-    """Have the ledger pay out all judged epochs. Under rules 1 this also pays the other holders of the node's segments."""
-    from dds.ledger.records import EARNINGS, SEGMENTS, number_key
-    from dds.wire.ledger import BATCH_MAX, CollectPay, Settle
+    """Have the ledger pay out all judged epochs."""
+    from dds.ledger.records import EARNINGS, number_key
+    from dds.wire.ledger import CollectPay
 
     earned = await desk.client.find(EARNINGS, number_key(number))
     if earned is not None:
         with suppress(LedgerRefused):  # nothing was proven since the last time
             await desk.send(CollectPay(number), key)
-    events = desk.client.all_events(node=number)
-    known = sorted({row.event.segment async for row in events if row.event.segment})
-    for first in range(0, len(known), BATCH_MAX):
-        names = known[first : first + BATCH_MAX]
-        found = await desk.find_many(SEGMENTS, names)
-        held = [name for name, segment in zip(names, found, strict=True) if segment and _is_settled_by_us(segment, number)]
-        if held:
-            await desk.send(Settle(held), key)
-
-
-def _is_settled_by_us(segment: Segment, number: int) -> bool:
-    """Whether the node holds part of it, and is paid for that by settling it."""
-    from dds.ledger.records import Holding
-    from dds.ledger.rules.rates import is_rated
-
-    held = any(each.node == number and each.state == Holding.ACTIVE for each in segment.assignments)
-    return held and not is_rated(segment)

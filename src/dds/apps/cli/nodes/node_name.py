@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated
 
 import typer
 
@@ -19,7 +19,6 @@ NodeNameOption = Annotated[
     str | None,
     typer.Option("--node-name", metavar="NAME", help="A public name for the node, so that members can tell whose it is."),
 ]
-AFTER_UPGRADE: Final = "becomes public when the network has upgraded to rules 11 (see: dds ledger status)"
 
 
 async def publish_own_name(desk: LedgerSession, key: SigningKey, name: str) -> bool:
@@ -39,7 +38,6 @@ async def publish_own_name(desk: LedgerSession, key: SigningKey, name: str) -> b
     when = {
         Naming.PUBLISHED: "is public",
         Naming.UNREGISTERED: "becomes public when the node registers",
-        Naming.RULES_TO_COME: AFTER_UPGRADE,
     }[naming]
     desk.session.say(f'the name "{name}" {when}' if name else "the node has no name now")
     return naming == Naming.PUBLISHED
@@ -71,9 +69,3 @@ def initial_names(session: Session, text: str) -> tuple[str, str]:
     except InputError as error:
         session.say(f"warning: {error.message}; only this machine shows it")
         return label, ""
-
-
-def why_unpublished(rules: int) -> str:
-    from dds.ledger.versions import Rules
-
-    return f"it {AFTER_UPGRADE}" if rules < Rules.V11 else "the running node publishes it within an hour"

@@ -12,7 +12,6 @@ from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.node_home import load, start_hint
 from dds.apps.cli.common.session import Session, command_hint, printable, run_async
 from dds.apps.cli.nodes.node_lost import check_store_of
-from dds.apps.cli.nodes.node_name import why_unpublished
 from dds.apps.cli.nodes.node_rollback import check_rollback
 from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing, tell_missing
 from dds.apps.cli.nodes.requirements import requirements_of, upload_text
@@ -89,7 +88,7 @@ def status(session: Session) -> None:
         if paid.node is not None:
             lines.append(f"{'ledger':<10} {node_text(paid.node, paid.name)} of operator {short_id(paid.node.operator)}")
             if name != paid.name:
-                lines.append(f"{'':<10} others do not see the name yet; {why_unpublished(paid.rules)}")
+                lines.append(f"{'':<10} others do not see the name yet; the running node publishes it within an hour")
         if speed := data.get("health", {}).get("measured_upload_bytes_per_s"):
             least = requirements_of(paid.params)
             slow = ", so reads and repairs are slow" * (speed < least.bandwidth_bytes_per_s_min)

@@ -48,7 +48,6 @@ from dds.client.payment.offers import Confirm, accept
 from dds.client.results import Progress
 from dds.client.transfer.manifest import require_enough, spread_manifest
 from dds.ledger.records import CONTRACTS, SEGMENTS, Course
-from dds.ledger.versions import Rules
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.outage import surviving_outages
 from dds.primitives.cid import CID, cid_text
@@ -233,17 +232,17 @@ class Compaction:
         if self.only_home or found.books is None:
             return
         if (unknown := await self._count_unknown(found.books)) > 0:
-            delay = "; what they have removed counts for a few more hours" if found.books.rules < Rules.V10 else ""
             raise UnavailableError(
                 f"this key pays for {counted(unknown, 'segment')} that this home does not know: another home may need what "
                 "compaction would remove",
-                hint=f"run 'dds catalog sync' in the other homes{delay}. If no other home stores with this key: "
+                hint="run 'dds catalog sync' in the other homes. If no other home stores with this key: "
                 "dds compact --only-home",
             )
 
     async def _count_unknown(self, books: LedgerSnapshot) -> int:
         """Count the key's sponsorships of segments that this home has never used. A released segment is not looked up again
-        before its last epoch ends, so the cost does not grow with the number of versions.
+        before its last epoch ends, so the cost does not grow with the number of versions. What any home has released is not
+        counted, or a repack would wait for its notice.
         """
         journal = self.catalog.compaction
         used, forgotten, leaving = await asyncio.to_thread(
@@ -266,9 +265,7 @@ class Compaction:
             await asyncio.to_thread(journal.note_leaving, released, books.epoch)
             await asyncio.to_thread(journal.prune, [segment for segment, entry in entries.items() if entry is None])
         sponsored: int = sum(each.staying_segments for each in contracts if each is not None)
-        if books.rules >= Rules.V10:  # what any home has released is not counted, or a repack would wait for its notice
-            return sponsored - sum(not each.has_notice for _, each in paid)
-        return sponsored - len(ours) - len(paid)
+        return sponsored - sum(not each.has_notice for _, each in paid)
 
     # -- switching --------------------------------------------------------------------------------------------------------
 

@@ -20,7 +20,6 @@ from dds.client.maintenance.repair.segment import open_stored
 from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.move import batches
 from dds.client.objects.home_terms import need_of, remembered_segment
-from dds.client.objects.removal import Release
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage
@@ -283,16 +282,12 @@ class Repacking:
             await segments.cancel()
             await payment.fail()
             raise
-        payment.end()
         segment = await asyncio.to_thread(remembered_segment, self.catalog, row.segment_id, self.network.name)
         if segment is None:
             raise changed()
         await check_new_segment(self.network, closed, segment.encoding, row.holders, random.SystemRandom())
         for each in joining:
             await _join(each, closed.record)
-        if form is not None and payment.terms.contract not in form.contracts:  # it has only selected the nodes
-            release = Release(self.ledger, self.network.key, self.catalog, self.network)
-            await release.leave(row.segment_id, payment.terms.contract)
         self._stored[row.segment_id] = segment
         return segment, row
 
@@ -331,7 +326,7 @@ class Repacking:
 
 
 async def _join(payment: PutPayment, record: EncodingRecord) -> None:
-    """Have another contract pay for the whole segment. It deposits what the segment's lane costs, which may not be its own."""
+    """Have another contract pay for the whole segment."""
     payment.segments = []
     await payment.begin(0)
     try:
@@ -339,7 +334,6 @@ async def _join(payment: PutPayment, record: EncodingRecord) -> None:
     except BaseException:
         await payment.fail()
         raise
-    payment.end()
 
 
 def _live_blocks(sources: Mapping[SegmentID, Segment], bodies: Sequence[Body]) -> dict[CID, tuple[Segment, IndexEntry]]:

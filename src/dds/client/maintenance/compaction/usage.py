@@ -23,7 +23,6 @@ from dds.erasure.geometry import SIZED_CLASSES, stored_bytes, stripe_shapes
 from dds.erasure.savings import rows_of
 from dds.erasure.segment_builder import ends_with_mark
 from dds.ledger import rent
-from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID, cid_text
@@ -181,7 +180,7 @@ def _obstacle(books: LedgerSnapshot, seen: Survey, segment_id: SegmentID) -> str
     """Explain why the segment cannot be repacked; empty if it can."""
     entry, live, users = books.segments.get(segment_id), seen.live.get(segment_id), seen.users[segment_id]
     used = {seen.contracts[note.cid] for note in users}
-    if books.rules >= Rules.V10 and any(note.class_name in (*SIZED_CLASSES, FALLBACK_CLASS) for note in users):
+    if any(note.class_name in (*SIZED_CLASSES, FALLBACK_CLASS) for note in users):
         used |= {identifier for identifier, each in books.contracts.items() if each.class_name in DEFAULT_NAMES}
     if why := obstacle(books, entry, used):
         return why
@@ -282,7 +281,6 @@ def plan_jobs(found: HomeTerms, seen: Survey, bytes_max: int, purged: Collection
             price,
             contract.term_epochs,
             contract.renews,
-            books.rules >= Rules.V10,
             books.notice_epochs,
             thresholds=BACKUP_THRESHOLDS if family in seen.backups.values() else Thresholds(),
         )

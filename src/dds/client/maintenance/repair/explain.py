@@ -12,7 +12,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.results import ExplainedSegment
 from dds.client.maintenance.repair.segment import SegmentReport, check_segment
-from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, UPGRADE, Upgrade
+from dds.ledger.records import CHAIN, PARAMS, SEGMENTS
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.node_entries import node_entries
 from dds.primitives.errors import DDSError
@@ -54,14 +54,12 @@ async def explain(
 
 async def _turn(ledger: LedgerClient, segment_id: SegmentID) -> tuple[SegmentHealth, int] | None:
     """Return the segment's health according to the ledger, and when the current repairer's turn ends."""
-    entry, chain, params, upgrade = await ledger.find_many(
-        [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b"")]
-    )
+    entry, chain, params = await ledger.find_many([(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b"")])
     row = row_of(segment_id, entry)
     if row is None or chain is None or params is None:
         return None
-    entries, rules = await node_entries(ledger, sorted(row.named)), (upgrade or Upgrade()).version
-    members = {number: member_of(node, standing, params, rules) for number, (node, standing) in entries.items() if node}
+    entries = await node_entries(ledger, sorted(row.named))
+    members = {number: member_of(node, standing, params) for number, (node, standing) in entries.items() if node}
     lack = judge(row, members, chain.epoch, params.repair_turn_epochs)
     return lack, params.genesis_ms + lack.until_epoch * params.epoch_ms
 

@@ -14,7 +14,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.holdings import Holdings
 from dds.client.objects.expiry import UNLISTED_HINT
-from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, SURVEY, UPGRADE, Upgrade
+from dds.ledger.records import CHAIN, PARAMS, SEGMENTS, SURVEY
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.node_entries import node_entries
 from dds.placement.selection import Draw, SpreadLimits, draw
@@ -73,13 +73,11 @@ async def assigned(ledger: LedgerClient, segment_id: SegmentID, repairer: bytes 
     Raises:
         UnavailableError: the segment is not paid for. RemoteError: the ledger is unreachable.
     """
-    entry, chain, params, upgrade, survey = await ledger.find_many(
-        [(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (UPGRADE, b""), (SURVEY, b"")]
-    )
+    entry, chain, params, survey = await ledger.find_many([(SEGMENTS, segment_id), (CHAIN, b""), (PARAMS, b""), (SURVEY, b"")])
     if entry is None or chain is None or params is None or not entry.sponsors:
         raise UnavailableError("it is no longer paid for", hint=UNLISTED_HINT)
     nodes = await node_entries(ledger, named_by(entry, chain.epoch))
-    known = assigned_of(segment_id, entry, chain.epoch, params, (upgrade or Upgrade()).version, nodes).kept_by(repairer)
+    known = assigned_of(segment_id, entry, chain.epoch, params, nodes).kept_by(repairer)
     return replace(known, crowded=crowded_of(entry, chain.epoch, nodes, survey))
 
 

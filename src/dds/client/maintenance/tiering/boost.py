@@ -25,8 +25,7 @@ from dds.client.transfer.restripe import restripe
 from dds.client.write.widening import named_encoding
 from dds.erasure.geometry import HOT_CLASS, SIZED_CLASSES, Geometry, stored_bytes, stripe_shapes
 from dds.ledger import rent, tiering
-from dds.ledger.records import MOVE_BUDGETS, UPGRADE, Segment
-from dds.ledger.versions import Rules
+from dds.ledger.records import MOVE_BUDGETS, Segment
 from dds.ledger_client.client import LedgerClient
 from dds.placement.content_type import content_type
 from dds.placement.policy import FALLBACK_CLASS, Facts, Rule, is_popular
@@ -75,8 +74,8 @@ class Booster:
         Raises:
             DDSError: the ledger is unreachable.
         """
-        upgrade, budget = await self.ledger.find_many([(UPGRADE, b""), (MOVE_BUDGETS, self.network.key.public)])
-        self._pool = 0 if upgrade is None or upgrade.version < Rules.V8 or budget is None else budget.pool
+        budget = await self.ledger.find(MOVE_BUDGETS, self.network.key.public)
+        self._pool = 0 if budget is None else budget.pool
         done, outcomes = Boosts(), dict[SegmentID, str]()
         if not self._pool or not (popular := await self._popular(list(filter(_may_boost, notes)), log_anchors)):
             return done

@@ -21,10 +21,9 @@ from dds.client.results import Progress
 from dds.client.revoked import require_current
 from dds.client.transfer.restripe import restripe
 from dds.client.write.widening import named_encoding
-from dds.erasure.geometry import ARCHIVE, ARCHIVE_CLASS, STANDARD, Geometry, stripe_shapes
+from dds.erasure.geometry import ARCHIVE_CLASS, Geometry, stripe_shapes
 from dds.ledger import tiering
-from dds.ledger.records import MOVE_BUDGETS, UPGRADE, MoveBudget, Segment, Tiering
-from dds.ledger.versions import Rules
+from dds.ledger.records import MOVE_BUDGETS, MoveBudget, Segment, Tiering
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.lanes import read_lanes
 from dds.placement.roles import ASN, SSN
@@ -73,18 +72,8 @@ class AutoTiering:
     progress: Callable[[Progress], None] = lambda progress: None
 
     async def budget(self) -> MoveBudget | None:
-        """Return the move budget, or None if it was never set.
-
-        Raises:
-            UnavailableError: the ledger's rules have no automatic tiering.
-        """
-        upgrade, found = await self.ledger.find_many([(UPGRADE, b""), (MOVE_BUDGETS, self.network.key.public)])
-        if upgrade is None or upgrade.version < Rules.V7:
-            raise UnavailableError(
-                f"automatic tiering requires ledger rules {Rules.V7}", hint="until then, move content with: dds tier run"
-            )
-        budget: MoveBudget | None = found
-        return budget
+        """Return the move budget, or None if it was never set."""
+        return await self.ledger.find(MOVE_BUDGETS, self.network.key.public)
 
     async def set_budget(self, amount: int | None, archive_rent_ppm: int | None = None) -> None:
         """Set the move budget. An argument of None keeps its current value."""
@@ -110,7 +99,7 @@ class AutoTiering:
         waits = {content: -(-each * DAY_MS // books.params.epoch_ms) for content, each in days.items()}
         waits |= {} if after_epochs is None else dict.fromkeys(chosen, after_epochs)
         done, outcomes = Consents(), dict[SegmentID, str | DDSError]()
-        lanes = await read_lanes(self.ledger) if consented or any(waits.values()) else None
+        lanes = await read_lanes(self.ledger) if consented or any(waits.values()) else Lanes([], [])
         for segment_id in segments:
             wanted = [waits[user] for user in users[segment_id]]
             try:
@@ -192,16 +181,16 @@ class AutoTiering:
             for content, note in notes.items()
         }
 
-    async def _refresh(self, segment_id: SegmentID, books: LedgerSnapshot, lanes: Lanes | None, done: Consents) -> str:
+    async def _refresh(self, segment_id: SegmentID, books: LedgerSnapshot, lanes: Lanes, done: Consents) -> str:
         """Keep a segment's consent and its wait, with another archive encoding if the one that it names is of no use."""
         entry = books.segments[segment_id]
         if entry is None or entry.tiering is None or not self._is_outdated(entry, entry.tiering, lanes):
             return ""
         return await self._allow(segment_id, books, lanes, entry.tiering.after_epochs, done)
 
-    def _is_outdated(self, entry: Segment, consent: Tiering, lanes: Lanes | None) -> bool:
+    def _is_outdated(self, entry: Segment, consent: Tiering, lanes: Lanes) -> bool:
         """Whether the archive cannot take the encoding that the consent names, but could take another."""
-        if lanes is None or entry.role == ASN or consent.boost_until:
+        if entry.role == ASN or consent.boost_until:
             return False
         present = geometry_of(entry.stripes)
         if not lanes.obstacle(present, geometry_of(consent.other.stripes)):
@@ -209,10 +198,8 @@ class AutoTiering:
         other = self.archive or lanes.target(present, tiering.data_bytes(entry.stripes))
         return other is not None and not lanes.obstacle(present, other)
 
-    def _other(self, entry: Segment, lanes: Lanes | None) -> tuple[str, Geometry] | str:
+    def _other(self, entry: Segment, lanes: Lanes) -> tuple[str, Geometry] | str:
         """Choose the class and geometry in the other lane, or explain why there is none."""
-        if lanes is None:
-            return ("standard", STANDARD) if entry.role == ASN else (ARCHIVE_CLASS, self.archive or ARCHIVE)
         present, data_bytes = geometry_of(entry.stripes), tiering.data_bytes(entry.stripes)
         if entry.role == ASN:
             back = lanes.target(present, data_bytes, SSN)
@@ -221,7 +208,7 @@ class AutoTiering:
         return FEWER_NINES.format("archive") if other is None else (ARCHIVE_CLASS, other)
 
     async def _allow(
-        self, segment_id: SegmentID, books: LedgerSnapshot, lanes: Lanes | None, after_epochs: int, done: Consents
+        self, segment_id: SegmentID, books: LedgerSnapshot, lanes: Lanes, after_epochs: int, done: Consents
     ) -> str:
         """Give consent for one segment. Returns the reason if that is impossible, otherwise an empty string."""
         entry = books.segments[segment_id]
@@ -249,7 +236,7 @@ class AutoTiering:
             done.read_bytes += stored.record.data_bytes
             self.progress(Progress("reading", done.read_bytes, None))
         await self.ledger.submit(self.network.key, AllowMoves(own[0], segment_id, present, other, after_epochs))
-        if lanes is not None and entry.role == SSN:
+        if entry.role == SSN:
             done.waits_for = done.waits_for or lanes.obstacle(geometry_of(present.stripes), geometry_of(other.stripes))
         return ""
 

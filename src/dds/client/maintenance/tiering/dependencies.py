@@ -53,13 +53,13 @@ class DependencyRenewal:
                 fee=quote.fee + sum(each.fee for each in costs),
                 reserve=quote.reserve + sum(each.reserve for each in costs),
             )
-            if offer.balance < (deposit := offer.deposit + both.total - quote.total):
+            if offer.balance < both.total:
                 raise InsufficientBalance(
-                    f"insufficient balance: the account has {format_tokens(offer.balance)} but needs {format_tokens(deposit)} "
-                    "for the object and what it depends on",
+                    f"insufficient balance: the account has {format_tokens(offer.balance)} but needs "
+                    f"{format_tokens(both.total)} for the object and what it depends on",
                     hint="add tokens to the account; 'dds wallet show' prints its ID and balance",
                 )
-            return confirm(replace(offer, quote=both, deposit=deposit))
+            return confirm(replace(offer, quote=both))
 
         return confirm_both
 

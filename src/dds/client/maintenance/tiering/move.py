@@ -51,10 +51,9 @@ from dds.erasure.geometry import (
 from dds.erasure.rooms import blank_segment
 from dds.erasure.segment_builder import ClosedSegment, SegmentBuilder
 from dds.ledger import rent
-from dds.ledger.records import CHAIN, CONTRACTS, NODES, PARAMS, SEGMENTS, UPGRADE, Holding, contract_id, number_key, room_of
+from dds.ledger.records import CHAIN, CONTRACTS, NODES, PARAMS, SEGMENTS, Holding, number_key, room_of
 from dds.ledger.records import Segment as LedgerSegment
-from dds.ledger.versions import Rules
-from dds.placement.roles import ASN, storage_role
+from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, IntegrityError, UnavailableError
 from dds.primitives.hashing import sha256, tagged_hash
@@ -163,7 +162,6 @@ class Move:
     only: SegmentID | None = None  # move just this segment; the content keeps its class
     _notes: list[str] = field(default_factory=list)
     _sent_bytes: int = 0
-    _is_in_place: bool = False  # the ledger lets old holders take new shares
     _random: random.Random = field(default_factory=random.SystemRandom)
 
     async def run(self) -> MoveResult:
@@ -218,34 +216,19 @@ class Move:
     async def _paid(
         self, payment: PutPayment, segment_id: SegmentID, shapes: Sequence[StripeShape]
     ) -> tuple[LedgerSegment, bool]:
-        """Return the segment's entry, and whether the target contract already pays for it in the target geometry.
+        """Return the segment's entry, and whether it already has the target's lane and geometry.
 
         Raises:
             InputError, UnavailableError: this home cannot move it, or not now.
         """
-        chain, entry, upgrade = await payment.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id), (UPGRADE, b"")])
-        self._is_in_place = upgrade is not None and upgrade.version >= Rules.V9
+        chain, entry = await payment.ledger.find_many([(CHAIN, b""), (SEGMENTS, segment_id)])
         name = f"segment {id_text(segment_id)[:16]}"
         if entry is None or not entry.sponsors:
             raise UnavailableError(f"{name} is not registered on the ledger, so its storage is unpaid", hint=UNLISTED_HINT)
         await self._check_sponsors(payment, entry, segment_id)
         payment.sealed |= any(sponsor.sealed for sponsor in entry.sponsors)
-        target = contract_id(self.network.key.public, self.target.contract_name)
-        is_in_lane = entry.role == storage_role(self.target.class_name)  # holders move segments without changing the contract
-        is_widened = entry.former is not None and entry.loss_tolerance > self.target.geometry.m
-        is_narrowed = entry.loss_tolerance < self.target.geometry.m and self._is_in_place
-        is_paid = (
-            is_in_lane and not (is_widened or is_narrowed) and any(sponsor.contract == target for sponsor in entry.sponsors)
-        )
-        is_any_contract = upgrade is not None and upgrade.version >= Rules.V10  # may pay for any class
-        if (is_paid or (is_in_lane and (entry.role == ASN or is_any_contract))) and list(entry.stripes) == stripe_runs(shapes):
+        if entry.role == storage_role(self.target.class_name) and list(entry.stripes) == stripe_runs(shapes):
             return entry, True
-        if is_paid and not is_any_contract:
-            raise InputError(
-                f"{name} has a different geometry, but contract {self.target.contract_name!r} already pays for it in the "
-                "target geometry",
-                hint="it was put again after a move; move it once that contract's term for it has ended",
-            )
         if entry.released:
             raise UnavailableError(f"a part of {name} was deleted because it was unpaid", hint=UNLISTED_HINT)
         if entry.registered_epoch >= chain.epoch:
@@ -326,9 +309,6 @@ class Move:
             if self.desk is not None:
                 await self.desk.fail()
             raise
-        finally:
-            if self.desk is not None:
-                self.desk.end()
         return list(keepers)
 
     async def _prepaid_until_ms(self, payment: PutPayment, parts: Sequence[_Part]) -> int:
@@ -358,7 +338,7 @@ class Move:
         # The same geometry has the same root in both lanes, and a node keeps only one record for each root.
         paid, role = part.paid, storage_role(self.target.class_name)
         is_copied = paid is not None and paid.role != role and list(paid.stripes) == stripe_runs(part.shapes)
-        barred = () if self._is_in_place and not is_copied else taken
+        barred = taken if is_copied or paid is None else ()
         sender, reserved = await placing.open(self._source_key(part), 0, wanted, barred)
         try:
             sender.room = room = room_of(part.paid)
@@ -392,7 +372,7 @@ class Move:
         return tagged_hash(b"dds/move-source/v1", self.network.key.public, part.row.segment_id, shape.encode())
 
     async def _old_holders(self, part: _Part) -> set[NodeID]:
-        """They are excluded before rules 9, and without a ledger, where the old shares are never deleted."""
+        """They are excluded where the new shares would be the same as the old."""
         if self.desk is None or part.paid is None:
             cached = await asyncio.to_thread(self.catalog.segment, part.row.segment_id)
             if cached is not None:

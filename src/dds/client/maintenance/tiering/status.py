@@ -152,8 +152,7 @@ class TierReporter:
         if ledger is None:
             return advice
         try:
-            if (lanes := self._lanes or await read_lanes(ledger)) is None:
-                return advice
+            lanes = self._lanes or await read_lanes(ledger)
             needs = await needs_of_home(self._network, self._catalog, [note])
             books = await read_books(ledger, self._network.key.public, needs.get(note.cid, ()))
         except DDSError as error:
@@ -245,9 +244,7 @@ class TierReporter:
         return reply if fits else None
 
 
-def _automatic_of(
-    books: LedgerSnapshot, budget: MoveBudget, lanes: Lanes | None, segments: Collection[SegmentID]
-) -> Automatic | None:
+def _automatic_of(books: LedgerSnapshot, budget: MoveBudget, lanes: Lanes, segments: Collection[SegmentID]) -> Automatic | None:
     entries = [entry for each in segments if (entry := books.segments[each]) is not None]
     allowed = [(each, its) for each in entries if (its := own_consent(each, books)) is not None]
     if not allowed:
@@ -255,7 +252,7 @@ def _automatic_of(
     found = (obstacle(each, its, books.contracts[its.contract], budget, books.chain, books.params) for each, its in allowed)
     archived, after_epochs = sum(each.role == ASN for each in entries), max(its.after_epochs for _, its in allowed)
     boosted, boost_until = sum(its.is_boosted for _, its in allowed), max(its.boost_until for _, its in allowed)
-    unsafe = [] if lanes is None else [lanes.consent_obstacle(each) for each, _ in allowed]
+    unsafe = [lanes.consent_obstacle(each) for each, _ in allowed]
     waits_for = next(filter(None, [*unsafe, *(each.message for each in found if each)]), "")
     return Automatic(len(segments), len(allowed), archived, after_epochs, waits_for, boosted, boost_until)
 

@@ -16,6 +16,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.segments import open_segment
 from dds.client.maintenance.repair.segment import open_stored
 from dds.client.maintenance.tiering.consent import AutoTiering
+from dds.client.maintenance.tiering.handover import complete_handover
 from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.maintenance.tiering.upgrade_plan import (
     NODES_ENOUGH,
@@ -28,14 +29,12 @@ from dds.client.maintenance.tiering.upgrade_plan import (
 )
 from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms, needs_of_home
 from dds.client.payment.books import read_books
-from dds.client.payment.escrowed.handover import complete_handover, plan_handover
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import Progress
 from dds.client.write.widening import allow_widening
 from dds.erasure.geometry import ARCHIVES, SIZED_CLASSES, WIDE_LADDER, WIDE_SHORT
-from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, SEGMENTS, Segment, contract_id
-from dds.ledger.versions import Rules
+from dds.ledger.records import RENEWAL_BUDGETS, SEGMENTS, Segment, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.disks import read_offered
 from dds.ledger_client.spending import spending_limit
@@ -72,11 +71,11 @@ async def upgrade_notes(ledger: LedgerClient | None, found: HomeTerms) -> list[s
 async def _plan(ledger: LedgerClient, found: HomeTerms) -> UpgradePlan:
     if not narrow_segments(found):
         return plan_upgrades(found, 0)
-    disks, _, rules, _ = await read_offered(ledger, enough=NODES_ENOUGH)
-    widening = Widening(disks, rules)
+    disks = (await read_offered(ledger, enough=NODES_ENOUGH)).disks
+    widening = Widening(disks)
     if (default := widening.layout(0, 0)) is not None:
-        ledger.numbers.load_bytes = default.load_bytes  # for the consents
-    return plan_upgrades(found, len(disks), more_spares=rules >= Rules.V8, in_place=rules >= Rules.V9, widening=widening)
+        ledger.numbers.load_bytes = default.held_bytes  # for the consents
+    return plan_upgrades(found, len(disks), widening=widening)
 
 
 def upgradable_contents(catalog: Catalog) -> list[ContentNote]:
@@ -159,20 +158,11 @@ class Upgrader:
         (sponsor,) = entry.sponsors
         source = books.contracts[sponsor.contract]
         payment = PutPayment(self.ledger, key, name, step.target.geometry, "", None, accept)
-        if books.rules >= Rules.V10:  # it keeps its contract and its end, so the journal only names the segment
-            handover = Handover(step.segment, sponsor.contract, b"", 0, 0, 0, 0, 0, renews=source.renews)
-            payment.term = str(max(1, sponsor.end_epoch - books.epoch - 1))
-            payment.contract = sponsor.contract
-            payment.keeps_end = True
-        else:
-            target = await self.ledger.find(CONTRACTS, contract_id(key.public, name))
-            if target is not None and target.cancelled_epoch >= 0:
-                target = None
-            handover = plan_handover(step.segment, entry, source, name, target, step.total)
-            # Rent begins with the next epoch, and another may begin during the move. The handover pays the exact rest.
-            payment.term = str(max(1, handover.end_epoch - books.epoch - 2))
-            payment.price_max = (target or source).price_max
-            payment.contract = handover.target
+        # It keeps its contract and its end, so the journal only names the segment.
+        handover = Handover(step.segment, sponsor.contract, b"", 0, 0, 0, 0, 0, renews=source.renews)
+        payment.term = str(max(1, sponsor.end_epoch - books.epoch - 1))
+        payment.contract = sponsor.contract
+        payment.keeps_end = True
         await asyncio.to_thread(journal.write, handover)
         spool = self.home.spool_dir
         await Move(

@@ -18,10 +18,9 @@ from dds.ledger import rent
 from dds.ledger.price_limit import purchase_limit
 from dds.ledger.records import Course, Segment
 from dds.ledger.tiering import data_bytes, sponsorship_obstacle
-from dds.ledger.versions import Rules
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.roles import SSN
-from dds.placement.sizing import LIGHT_BYTES_MAX, WIDE_BYTES_MIN, DefaultClass, nodes_to_move, upgrade_class, widest_geometry
+from dds.placement.sizing import LIGHT_BYTES_MAX, WIDE_BYTES_MIN, DefaultClass, upgrade_class, widest_geometry
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
@@ -31,11 +30,10 @@ from dds.protocol.space import Disk, Widening
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import ContentNote
 
-NODES_ENOUGH: Final = nodes_to_move(WIDE_LADDER[-2].n, WIDE_LADDER[-1].n)  # enough for any upgrade
+NODES_ENOUGH: Final = 4 * WIDE_LADDER[-1].n  # disks that are read at most: enough for any upgrade, even if most are full
 PUT_AGAIN: Final = "put it again with --dedup off to store it in the current default class"
 TOO_LARGE: Final = f"its segments are too large for the default geometry: {PUT_AGAIN}"
 NO_ROOM: Final = "it is upgraded when more nodes have room: 'dds top' shows whose disk is the limit"
-NEEDS_RULES: Final = "it can be upgraded on its present nodes once the ledger follows rules 9"
 
 
 @dataclass(frozen=True, slots=True)
@@ -124,27 +122,23 @@ def without_consent(found: HomeTerms) -> list[Narrow]:
     ]
 
 
-def plan_upgrades(
-    found: HomeTerms, nodes: int, *, more_spares: bool = False, in_place: bool = False, widening: Widening | None = None
-) -> UpgradePlan:
-    """`nodes`: the registered storage nodes, whose disks `widening` has. The flags are those of `upgrade_class`."""
+def plan_upgrades(found: HomeTerms, nodes: int, *, widening: Widening | None = None) -> UpgradePlan:
+    """`nodes`: the registered storage nodes, whose disks `widening` has."""
     plan, books = UpgradePlan(), found.books
-    widening = widening or Widening([Disk(number, LIGHT_BYTES_MAX) for number in range(nodes)], Rules.V10)
+    widening = widening or Widening([Disk(number, LIGHT_BYTES_MAX) for number in range(nodes)])
     for note in found.notes:
         if note.class_name == SMALL_CLASS and note.cid not in found.needs and not found.terms[note.cid].is_over:
             plan.waiting[note] = "cannot be upgraded until its manifest can be read"
     for narrow in narrow_segments(found):
         entry, size = narrow.entry, data_bytes(narrow.entry.stripes)
-        holders, losses = len(entry.assignments), entry.loss_tolerance
+        losses = entry.loss_tolerance
         default = widening.layout(size, narrow.sized_by)
         if books is None or default is None or losses >= default.usual.m:
             continue
         ladder = widening.geometries(size, narrow.sized_by)
-        best = upgrade_class(nodes, holders, losses, narrow.sized_by, more_spares=more_spares, in_place=in_place, ladder=ladder)
-        if best is not None:
-            step = _step(books, narrow, best)
-        else:
-            step = NO_ROOM if not ladder or ladder[0].m <= losses else TOO_LARGE if in_place else NEEDS_RULES
+        best = upgrade_class(losses, narrow.sized_by, ladder)
+        reason = NO_ROOM if not ladder or ladder[0].m <= losses else TOO_LARGE
+        step = reason if best is None else _step(books, narrow, best)
         if isinstance(step, Step):
             plan.steps.append(step)
             widening.take(size)
@@ -182,10 +176,6 @@ def obstacle(books: LedgerSnapshot, entry: Segment) -> str:
         return f"it shares a segment with removed content: {PUT_AGAIN}"
     if entry.tiering is not None and entry.tiering.boost_until:
         return "an upgrade waits until its boost has ended"
-    if entry.tiering is not None and not entry.tiering.widens and books.rules < Rules.V10:  # it would change its contract
-        return "an upgrade would end its automatic tiering"
-    if sponsor.contract in books.endowments and books.rules < Rules.V10:
-        return "it has an endowment, which an upgrade would not carry over"
     if contract.cancelled_epoch >= 0 or sponsor.course != Course.PAID or sponsor.end_epoch <= books.epoch:
         return "renew it before an upgrade: dds renew"
     if books.chain.lane(entry.role).price > contract.price_max:

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dds.client.discovery.holders import NODES_ASKED_MAX, find_addresses, referred_holders
 from dds.client.discovery.network import Network
-from dds.ledger.records import ENDED, SEGMENTS, UPGRADE, Holding, Upgrade
-from dds.ledger.versions import Rules
+from dds.ledger.records import ENDED, SEGMENTS, Holding
 from dds.primitives.errors import DDSError, IntegrityError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import Group, claimed_group, is_heard, is_sure, registered_group
@@ -65,8 +64,6 @@ async def ledger_group(ledger: LedgerClient, anchor: SegmentID) -> Group | None:
 
 async def has_lapsed(ledger: LedgerClient, anchor: SegmentID) -> bool:
     """Whether the anchor expired so recently that nodes may still hold it. Raises as `ledger_group`."""
-    if (await ledger.find(UPGRADE) or Upgrade()).version < Rules.V8:  # older hosts know no such table
-        return False
     ended = await ledger.find(ENDED, anchor)
     return ended is not None and not ended.is_removed
 

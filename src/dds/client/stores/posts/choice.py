@@ -26,7 +26,6 @@ ROOM_BYTES: Final = MIB  # about 300 posts of 2 KB, which then share one segment
 GROUPED_BYTES_MAX: Final = MIB
 GROUP_BYTES: Final = 8 * MIB  # a group closes with the file that reaches this, so it fits one stripe of 10+6
 OTHER_PUTS: Final = 2  # this many small puts within BUSY_MS make the anchor worth its price
-OTHER_PUTS_DISTANT: Final = 7  # before rules 8: on a slow link, uploading the filler takes as long as many puts
 BUSY_MS: Final = 3_600_000
 LOOKED_AT_MAX: Final = 16  # the newest objects that are considered
 ABANDONED: Final = "another home removed it from the append log, its holders refuse it, or its put never finished"
@@ -59,11 +58,11 @@ def groupable_bytes(source: object, options: PutOptions) -> int:
     return 0
 
 
-def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int, *, is_distant: bool) -> bool:
-    """Whether the put would store or extend the anchor. `is_distant`: its filler would cross a slow link."""
+def wants_anchor(catalog: Catalog, home: Home, options: PutOptions, now_ms: int) -> bool:
+    """Whether the put would store or extend the anchor."""
     if options.log or options.more_small >= OTHER_PUTS:
         return True
-    wanted = (OTHER_PUTS_DISTANT if is_distant else OTHER_PUTS) - options.more_small
+    wanted = OTHER_PUTS - options.more_small
     small = (size for size, put_ms in _newest(catalog, home, options) if size <= POST_BYTES_MAX and put_ms > now_ms - BUSY_MS)
     return len(list(islice(small, wanted))) == wanted
 

@@ -26,7 +26,6 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.quoter import Quoter
 from dds.client.results import Payment, Progress, PutOptions, PutResult
 from dds.client.stores.posts.choice import GROUP_BYTES
-from dds.client.write.anchor_source import has_rooms
 from dds.client.write.class_choice import Choice
 from dds.client.write.dedup import HOME
 from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
@@ -109,7 +108,7 @@ class GroupPuts:
     async def _share(self, seat: Seat[_Member, _Outcome], put: PreparedPut, confirm: Confirm) -> PutResult | None:
         payment = self._storing.payment(put.options, confirm)
         with surviving_outages():
-            if payment is None or not await has_rooms(payment.ledger):
+            if payment is None:
                 return None
             prices = await self._quoter.prices(payment)
         size, held = await dag_bytes(put.source, put.options), await asyncio.to_thread(self._read_if_groupable, put)
@@ -180,13 +179,11 @@ class GroupPuts:
         notes, outcomes = [*packed.notes, *await self._storing.fund_renewals()], list[_Outcome]()
         moved = zip(apportion(packed.encoded_bytes, sizes), apportion(packed.sent_bytes, sizes), strict=True)
         shares = _shares(payments, [each.quote for each in members])
-        deposits = apportion(sum(each.debited for each in payments), [each.quote for each in members])
-        is_escrowed = payments[0].deposited is not None
-        for member, result, share, deposit, (encoded, sent) in zip(members, results, shares, deposits, moved, strict=True):
+        for member, result, share, (encoded, sent) in zip(members, results, shares, moved, strict=True):
             if isinstance(result, PutResult):
                 if result.parity is None:  # it was published with the pack
                     result = self._with_pack_terms(result, desk, packed.bends)
-                paid = replace_fields(result.payment or payments[0], **share, deposited=deposit if is_escrowed else None)
+                paid = replace_fields(result.payment or payments[0], **share)
                 result = replace(result, encoded_bytes=encoded, sent_bytes=sent, link=link_text(result.content))
                 result = await self._storing.finish(member.put, replace(result, payment=paid, notes=[*notes, *result.notes]))
             outcomes.append(result)

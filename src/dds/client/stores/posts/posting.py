@@ -348,7 +348,7 @@ class Posting:
             anchor = Dependency(anchor_bytes(ROOM_BYTES), ANCHOR_BLOCKS_MAX, (prices.geometry, geometry), ahead_epochs=ahead)
             offer = prices.quote(size)
             quote = with_dependencies(terms.params, terms.epoch, terms.price, offer.quote, [anchor])
-            both = replace(offer, quote=quote, deposit=max(0, quote.total - offer.escrow), with_log=True)
+            both = replace(offer, quote=quote, with_log=True)
             return affordable(both, "the log of small objects")
         except (InputError, NotEnoughNodes, LedgerRefused):
             return None

@@ -10,14 +10,11 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace as replace_fields
 
 from dds.client.stores.posts.choice import ABANDONED, cut_short, may_share, noted_anchor, wants_anchor
-from dds.client.write.anchor_source import has_rooms
-from dds.ledger_client.outage import surviving_outages
 from dds.primitives.errors import DDSError, NotFoundError
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.wire.log import LOGGED_CLASS
@@ -43,17 +40,10 @@ class PostRouting:
         if not may_share(options) or network.configured_ledger() is None:
             return False, False
 
-        wants = partial(wants_anchor, catalog, self._home, options, network.now_ms())
+        def read_home() -> tuple[bool, bool]:
+            return wants_anchor(catalog, self._home, options, network.now_ms()), noted_anchor(catalog) is not None
 
-        def read_home() -> tuple[bool, bool, bool]:
-            may_pay = wants(is_distant=False)
-            is_too_slow = may_pay and network.connections.is_distant and not wants(is_distant=True)
-            return may_pay, is_too_slow, noted_anchor(catalog) is not None
-
-        may_pay, is_too_slow, is_noted = await asyncio.to_thread(read_home)
-        if is_too_slow:  # for uploading filler, which a room does not have
-            with surviving_outages():
-                may_pay = await has_rooms(network.configured_ledger())
+        may_pay, is_noted = await asyncio.to_thread(read_home)
         return may_pay or is_noted, may_pay
 
     async def logged(self, contents: Sequence[CID] | None = None) -> set[CID]:
@@ -184,7 +174,7 @@ class PostRouting:
 
         def top_up(amount: int, term_ms: int) -> bool:
             posts = [Renewed(row.cid, row.name, row.ends_ms, row.ends_ms) for row in rows]
-            return confirm(RenewalOffer(posts, term_ms, rent=amount, fee=0, reserve=0, deposit=amount, balance=amount))
+            return confirm(RenewalOffer(posts, term_ms, rent=amount, fee=0, reserve=0, balance=amount))
 
         wanted = set(contents)
         rows = [row for row in await asyncio.to_thread(self._catalog.posts.unpacked) if row.cid in wanted]
