@@ -169,6 +169,37 @@ class Reading(Connection):
         result.require_complete()
         return target / name if is_into and result.kind != "directory" else target
 
+    async def export_car(
+        self,
+        content: str,
+        out: str | Path | None = None,
+        *,
+        at: When | None = None,
+        overwrite: bool = False,
+        partial: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+    ) -> Path:
+        """Write content, or a path in it, to an IPFS CAR file (default: its own name, with `.car`), and return the file's path.
+        Private content stays encrypted. `partial` leaves out blocks that were never stored. Pays and raises as `get`.
+        """
+        from dds.storage.trees.named_path import suggested_path
+
+        client, _ = self._opened()
+        link, consent = await self._find_paying(content, at, read_consent(max_cost))
+        target = suggested_path(f"{default_name(link.cid, link.path)}.car") if out is None else local_path(out)
+        await client.export(
+            link.cid,
+            target,
+            path=link.path,
+            spelled=link.spelled,
+            overwrite=overwrite,
+            partial=partial,
+            progress=progress,
+            consent=consent,
+        )
+        return target
+
     async def ls(self, content: str, *, at: When | None = None) -> AsyncGenerator[Entry, None]:
         """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself."""
         async with aclosing(File(await self._open(content, at, follow_symlinks=False)).entries()) as entries:
@@ -238,7 +269,7 @@ class Reading(Connection):
                 await client.open(link.cid)
                 link = public
         path = link.path if link.other_path is None else await client.first_path(link.cid, link.paths, link.key)
-        return Link(link.cid, path, key=link.key)
+        return Link(link.cid, path, spelled=link.spelled, key=link.key)
 
 
 class Opening:

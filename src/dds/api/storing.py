@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import aclosing
 from dataclasses import replace
 from os import PathLike
 from typing import Unpack
@@ -81,6 +82,36 @@ class Storing(Reading):
             async with as_path(source, home.spool_dir, name) as path:
                 result = await client.put(path, chosen, progress, confirm=confirm)
         return _complete(result)
+
+    async def import_car(
+        self,
+        *files: str | PathLike[str],
+        class_name: str = "auto",
+        k: int | None = None,
+        m: int | None = None,
+        dedup: str = "network",
+        term: str = "",
+        partial: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = silent,
+    ) -> Sequence[Stored]:
+        """Store each root of these IPFS CAR files under its own CID, as `dds import` does. A DAG may be split across the files.
+        Nothing is stored if a block is missing, unless `partial` is set. `max_cost` limits the total; the rest is as in `put`.
+
+        Raises:
+            FormatError: a file is not a CAR, or is damaged. InputError: blocks are missing. Otherwise as `put`.
+        """
+        client, _ = self._opened()
+        if not files:
+            raise InputError("no CAR file is given")
+        options = put_options({"class_name": class_name, "k": k, "m": m, "dedup": dedup, "term": term})
+        async with (
+            self._paying(max_cost, "importing") as confirm,
+            aclosing(
+                client.import_car([*map(local_path, files)], options, progress, confirm=confirm, partial=partial)
+            ) as roots,
+        ):
+            return [replace(stored_of(root.result), content=root.content) async for root in roots]
 
     async def backup(
         self,

@@ -233,6 +233,32 @@ class SyncClient:
             self._client.put(source, name=name, max_cost=max_cost, progress=progress, allow_empty=allow_empty, **options)
         )
 
+    def import_car(
+        self,
+        *files: str | os.PathLike[str],
+        class_name: str = "auto",
+        k: int | None = None,
+        m: int | None = None,
+        dedup: str = "network",
+        term: str = "",
+        partial: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda progress: None,
+    ) -> Sequence[Stored]:
+        """As `Client.import_car`; `progress` is called in another thread."""
+        work = self._client.import_car(
+            *files,
+            class_name=class_name,
+            k=k,
+            m=m,
+            dedup=dedup,
+            term=term,
+            partial=partial,
+            max_cost=max_cost,
+            progress=progress,
+        )
+        return self._run(work)
+
     def backup(
         self,
         source: str | os.PathLike[str],
@@ -479,6 +505,23 @@ class SyncClient:
             exclude=exclude,
             max_cost=max_cost,
             progress=progress,
+        )
+        return self._run(work)
+
+    def export_car(
+        self,
+        content: str,
+        out: str | Path | None = None,
+        *,
+        at: When | None = None,
+        overwrite: bool = False,
+        partial: bool = False,
+        max_cost: str | int | None = None,
+        progress: Callable[[Progress], None] = lambda progress: None,
+    ) -> Path:
+        """As `Client.export_car`; `progress` is called in another thread."""
+        work = self._client.export_car(
+            content, out, at=at, overwrite=overwrite, partial=partial, max_cost=max_cost, progress=progress
         )
         return self._run(work)
 

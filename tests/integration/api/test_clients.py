@@ -8,6 +8,7 @@ import random
 import pytest
 
 import dds
+from dds import FormatError, InputError, SyncClient
 from dds.apps.cli.main import run
 from dds.content.car import car_header, car_section
 from dds.primitives.cid import cid_text, parse_cid
@@ -47,6 +48,21 @@ def test_the_command_exports_what_it_imported_and_takes_names_literally(world, t
         assert (code, (tmp_path / "out").read_text(), "does not exist" in said) == (0, f"in {name}!", path != name)
     assert command("get", f"{content}/o.csv#2", "-o", tmp_path / "none")[0] == 2
     assert command("audit", content)[0] == 0
+
+
+def test_a_program_exports_a_car_file_and_imports_it(world, tmp_path):
+    folder = world.put({"a.txt": b"first", "inner/b.txt": b"second"})
+    with SyncClient(world.reader) as other:
+        car = other.export_car(f"{folder}/inner", tmp_path / "inner.car")
+        with pytest.raises(InputError, match="exists"):
+            other.export_car(folder, car)
+        (stored,) = other.import_car(car, class_name="custom", k=1, m=1, dedup="off")
+        assert stored.sent_bytes and stored.content in [each.content for each in other.list()]
+        assert stored.content != folder and other.read(f"{stored.content}/b.txt") == b"second"
+        assert other.export_car(stored, tmp_path / "again.car").read_bytes() == car.read_bytes()
+        car.write_bytes(car.read_bytes().replace(b"second", b"sekond"))
+        with pytest.raises(FormatError):
+            other.import_car(car)
 
 
 def test_a_pattern_that_misses_is_reported_before_the_upload(world, tmp_path, caplog):
