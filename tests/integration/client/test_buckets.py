@@ -337,15 +337,16 @@ async def test_packs_are_narrower_while_nodes_hang_and_are_widened_afterwards(tm
 
 
 async def test_a_narrow_pack_under_a_contract_of_its_own_is_widened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Earlier releases stored such packs in class custom, through `Outage`."""
-    from dds.client.buckets.outage import Outage
+    """Earlier releases stored such packs in class custom."""
+
+    async def narrowly(_name, _size, how, put):
+        await put(replace(how, class_name="custom", k=1, m=2))
+        return True
 
     async with paid_network(tmp_path, 5) as paid:
         async with machine(paid, "old", PutOptions()) as (client, store):
             await store.create_bucket("media")
-            monkeypatch.setattr(
-                client.storing, "in_a_hurry", lambda _name, _size, how, put: Outage(client.network, how).put(put)
-            )
+            monkeypatch.setattr(client.storing, "in_a_hurry", narrowly)
             await paid.nodes[0].stop()
             await put(store, "photo", noise(1, 200_000))
             assert [(each.entry.class_name, each.is_narrow) for each in store.packs().values()] == [("custom", True)]

@@ -270,7 +270,7 @@ def test_a_file_of_the_first_release_keeps_its_votes_and_a_salvaged_one_does_not
     assert store.standing(anchor).seat is None
     store.close()
     with closing(sqlite3.connect(store._path)) as db:
-        db.executescript("DROP TABLE seats; DROP TABLE seals")
+        db.executescript("DROP TABLE seats; DROP TABLE seals; PRAGMA user_version = 1")
     assert store.standing(anchor).seat == Seat()
     store.confirm(anchor)
     assert store._db is not None

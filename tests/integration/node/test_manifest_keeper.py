@@ -194,7 +194,7 @@ def test_a_store_that_an_older_release_wrote_is_counted_when_it_is_opened(tmp_pa
         used = strangers.usage(store)
         assert [each.key for each in used] == [STRANGER.public]
     with closing(sqlite3.connect(tmp_path / "store" / "index.db")) as index:
-        index.executescript("DROP TABLE manifest_ranks; DROP TABLE manifest_room;")
+        index.executescript("DROP TABLE manifest_ranks; DROP TABLE manifest_room; PRAGMA user_version = 0")
     with open_store(tmp_path / "store") as store:
         assert {each.key for each in strangers.usage(store)} == {STRANGER.public, CREATOR.public}
         assert store.manifests(OURS.content) == [OURS.manifest]

@@ -158,7 +158,7 @@ def test_a_catalog_of_an_older_release_knows_no_more_of_a_content_than_its_class
     with Catalog(tmp_path / "catalog.db") as catalog:
         catalog.add_content(note)
     with sqlite3.connect(tmp_path / "catalog.db") as db:
-        db.execute("DROP TABLE tiers")
+        db.executescript("DROP TABLE tiers; PRAGMA user_version = 1")
     with Catalog(tmp_path / "catalog.db") as catalog:
         assert catalog.tier(note.cid) == TierNote()
         catalog.note_move(note.cid, Tier("archive", 6, 6), 2, NODES)

@@ -7,11 +7,9 @@ from contextlib import closing
 import pytest
 
 from dds.protocol.tiering import Tier
-from dds.storage.client_state import needs_index
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import Kept, Need, pack_needs
-from dds.storage.disk.read_only import open_read_only
 from dds.wire.catalog import CONTENT_KEY, Entry, Root, encode
 
 SEGMENTS = [bytes([number]) * 32 for number in range(5)]
@@ -40,6 +38,7 @@ def drop_triggers(path):
         for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'trigger'").fetchall():
             db.execute(f"DROP TRIGGER {name}")
         db.execute("DELETE FROM segment_users WHERE segment = ?", (SEGMENTS[0],))
+        db.execute("PRAGMA user_version = 1")
 
 
 @pytest.fixture
@@ -51,7 +50,7 @@ def path(tmp_path):
     return catalog.path
 
 
-def test_the_index_follows_every_write_including_those_of_a_program_that_does_not_know_it(path):
+def test_the_index_follows_every_write(path):
     rng = random.Random(1)
 
     def change(cid, at_ms, segments):
@@ -81,14 +80,6 @@ def test_a_file_without_the_triggers_is_indexed_again(path):
     drop_triggers(path)
     with Catalog(path) as catalog:
         assert_agrees_with_a_scan(catalog)
-
-
-def test_a_read_only_file_without_the_triggers_gives_the_same_answers(path):
-    drop_triggers(path)
-    with closing(open_read_only(path)) as db:
-        needs_index.add_index(db)
-        assert sorted(db.execute("SELECT segment, cid FROM segment_users")) == [(each, b"a") for each in SEGMENTS[:3]]
-        assert db.execute("SELECT cid FROM unknown_needs").fetchall() == [(b"b",)]
 
 
 def test_lookups_and_removals_do_not_read_the_other_objects_of_a_pack(path):

@@ -12,6 +12,7 @@ from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import Need
 from dds.wire.catalog import Root
+from dds.wire.histories import HISTORY_ID_BYTES, Run, VersionNote
 
 ROOT, POST = Root(b"generation"), cid_of(b"0")
 
@@ -50,6 +51,7 @@ def test_every_kind_of_change_is_sent_once_even_after_a_rebuild_has_lost_the_tri
             lambda: catalog.care.note_private(POST, Private(b"salt", "file", 1)),
             lambda: catalog.care.note_partial(POST, 1),
             lambda: catalog.note_move(POST, Tier("hot"), 5, ()),
+            lambda: catalog.histories.write(POST, VersionNote(bytes(HISTORY_ID_BYTES), "after a rebuild", 1, (Run(1),))),
             lambda: catalog.forget_content(POST),
             lambda: catalog.care.guard("diary"),
             SyncState(catalog.database).reset,

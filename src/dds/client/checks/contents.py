@@ -25,7 +25,8 @@ from dds.primitives.text import counted, printable
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.verdict import Check, Grade
 from dds.runtime.dates import date_text
-from dds.storage.client_state.catalog import LOSS_ADVICE, Catalog
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.schema import LOSS_ADVICE
 from dds.storage.disk.database import damaged_copies
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home

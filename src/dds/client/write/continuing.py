@@ -26,8 +26,8 @@ from dds.primitives.text import counted, printable, valid_name
 from dds.protocol.histories import History, next_note
 from dds.protocol.references import Reference, puts
 from dds.protocol.samples import Likeness
-from dds.storage.client_state.adopting import adopted_note
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.migration import adopted_note
 from dds.storage.client_state.sources import source_of
 from dds.storage.trees.emptiness import has_data
 from dds.storage.trees.sampling import SampledSource, is_elsewhere

@@ -4,7 +4,7 @@
     complete   per object: a digest of rows that were found to hold all its blocks
     rescued    per object and segment whose release was cancelled; this home does not release it again
 
-Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/daily-check.md.
+Part of the catalog (catalog.py). Source: docs/spec/daily-check.md.
 """
 
 from __future__ import annotations

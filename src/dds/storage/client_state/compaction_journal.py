@@ -5,7 +5,7 @@
     forgotten  per segment that this home no longer uses, but that the ledger may still count
     leaving    per sponsorship of a forgotten segment: the epoch until which the ledger certainly counts it
 
-Part of the catalog (catalog.py); older releases leave these tables alone. Unlike the rest of it, the journal is synced, because
+Part of the catalog (catalog.py). Unlike the rest of it, the journal is synced, because
 it decides which segments are released. Source: docs/spec/compaction.md.
 """
 

@@ -1,7 +1,6 @@
 """The records that a home's daemon works from: the last health checks, renewal settings, and job schedules.
 
     health      per segment: its reachable fragments at the last health check
-    looks       per object: a later check of its worst segment, as older releases record it
     keeps       per automatically renewed object: the renewal term and the last error
     deposits    per deposit for automatic renewal; they count against the monthly limit
     rounds      per daemon job: when it is due, so that a restart keeps the schedule
@@ -12,7 +11,7 @@
     unfindable  per object whose manifest no node had at the last check; the next put invalidates the row
     lacks       per degraded segment: when that was first seen, so that a restart does not postpone its repair
 
-These tables are part of the catalog (storage/client_state/catalog.py); older releases ignore them. node/home schedules checks
+These tables are part of the catalog (storage/client_state/catalog.py). node/home schedules checks
 and payments, and client/objects/health.py interprets the records.
 """
 
@@ -32,7 +31,6 @@ from dds.storage.disk.sqlite_file import in_transaction
 
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS health(segment BLOB PRIMARY KEY, looked_ms INT, live INT) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS looks(cid BLOB PRIMARY KEY, looked_ms INT, live INT, k INT, n INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS keeps(cid BLOB PRIMARY KEY, term TEXT, paying_ms INT, problem TEXT, hint TEXT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS deposits(at_ms INT, amount INT)",
     "CREATE TABLE IF NOT EXISTS rounds(name TEXT PRIMARY KEY, due_ms INT) WITHOUT ROWID",
@@ -99,21 +97,13 @@ class DaemonRecords:
 
     def note_health(self, live: Mapping[SegmentID, int], now_ms: int) -> None:
         """Record the reachable fragments of these segments, which gives the health of every object in them."""
-        outdated = "DELETE FROM looks WHERE cid IN (SELECT cid FROM segment_users WHERE segment = ?)"
 
         def note() -> None:
             self._db.executemany("REPLACE INTO health VALUES (?, ?, ?)", [(each, now_ms, live[each]) for each in live])
             self._db.execute("DELETE FROM health WHERE NOT EXISTS (SELECT 1 FROM segment_users WHERE segment = health.segment)")
-            if self._db.execute("SELECT 1 FROM looks").fetchone():
-                self._db.executemany(outdated, [(each,) for each in live])
 
         if live:
             self._db.write("recording content health", note)
-
-    def note_looks(self, found: Mapping[CID, HealthRecord]) -> None:
-        rows = [(cid, look.looked_ms, look.live, look.k, look.n) for cid, look in found.items()]
-        statement = "INSERT OR REPLACE INTO looks VALUES (?, ?, ?, ?, ?)"
-        self._run("recording content health", lambda: self._db.executemany(statement, rows))
 
     def looks(self, only: Iterable[CID] | None = None) -> dict[CID, HealthRecord]:
         """Return each object's last known health, dated by the oldest check among its segments."""
@@ -122,13 +112,11 @@ class DaemonRecords:
         segments = {segment for each in needs.values() for segment in each}
         rows = self._run("looking up content health", lambda: self._db.rows_of("SELECT * FROM health", "segment", segments))
         when, live = {row[0]: row[1] for row in rows}, {row[0]: row[2] for row in rows}
-        found = {
+        return {
             cid: look
             for cid, each in needs.items()
             if (look := look_of(each, live, min((when[at] for at in each if at in when), default=0)))
         }
-        rows = self._run("looking up content health", lambda: self._db.rows_of("SELECT * FROM looks", "cid", only))
-        return found | {CID(cid): HealthRecord(*row) for cid, *row in rows}
 
     # Automatic renewal
 
@@ -283,5 +271,5 @@ class DaemonRecords:
 
     def forget(self, cid: CID) -> None:
         """Call inside a catalog transaction."""
-        for table in ("looks", "keeps", "manifests", "privates", "partials", "unfindable"):
+        for table in ("keeps", "manifests", "privates", "partials", "unfindable"):
             self._db.execute(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names

@@ -2,7 +2,7 @@
 
     drafts  per segment: the job whose put relied on it, DAEMON, or NO_JOB
 
-Part of the catalog (catalog.py), but not synchronized; older releases ignore this table.
+Part of the catalog (catalog.py), but not synchronized.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@
     this_home        the id by which notes name this home
     earlier_sources  per object that only a release before 0.3 has put: its path, for `dds doctor`
 
-Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/histories.md.
+Part of the catalog (catalog.py). Source: docs/spec/histories.md.
 """
 
 from __future__ import annotations

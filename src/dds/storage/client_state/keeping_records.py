@@ -7,7 +7,7 @@
     pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
     unused     per segment that lost a reference: from when it is released, unless something needs it
 
-Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/catalog.md.
+Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from dds.storage.client_state.put_jobs import IDLE_MS_MAX, RESUMABLE_SEGMENTS
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
-from dds.wire.catalog import CONTENT_KEY, PINS_KEY, Promises, Several, decode_entry, decode_promises, decode_several, encode
+from dds.wire.catalog import PINS_KEY, Promises, Several, decode_promises, decode_several, encode
 from dds.wire.pins import UNRECORDED, join_pins, split_pins
 
 RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored, except drafts, stays paid this long for a repetition
@@ -37,7 +37,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS unused(segment BLOB PRIMARY KEY, cid BLOB, after_ms INT, is_own INT) WITHOUT ROWID",
 )
 _RAISE: Final = "INSERT INTO promises VALUES ({}) ON CONFLICT(cid) DO UPDATE SET until_ms = max(until_ms, excluded.until_ms)"
-TRIGGERS: Final = (  # they also see what an older release writes
+TRIGGERS: Final = (
     "CREATE TRIGGER IF NOT EXISTS promise_kept AFTER UPDATE ON ends WHEN new.ends_ms < old.ends_ms "
     f"BEGIN {_RAISE.format('old.cid, old.ends_ms')}; END",
     "CREATE TRIGGER IF NOT EXISTS object_removed AFTER DELETE ON contents "
@@ -59,24 +59,19 @@ class KeepingRecords:
     # References
 
     def several(self, cid: CID) -> Several:
-        """An older release merges an entry without its references. Their absence must not count as their removal."""
         rows = self._rows("SELECT several FROM refs WHERE cid = ?", cid)
-        return decode_several(rows[0][0]) if rows else self._several_on_network(cid)
+        return decode_several(rows[0][0]) if rows else ()
 
     def promises(self, cid: CID) -> Promises:
         rows = self._rows("SELECT promises FROM ref_dates WHERE cid = ?", cid)
         return decode_promises(rows[0][0]) if rows else ()
 
     def set_several(self, cid: CID, several: Several, promises: Promises) -> None:
-        if several or self._several_on_network(cid):
+        if several:
             self._write("REPLACE INTO refs SELECT cid, ? FROM contents WHERE cid = ?", [(encode(several), cid)])
             self._write("REPLACE INTO ref_dates SELECT cid, ? FROM contents WHERE cid = ?", [(encode(promises), cid)])
         else:
             self._write("DELETE FROM refs WHERE cid = ?", [(cid,)])
-
-    def _several_on_network(self, cid: CID) -> Several:
-        rows = self._rows("SELECT value FROM synced WHERE key = ? AND NOT is_removed", CONTENT_KEY + cid)
-        return (decode_entry(rows[0][0]).references or ()) if rows else ()
 
     # Promises
 

@@ -95,12 +95,11 @@ class TierNote:
 class ObjectRecords:
     """A base of `Catalog`."""
 
-    _db: Database
-    terms: TermRecords
-    care: DaemonRecords
-    posts: PostIndex
-    deleted: Tombstones
-    keeping: keeping_records.KeepingRecords
+    def __init__(self, db: Database) -> None:
+        self._db = db
+        self.terms, self.care = TermRecords(db, db.run), DaemonRecords(db, db.run)
+        self.posts, self.deleted = PostIndex(db), Tombstones(db)
+        self.keeping = keeping_records.KeepingRecords(db)
 
     def add_content(self, note: ContentNote, tier: TierNote | None = None, references: Sequence[Reference] = ()) -> None:
         """Record an object with these references, or else the note's. A second put keeps the earlier references."""

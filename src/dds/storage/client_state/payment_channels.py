@@ -13,37 +13,25 @@ cumulative amounts never decrease. protocol/payment_channel.py computes the amou
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
 from dds.primitives.units import MIB
 from dds.protocol.payment_channel import NodeBalance, Step
-from dds.storage.client_state.catalog import AFTER_SALVAGE
-from dds.storage.disk.database import Database, Layout
-from dds.storage.disk.sqlite_file import connect_scratch
+from dds.storage.client_state.schema import LAYOUT
+from dds.storage.disk.database import Database
+from dds.storage.disk.sqlite_file import Durability, connect_scratch
 
 HOUR_MS: Final = 3_600_000
 LIMIT_HOURS: Final = 30 * 24  # the window of a read limit
 AHEAD_BYTES: Final = 16 * MIB  # of one session and node: reads since the last record, and replies in flight
 
-_TABLES: Final = (
-    "CREATE TABLE IF NOT EXISTS reading_tabs(network TEXT, payer BLOB, node BLOB, promised INT, bytes INT, "
-    "PRIMARY KEY(network, payer, node)) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS reading_ahead(network TEXT, payer BLOB, node BLOB, bytes INT, "
-    "PRIMARY KEY(network, payer, node)) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS reading_cover(network TEXT, payer BLOB, cover INT, epoch INT, "
-    "PRIMARY KEY(network, payer)) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS reading_names(network TEXT PRIMARY KEY, name TEXT) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS reading_spent(network TEXT, payer BLOB, hour INT, amount INT, "
-    "PRIMARY KEY(network, payer, hour)) WITHOUT ROWID",
-)
-_LAYOUT: Final = Layout(
-    "the record of read payments",
-    "What was paid is read from the ledger again",
-    extend=lambda db: [db.execute(statement) for statement in _TABLES],
-    is_shared=True,
-    after_salvage=AFTER_SALVAGE,  # the file may be a catalog
+_LAYOUT: Final = replace(
+    LAYOUT,
+    what="the record of read payments",
+    loss="What was paid is read from the ledger again",
+    durability=Durability.DURABLE,
 )
 
 

@@ -1,6 +1,6 @@
 """A home's copy of the entries in its log of posts, so that it can list them and look up their names without the network.
 
-The table is part of the catalog; older releases ignore it. The log is authoritative. Source: docs/spec/log.md, "Posts".
+The table is part of the catalog. The log is authoritative. Source: docs/spec/log.md, "Posts".
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@
     preserved     likewise, for its choice of dates and modes
     retired_salts the salts that no new plaintext gets, each with its removed objects. A revoked one is not kept either
 
-Part of the catalog (catalog.py), but not synchronized; older releases ignore these tables.
+Part of the catalog (catalog.py), but not synchronized.
 Source: docs/spec/transfers.md, "Put jobs".
 """
 

@@ -6,7 +6,7 @@
     erased     the segments of erased objects, until the ledger is known to end them in time
     folded     per block that a later version has stored again: the earlier segments that have it too
 
-Part of the catalog (catalog.py); older releases ignore these tables. Source: docs/spec/erasure.md.
+Part of the catalog (catalog.py). Source: docs/spec/erasure.md.
 """
 
 from __future__ import annotations

@@ -44,9 +44,9 @@ SELECT contents.cid, max(contents.put_ms), sum(coalesce(p.size, contents.size)),
     CASE WHEN {_IS_POST} THEN segments ELSE needs.cid END AS pack
 FROM needs CROSS JOIN contents ON {IS_CURRENT}
 LEFT JOIN ends e ON e.cid = needs.cid LEFT JOIN aheads a ON a.cid = e.cid AND a.ends_ms = e.ends_ms
-LEFT JOIN keeps k ON k.cid = needs.cid LEFT JOIN looks l ON l.cid = needs.cid LEFT JOIN privates p ON p.cid = needs.cid
+LEFT JOIN keeps k ON k.cid = needs.cid LEFT JOIN privates p ON p.cid = needs.cid
 GROUP BY pack, class, name GLOB 'upload.{"[0-9a-f]" * 16}.*',
-    e.ends_ms, a.kept_ms, a.state, k.term, k.problem, l.live, needs.cid IN unregistered
+    e.ends_ms, a.kept_ms, a.state, k.term, k.problem, needs.cid IN unregistered
 """
 
 

@@ -3,33 +3,29 @@
     unattended   per operation: what it has spent beyond any quote
     quotes       per piece of work that is paid later than its quote: what is left of that
 
-The tables are in the catalog's file; older releases ignore them. Source: docs/spec/quotes.md, "Unattended work".
+The tables are in the catalog's file. Source: docs/spec/quotes.md, "Unattended work".
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
+from dataclasses import replace
 from pathlib import Path
 from typing import Final, TypeVar
 
-from dds.storage.client_state.catalog import AFTER_SALVAGE
+from dds.storage.client_state.schema import LAYOUT
 from dds.storage.client_state.term_records import DAY_MS
-from dds.storage.disk.database import Database, Layout
+from dds.storage.disk.database import Database
+from dds.storage.disk.sqlite_file import Durability
 
 T = TypeVar("T")
 WINDOW_MS: Final = 30 * DAY_MS
-_TABLES: Final = (
-    "CREATE TABLE IF NOT EXISTS unattended(operation BLOB PRIMARY KEY, at_ms INT, amount INT) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS quotes(work TEXT PRIMARY KEY, at_ms INT, amount INT) WITHOUT ROWID",
-    "CREATE INDEX IF NOT EXISTS quotes_by_time ON quotes(at_ms)",
-)
-_LAYOUT: Final = Layout(
-    "the record of unattended spending",
-    "Some payments may no longer count against unattended_limit",
-    extend=lambda db: [db.execute(statement) for statement in _TABLES],
-    is_shared=True,
-    after_salvage=AFTER_SALVAGE,
+_LAYOUT: Final = replace(
+    LAYOUT,
+    what="the record of unattended spending",
+    loss="Some payments may no longer count against unattended_limit",
+    durability=Durability.DURABLE,
 )
 
 

@@ -85,7 +85,7 @@ _OTHER_CLASSES: Final = """(SELECT * FROM aheads WHERE cid IN (
 ))"""
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
 _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
-_FINDINGS: Final = ("aheads", "begun", "unregistered", "looks", "keeps", "manifests", "unfindable")
+_FINDINGS: Final = ("aheads", "begun", "unregistered", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
     | {"removed", "erasures", "erased", "folded", "preserved", "versions", "earlier_sources"}
@@ -170,9 +170,6 @@ class SyncState:
         """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
 
         def write() -> int:
-            for cid in (CID(key[1:]) for key in touched_keys(self._db) if key.startswith(CONTENT_KEY)):
-                if several := self._keeping.several(cid):  # for listings, after an upgrade
-                    self._keeping.set_several(cid, several, self._keeping.promises(cid))
             # Only these are news. A home that knew of an erasure, and lists the object, has restored it.
             removals = [raw for key, raw in changes.items() if key.startswith(TOMBSTONE_KEY) and raw != self._synced(key)[0]]
             if not descends(root, self._root()):  # absence then proves nothing, so take the union
@@ -392,8 +389,6 @@ class SyncState:
         if merged is None and base is not None and (left := ours or theirs) and left.needs not in (None, base.needs):
             overruled[cid] = left
         if merged == ours:
-            # The network's may have changed.
-            self._keeping.set_several(cid, (ours and ours.references) or (), (ours and ours.promises) or ())
             return False
         self._write(cid, ours, merged)
         if merged is None and ours is not None and any(each.role in (Role.PUT, Role.UPLOAD) for each in references_of(ours)):

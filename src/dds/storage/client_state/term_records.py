@@ -6,7 +6,7 @@
     begun    per renewal in progress: its length, target epoch and start time
     unregistered   per paid object that the ledger did not know at the last query
 
-These tables are part of the catalog (storage/client_state/catalog.py); older releases ignore them. They are not authoritative:
+These tables are part of the catalog (storage/client_state/catalog.py). They are not authoritative:
 another home or an endowment may have extended a term since. `ends_soon` is for warnings only: it never waits, and returns
 nothing instead of failing.
 """

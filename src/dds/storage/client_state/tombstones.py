@@ -2,7 +2,7 @@
 
     tombstones   per object and reference: its key and value in the catalog on the network (wire/catalog.py), and its time
 
-Part of the catalog (catalog.py); older releases ignore the table. Source: docs/spec/undo.md, "Tombstones".
+Part of the catalog (catalog.py). Source: docs/spec/undo.md, "Tombstones".
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tracks the catalog keys that may differ from the network's, so that a synchronization does not read every object.
 
-Triggers fill the table `touched`, so it also sees what an older release writes. They exist only in a catalog that has been
-synchronized, and a rebuilt file has none until then. Source: docs/spec/catalog.md.
+Triggers fill the table `touched`. They exist only in a catalog that has been synchronized, and a rebuilt file has none
+until then. Source: docs/spec/catalog.md.
 """
 
 from __future__ import annotations
@@ -14,20 +14,12 @@ from dds.wire.catalog import CONTENT_KEY, PINS_KEY, PRIVATE_NAME_KEY, SECRET_KEY
 _CONTENT, _NAME = f"x'{CONTENT_KEY.hex()}', {{row}}.cid", f"x'{PRIVATE_NAME_KEY.hex()}', {{row}}.name"
 _KEYS: Final = {  # for each table that an entry depends on, the kind and the rest of a row's key
     **dict.fromkeys(("contents", "tiers", "moves", "needs", "ends", "keeps", "privates", "partials"), _CONTENT),
-    **dict.fromkeys(("refs", "promises"), _CONTENT),
+    **dict.fromkeys(("refs", "promises", "versions"), _CONTENT),
     "pins": f"x'{PINS_KEY.hex()}', {{row}}.segment",
     "guarded": _NAME,
     "secrets": f"x'{SECRET_KEY.hex()}', {{row}}.name",
     **dict.fromkeys(("synced", "tombstones"), "substr({row}.key, 1, 1), substr({row}.key, 2)"),
 }
-# An older release empties `touched` without comparing the notes of versions, so those have a table that it does not know.
-_NOTE_TRIGGERS: Final = {
-    "synced_notes": "INSERT ON synced BEGIN "
-    "INSERT INTO touched_notes SELECT cid FROM versions WHERE cid = substr(new.key, 2) ON CONFLICT DO NOTHING",
-    "versions_written": "INSERT ON versions BEGIN INSERT INTO touched_notes VALUES (new.cid) ON CONFLICT DO NOTHING",
-    "versions_dropped": "DELETE ON versions BEGIN INSERT INTO touched_notes VALUES (old.cid) ON CONFLICT DO NOTHING",
-}
-_TOUCHED: Final = f"SELECT * FROM touched UNION SELECT x'{CONTENT_KEY.hex()}', cid FROM touched_notes"  # noqa: S608 - a constant
 _ALL: Final = " UNION ".join(
     f"SELECT {_KEYS[table].format(row=table)} FROM {table}"  # noqa: S608 - our own names
     for table in ("contents", "guarded", "synced", "pins", "tombstones", "secrets")
@@ -36,11 +28,11 @@ _ALL: Final = " UNION ".join(
 
 def touched_keys(db: Database) -> list[bytes]:
     """Return all keys if changes are not tracked yet. Call it inside an operation."""
-    return [kind + rest for kind, rest in db.execute(_TOUCHED if is_tracked(db) else _ALL)]
+    return [kind + rest for kind, rest in db.execute("SELECT * FROM touched" if is_tracked(db) else _ALL)]
 
 
 def is_tracked(db: Database) -> bool:
-    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'versions_dropped'").fetchone() is not None
+    return db.execute("SELECT 1 FROM sqlite_master WHERE type = 'trigger' AND name = 'versions_delete'").fetchone() is not None
 
 
 def set_touched(db: Database, keys: list[bytes]) -> None:
@@ -54,10 +46,5 @@ def set_touched(db: Database, keys: list[bytes]) -> None:
                     f"CREATE TRIGGER IF NOT EXISTS {table}_{event.lower()} AFTER {event} ON {table} "  # noqa: S608 - our names
                     f"BEGIN INSERT INTO touched VALUES ({key.format(row=row)}) ON CONFLICT DO NOTHING; END"
                 )
-        db.execute("CREATE TABLE IF NOT EXISTS touched_notes(cid BLOB PRIMARY KEY) WITHOUT ROWID")
-        for name, trigger in _NOTE_TRIGGERS.items():
-            db.execute(f"CREATE TRIGGER IF NOT EXISTS {name} AFTER {trigger}; END")
-    db.execute("DELETE FROM touched_notes")
-    db.executemany("INSERT INTO touched_notes VALUES (?)", [(key[1:],) for key in keys if key.startswith(CONTENT_KEY)])
     db.execute("DELETE FROM touched")
     db.executemany("INSERT INTO touched VALUES (?, ?)", [(key[:1], key[1:]) for key in keys])

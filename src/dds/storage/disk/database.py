@@ -8,6 +8,9 @@ Damage. When SQLite reports it, the file is kept as NAME.damaged (or NAME.damage
 still be read (salvage.py) takes its place in one rename. Where several processes share a file, each holds NAME.lock shared
 during an operation and exclusively during a rebuild, and reconnects when the file was replaced.
 
+Versions. A file records the version of its schema. An older one is migrated in one transaction when it is opened, and a newer
+one is refused.
+
 Source: https://www.sqlite.org/howtocorrupt.html, sections 2.5 and 2.7; docs/manual/databases.md.
 """
 
@@ -36,6 +39,7 @@ from dds.storage.disk.sqlite_file import (
     Durability,
     connect,
     connect_scratch,
+    execute_all,
     in_transaction,
     promise,
     reuse_log,
@@ -59,12 +63,13 @@ class Layout:
 
     what: str  # "the announce queue"
     loss: str  # a sentence on the effect of a rebuild, and what to do
-    durability: Durability | None = None  # None: SQLite's default, or as another user of the file set it
-    version: int = 0  # 0: unversioned
-    schema: str = ""  # CREATE statements of that version
-    extend: Callable[[sqlite3.Connection], object] | None = None  # run at each opening, for tables that came later
+    durability: Durability
+    version: int  # raise it with every change of `schema`
+    schema: str  # CREATE ... IF NOT EXISTS statements, which also complete an older file
+    migrate: Callable[[Database], object] | None = None  # converts the rows of an older or rebuilt file; must be repeatable
     cache_kib: int | None = None
     is_shared: bool = False  # between processes
+    overwrites_deleted: bool = False  # deleted rows do not stay in free pages
     is_derived: bool = False  # it fills again by itself, so only the latest damaged file is kept
     is_salvaged: bool = True  # False if a subset of its rows would mislead
     after_salvage: tuple[str, ...] = ()  # statements that delete what must not outlive lost rows
@@ -99,8 +104,9 @@ class Database:
     ) -> None:
         """Open the file, creating it (mode 0600) if needed. `on_open` is called with each new connection.
 
-        `read_only` is for optional files. It allows opening an unwritable file; `refusal` then gives the reason. A damaged file
-        that cannot be rebuilt is replaced by an empty database in memory, and `check_intact` raises.
+        `read_only` is for optional files. It allows opening an unwritable file; `refusal` then gives the reason. If that is of
+        an older version, a temporary copy is migrated. A damaged file that cannot be rebuilt is replaced by an empty database
+        in memory, and `check_intact` raises.
 
         Raises:
             ConfigError: it is from a newer release, or SQLite is too old.
@@ -188,15 +194,14 @@ class Database:
 
     def batch(self, doing: str, action: Callable[[], T]) -> T:
         """Like `write`, for an action that itself calls `run` and `write`: they all join its transaction."""
+        return self.write(doing, lambda: self._joined(action))
 
-        def joined() -> T:
-            outer, self._batching = self._batching, threading.get_ident()
-            try:
-                return action()
-            finally:
-                self._batching = outer
-
-        return self.write(doing, joined)
+    def _joined(self, action: Callable[[], T]) -> T:
+        outer, self._batching = self._batching, threading.get_ident()
+        try:
+            return action()
+        finally:
+            self._batching = outer
 
     @contextmanager
     def snapshot(self) -> Iterator[None]:
@@ -310,20 +315,56 @@ class Database:
             self._inode = self.path.stat().st_ino
             self._adopt(connect(self.path))
         except (OSError, sqlite3.Error) as error:
-            if self._read_only is None or not refusal(error):
+            is_full = getattr(error, "sqlite_errorcode", 0) == sqlite3.SQLITE_FULL
+            why = "its disk is full" if is_full else refusal(error)
+            if self._read_only is None or not why:
                 raise
-            self.refusal = refusal(error)
-            self._adopt(self._read_only(self.path))
+            with ExitStack() as undo:
+                db = undo.enter_context(closing(self._read_only(self.path)))
+                found = version_of(db)
+                if is_full and not found:  # there is nothing to read
+                    raise
+                self.refusal = why
+                if found < self._layout.version:
+                    self._adopt(_temporary_copy(db))
+                    self.execute(f"PRAGMA query_only = {found > 0}")  # like its original, unless that is missing
+                else:
+                    self._adopt(db)
+                    undo.pop_all()
 
     def _adopt(self, db: sqlite3.Connection) -> None:
+        self._db = db
         try:
-            _prepare(db, self.path, self._layout, is_writable=not self.refusal)
+            self._prepare(db)
             if self._on_open is not None:
                 self._on_open(db)
         except BaseException:
-            db.close()
+            self._disconnect()
             raise
-        self._db = db
+
+    def _prepare(self, db: sqlite3.Connection) -> None:
+        layout, found = self._layout, version_of(db)
+        if found > layout.version:
+            raise ConfigError(newer(str(self.path), found, layout.version), hint=UPGRADE_HINT)
+        if found == 0:
+            db.execute(f"PRAGMA page_size = {layout.page_bytes}")
+        if not self.refusal:
+            promise(db, layout.durability)
+            db.execute(f"PRAGMA wal_autocheckpoint = {layout.log_bytes // db.execute('PRAGMA page_size').fetchone()[0]}")
+        if layout.cache_kib is not None:
+            db.execute(f"PRAGMA cache_size = -{layout.cache_kib}")
+        if layout.overwrites_deleted:
+            db.execute("PRAGMA secure_delete = ON")
+        if found < layout.version:
+            in_transaction(db, lambda: self._joined(self._upgrade))
+            reuse_log(db)
+
+    def _upgrade(self) -> None:
+        if version_of(self._connection) < self._layout.version:  # another process may have been first
+            execute_all(self._connection, self._layout.schema)
+            if self._layout.migrate is not None:
+                self._layout.migrate(self)
+            self.execute(f"PRAGMA user_version = {self._layout.version}")
 
     def _disconnect(self) -> None:
         db, self._db = self._db, None
@@ -362,34 +403,18 @@ class Database:
             self.refusal, self._is_abandoned = why, True
 
 
-def _prepare(db: sqlite3.Connection, path: Path, layout: Layout, *, is_writable: bool) -> None:
-    found = version_of(db)
-    if found > layout.version > 0:
-        raise ConfigError(newer(str(path), found, layout.version), hint=UPGRADE_HINT)
-    if found == 0:
-        db.execute(f"PRAGMA page_size = {layout.page_bytes}")
-    if is_writable and layout.durability is not None:
-        promise(db, layout.durability)
-        db.execute(f"PRAGMA wal_autocheckpoint = {layout.log_bytes // db.execute('PRAGMA page_size').fetchone()[0]}")
-    if layout.cache_kib is not None:
-        db.execute(f"PRAGMA cache_size = -{layout.cache_kib}")
-    if found == 0 and layout.version:
-        in_transaction(db, lambda: _create(db, layout))
-    if layout.extend is not None:
-        layout.extend(db)
-    if found == 0 and layout.version:
-        reuse_log(db)
-
-
-def _create(db: sqlite3.Connection, layout: Layout) -> None:
-    if version_of(db) == 0:  # another process may have been first
-        for statement in layout.schema.split(";"):
-            db.execute(statement)
-        db.execute(f"PRAGMA user_version = {layout.version}")
+def _temporary_copy(db: sqlite3.Connection) -> sqlite3.Connection:
+    copy = connect_scratch(in_memory=True)
+    copy.execute(f"PRAGMA page_size = {db.execute('PRAGMA page_size').fetchone()[0]}")
+    db.backup(copy)
+    return copy
 
 
 def _rebuild(path: Path, layout: Layout) -> tuple[Path, int]:
-    """Return the path of the damaged copy and the number of salvaged rows. `path` is replaced only in the last step."""
+    """Return the path of the damaged copy and the number of salvaged rows. `path` is replaced only in the last step.
+
+    The new file has no version. The damaged one may have been of any, so the next opening migrates the salvaged rows.
+    """
     from dds.storage.disk.salvage import salvage
 
     names = (Path(f"{path}.damaged" + (f"-{number}" if number > 1 else "")) for number in count(1))
@@ -402,15 +427,12 @@ def _rebuild(path: Path, layout: Layout) -> tuple[Path, int]:
             with suppress(FileNotFoundError):
                 _link(Path(f"{path}{log}"), Path(f"{kept}{log}"))
         new.touch(mode=FILE_MODE)
-        with closing(connect(new)) as db:
-            _prepare(db, path, layout, is_writable=False)  # in SQLite's default mode: synced, and one file
+        with closing(connect(new)) as db:  # in SQLite's default mode: synced, and one file
+            db.execute(f"PRAGMA page_size = {layout.page_bytes}")
+            in_transaction(db, lambda: execute_all(db, layout.schema))
             rows = in_transaction(db, lambda: salvage(kept, db, layout.page_bytes)) if layout.is_salvaged else 0
             for statement in layout.after_salvage:
-                try:
-                    db.execute(statement)
-                except sqlite3.OperationalError as error:
-                    if "no such table" not in str(error):
-                        raise
+                db.execute(statement)
         FileOps().sync_directory(path.parent)
         undo.pop_all()
     for log in (*_LOGS, "-shm"):

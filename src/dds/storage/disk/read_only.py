@@ -77,13 +77,3 @@ def has_rows(path: Path, table: str) -> bool:
             return db.execute(f"SELECT 1 FROM {table} LIMIT 1").fetchone() is not None  # noqa: S608 - our own name
     except sqlite3.Error as error:
         return is_damage(error)
-
-
-def add_table(db: sqlite3.Connection, statement: str) -> None:
-    """CREATE TABLE IF NOT EXISTS. For a read-only file, the table is temporary."""
-    try:
-        db.execute(statement)
-    except sqlite3.OperationalError as error:
-        if not refusal(error):
-            raise
-        db.execute(statement.replace("CREATE TABLE", "CREATE TEMP TABLE", 1))

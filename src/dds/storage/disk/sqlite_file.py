@@ -100,6 +100,16 @@ def version_of(db: sqlite3.Connection) -> int:
     return version
 
 
+def execute_all(db: sqlite3.Connection, script: str) -> None:
+    """Unlike `executescript`, this stays in the caller's transaction."""
+    statement = ""
+    for piece in script.split(";"):
+        statement += f"{piece};"
+        if sqlite3.complete_statement(statement):  # the body of a trigger has semicolons too
+            db.execute(statement)
+            statement = ""
+
+
 class Connection(Protocol):
     """An SQLite connection, or a Database inside one of its operations."""
 

@@ -40,30 +40,33 @@ from dds.storage.fragments.journal import (
 )
 from dds.storage.fragments.storetime import StoreTime
 
+INDEX_VERSION = 1
 OWN_FILE = 0  # `home` of a fragment that is not in a pack
 CACHE_KIB = 2048  # SQLite's page cache, per connection
 _ROOT = 32
 
 _SCHEMA = """
-CREATE TABLE meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
-CREATE TABLE fragments(root BLOB PRIMARY KEY, size INT, home INT, place INT, length INT, state INT, bad INT) WITHOUT ROWID;
-CREATE INDEX fragments_unnamed ON fragments(state) WHERE state = 3;
-CREATE TABLE files(id INTEGER PRIMARY KEY, length INT, doomed INT);
-CREATE INDEX files_doomed ON files(id) WHERE doomed;
-CREATE TABLE staged(upload BLOB, owner BLOB, root BLOB, at_ms INT, PRIMARY KEY(upload, owner, root)) WITHOUT ROWID;
-CREATE INDEX staged_root ON staged(root);
-CREATE INDEX staged_at ON staged(at_ms);
-CREATE TABLE holds(hid INTEGER PRIMARY KEY, segment BLOB, segment_root BLOB, idx INT, roots BLOB, released_ms INT,
+CREATE TABLE IF NOT EXISTS meta(key TEXT PRIMARY KEY, value) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS fragments(root BLOB PRIMARY KEY, size INT, home INT, place INT, length INT, state INT, bad
+  INT) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS fragments_unnamed ON fragments(state) WHERE state = 3;
+CREATE TABLE IF NOT EXISTS files(id INTEGER PRIMARY KEY, length INT, doomed INT);
+CREATE INDEX IF NOT EXISTS files_doomed ON files(id) WHERE doomed;
+CREATE TABLE IF NOT EXISTS staged(upload BLOB, owner BLOB, root BLOB, at_ms INT, PRIMARY KEY(upload, owner, root))
+  WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS staged_root ON staged(root);
+CREATE INDEX IF NOT EXISTS staged_at ON staged(at_ms);
+CREATE TABLE IF NOT EXISTS holds(hid INTEGER PRIMARY KEY, segment BLOB, segment_root BLOB, idx INT, roots BLOB, released_ms INT,
                    UNIQUE(segment, segment_root, idx));
-CREATE INDEX holds_released ON holds(released_ms) WHERE released_ms IS NOT NULL;
-CREATE TABLE refs(root BLOB, hid INT, PRIMARY KEY(root, hid)) WITHOUT ROWID;
-CREATE TABLE encodings(segment BLOB, segment_root BLOB, pack INT, at INT, length INT, crc INT,
+CREATE INDEX IF NOT EXISTS holds_released ON holds(released_ms) WHERE released_ms IS NOT NULL;
+CREATE TABLE IF NOT EXISTS refs(root BLOB, hid INT, PRIMARY KEY(root, hid)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS encodings(segment BLOB, segment_root BLOB, pack INT, at INT, length INT, crc INT,
                        PRIMARY KEY(segment, segment_root)) WITHOUT ROWID;
-CREATE TABLE unheld(segment BLOB, segment_root BLOB, PRIMARY KEY(segment, segment_root)) WITHOUT ROWID;
-CREATE TABLE manifests(cid BLOB, publisher BLOB, created_ms INT, pack INT, at INT, length INT, crc INT,
+CREATE TABLE IF NOT EXISTS unheld(segment BLOB, segment_root BLOB, PRIMARY KEY(segment, segment_root)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS manifests(cid BLOB, publisher BLOB, created_ms INT, pack INT, at INT, length INT, crc INT,
                        PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS rooms(hid INTEGER PRIMARY KEY, terms BLOB, size INT);
 """
-_ROOMS_SCHEMA = "CREATE TABLE IF NOT EXISTS rooms(hid INTEGER PRIMARY KEY, terms BLOB, size INT)"
 
 # Every table's content, without the local ids (hid) and the flags that are not in the journal (bad).
 CONTENTS = {
@@ -147,11 +150,8 @@ class Index:
     def _prepare(self) -> None:
         sqlite_file.promise(self.db, sqlite_file.Durability.LOSABLE)
         self.db.execute("PRAGMA journal_size_limit = 4194304")
-        if is_new := self.db.execute("SELECT count(*) FROM sqlite_master").fetchone()[0] == 0:
-            self.db.executescript("BEGIN;" + _SCHEMA + "COMMIT;")
-        self.db.execute(_ROOMS_SCHEMA)
-        manifest_index.prepare(self.db)
-        if is_new:
+        if sqlite_file.version_of(self.db) < INDEX_VERSION:
+            self.db.executescript(f"BEGIN; {_SCHEMA} {manifest_index.SCHEMA} PRAGMA user_version = {INDEX_VERSION}; COMMIT;")
             sqlite_file.reuse_log(self.db)
 
     def _load_totals(self) -> dict[str, int]:

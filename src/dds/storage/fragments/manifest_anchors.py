@@ -1,8 +1,8 @@
 """Finds a store's manifests by segment, without reading all of them.
 
 A manifest is filed under its *anchors*: at most three of the segments that it names, so the table stays small and the copies of
-a large object's manifest stay few. The table is derived. Triggers queue every manifest that changes, also when an older release
-or a replay writes the index, and `catch_up` files them later, off the path of a commit.
+a large object's manifest stay few. The table is derived. Triggers queue every manifest that changes, also when a replay
+writes the index, and `catch_up` files them later, off the path of a commit.
 Source: docs/spec/manifest.md, "Reconciling".
 """
 

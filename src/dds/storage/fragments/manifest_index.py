@@ -34,8 +34,7 @@ class Room(NamedTuple):
 
 
 _ALL = b""  # the row of all publishers together
-_TABLES = """
-BEGIN;
+SCHEMA = """
 CREATE TABLE IF NOT EXISTS manifest_ranks(cid BLOB, publisher BLOB, rank INT, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS manifest_room(publisher BLOB PRIMARY KEY, size INT, count INT) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS heirs(former BLOB, heir BLOB, PRIMARY KEY(former, heir)) WITHOUT ROWID;
@@ -43,47 +42,23 @@ DELETE FROM manifest_room;
 INSERT INTO manifest_room SELECT publisher, sum(length), count(*) FROM manifests LEFT JOIN manifest_ranks USING(cid, publisher)
   WHERE ifnull(rank, 0) < 2 GROUP BY publisher;
 INSERT INTO manifest_room SELECT x'', total(size), total(count) FROM manifest_room;
-COMMIT;
-"""
-_ANCHOR_TABLES = """
-BEGIN;
-CREATE TABLE manifest_anchors(segment BLOB, cid BLOB, publisher BLOB, PRIMARY KEY(segment, cid, publisher)) WITHOUT ROWID;
-CREATE INDEX manifest_anchors_content ON manifest_anchors(cid, publisher);
-CREATE TABLE manifests_unfiled(cid BLOB, publisher BLOB, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
-CREATE TRIGGER manifest_came AFTER INSERT ON manifests
+CREATE TABLE IF NOT EXISTS manifest_anchors(segment BLOB, cid BLOB, publisher BLOB, PRIMARY KEY(segment, cid,
+  publisher)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS manifest_anchors_content ON manifest_anchors(cid, publisher);
+CREATE TABLE IF NOT EXISTS manifests_unfiled(cid BLOB, publisher BLOB, PRIMARY KEY(cid, publisher)) WITHOUT ROWID;
+CREATE TRIGGER IF NOT EXISTS manifest_came AFTER INSERT ON manifests
   BEGIN INSERT OR IGNORE INTO manifests_unfiled VALUES (new.cid, new.publisher); END;
-CREATE TRIGGER manifest_went AFTER DELETE ON manifests
+CREATE TRIGGER IF NOT EXISTS manifest_went AFTER DELETE ON manifests
   BEGIN INSERT OR IGNORE INTO manifests_unfiled VALUES (old.cid, old.publisher); END;
-INSERT INTO manifests_unfiled SELECT cid, publisher FROM manifests;
-COMMIT;
-"""  # see manifest_anchors.py
-_POINTER_TABLES = """
-BEGIN;
-CREATE TABLE annotations(id INTEGER PRIMARY KEY, cid BLOB, publisher BLOB, segment BLOB, UNIQUE(cid, publisher));
-CREATE TABLE pointers(key BLOB, annotation INT, PRIMARY KEY(key, annotation)) WITHOUT ROWID;
-CREATE INDEX pointers_annotation ON pointers(annotation);
-INSERT OR IGNORE INTO manifests_unfiled SELECT cid, publisher FROM manifests;
-COMMIT;
-"""  # see pointers.py
-_MEMBER_TABLES = """
-BEGIN;
-CREATE TABLE pack_manifests(id INTEGER PRIMARY KEY, cid BLOB, publisher BLOB, UNIQUE(cid, publisher));
-CREATE TABLE pack_members(content BLOB, manifest INT, number INT, PRIMARY KEY(content, manifest)) WITHOUT ROWID;
-CREATE INDEX pack_members_manifest ON pack_members(manifest);
-COMMIT;
-"""  # see pack_members.py
-
-
-def prepare(db: sqlite3.Connection) -> None:
-    """Create missing tables and recount, since an older release may have written to the store."""
-    db.executescript(_TABLES)
-    for table, script in (
-        ("manifest_anchors", _ANCHOR_TABLES),
-        ("pointers", _POINTER_TABLES),
-        ("pack_members", _MEMBER_TABLES),
-    ):
-        if db.execute("SELECT 1 FROM sqlite_master WHERE name = ?", (table,)).fetchone() is None:
-            db.executescript(script)
+INSERT OR IGNORE INTO manifests_unfiled SELECT cid, publisher FROM manifests
+  WHERE NOT EXISTS (SELECT 1 FROM sqlite_master WHERE name = 'pointers');
+CREATE TABLE IF NOT EXISTS annotations(id INTEGER PRIMARY KEY, cid BLOB, publisher BLOB, segment BLOB, UNIQUE(cid, publisher));
+CREATE TABLE IF NOT EXISTS pointers(key BLOB, annotation INT, PRIMARY KEY(key, annotation)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS pointers_annotation ON pointers(annotation);
+CREATE TABLE IF NOT EXISTS pack_manifests(id INTEGER PRIMARY KEY, cid BLOB, publisher BLOB, UNIQUE(cid, publisher));
+CREATE TABLE IF NOT EXISTS pack_members(content BLOB, manifest INT, number INT, PRIMARY KEY(content, manifest)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS pack_members_manifest ON pack_members(manifest);
+"""  # also for manifest_anchors.py, pointers.py and pack_members.py. In an older index, it counts and queues the manifests
 
 
 def put(db: sqlite3.Connection, op: Manifest, pack: int, at: int) -> int:

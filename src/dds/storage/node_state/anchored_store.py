@@ -6,7 +6,6 @@ is confirmed is kept only in memory, since the file may have been restored from 
 
 from __future__ import annotations
 
-import sqlite3
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -20,7 +19,8 @@ from dds.wire.codec import decode, encode
 from dds.wire.standing import Seat, Standing
 
 T = TypeVar("T")
-FORGET_SEATS: Final = "DELETE FROM seats"
+_SEATS: Final = "CREATE TABLE seats(anchor BLOB PRIMARY KEY, seat BLOB NOT NULL)"
+FORGET_SEATS: Final = ("DROP TABLE IF EXISTS seats", _SEATS)
 
 
 class Due(NamedTuple):
@@ -29,19 +29,11 @@ class Due(NamedTuple):
     failures: int  # in a row
 
 
-def add_seats(db: sqlite3.Connection, table: str) -> None:
-    """Add the `seats` table to a new or older file. Anchors already in `table` count as held without interruption."""
-
-    def is_missing() -> bool:
-        return db.execute("SELECT 1 FROM sqlite_master WHERE name = 'seats'").fetchone() is None
-
-    def add() -> None:
-        if is_missing():  # another process may have been first
-            db.execute("CREATE TABLE seats(anchor BLOB PRIMARY KEY, seat BLOB NOT NULL)")
-            db.execute(f"INSERT INTO seats SELECT anchor, ? FROM {table}", (encode(Seat()),))  # noqa: S608 - a fixed name
-
-    if is_missing():
-        in_transaction(db, add)
+def add_seats(db: Database, table: str) -> None:
+    """In a file from before seats were recorded, the anchors in `table` count as held without interruption."""
+    if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'seats'").fetchone() is None:
+        db.execute(_SEATS)
+        db.execute(f"INSERT INTO seats SELECT anchor, ? FROM {table}", (encode(Seat()),))  # noqa: S608 - a fixed name
 
 
 class AnchoredStore:

@@ -17,13 +17,14 @@ from dds.storage.node_state.anchored_store import FORGET_SEATS, AnchoredStore, D
 from dds.wire.heads import Numbered
 
 FILE_NAME: Final = "heads.sqlite"
-STORE_VERSION: Final = 1
+STORE_VERSION: Final = 2
 CACHE_KIB: Final = 256
 
 _SCHEMA = """
-CREATE TABLE heads(anchor BLOB PRIMARY KEY, due_ms INT NOT NULL, failures INT NOT NULL DEFAULT 0, key BLOB NOT NULL,
+CREATE TABLE IF NOT EXISTS heads(anchor BLOB PRIMARY KEY, due_ms INT NOT NULL, failures INT NOT NULL DEFAULT 0, key BLOB
+  NOT NULL,
   joined BLOB NOT NULL, promised INT NOT NULL, sequence INT NOT NULL, promise BLOB NOT NULL, record BLOB NOT NULL);
-CREATE INDEX heads_due ON heads(due_ms)
+CREATE INDEX IF NOT EXISTS heads_due ON heads(due_ms)
 """
 _LAYOUT: Final = Layout(
     "the store of heads",
@@ -33,8 +34,8 @@ _LAYOUT: Final = Layout(
     _SCHEMA,
     cache_kib=CACHE_KIB,
     is_shared=True,
-    extend=lambda db: add_seats(db, "heads"),
-    after_salvage=(FORGET_SEATS,),
+    migrate=lambda db: add_seats(db, "heads"),
+    after_salvage=FORGET_SEATS,
 )
 
 

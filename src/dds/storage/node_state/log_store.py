@@ -6,7 +6,6 @@ Source: docs/spec/log.md.
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -38,29 +37,22 @@ from dds.wire.log import (
 from dds.wire.signed import Signed
 
 FILE_NAME: Final = "logs.sqlite"
-STORE_VERSION: Final = 1
+STORE_VERSION: Final = 2
 CACHE_KIB: Final = 1024
 
 _SCHEMA = """
-CREATE TABLE logs(id INTEGER PRIMARY KEY AUTOINCREMENT, anchor BLOB UNIQUE NOT NULL, due_ms INT NOT NULL,
+CREATE TABLE IF NOT EXISTS logs(id INTEGER PRIMARY KEY AUTOINCREMENT, anchor BLOB UNIQUE NOT NULL, due_ms INT NOT NULL,
   failures INT NOT NULL DEFAULT 0, used INT NOT NULL DEFAULT 0, epoch INT NOT NULL DEFAULT 0, key BLOB NOT NULL DEFAULT x'',
   joined BLOB NOT NULL DEFAULT x'', fence BLOB NOT NULL DEFAULT x'', newest BLOB NOT NULL DEFAULT x'',
   truncation BLOB NOT NULL DEFAULT x'');
-CREATE INDEX logs_due ON logs(due_ms);
-CREATE TABLE batches(id INTEGER PRIMARY KEY, log INT NOT NULL, epoch INT NOT NULL, first INT NOT NULL, stop INT NOT NULL,
+CREATE INDEX IF NOT EXISTS logs_due ON logs(due_ms);
+CREATE TABLE IF NOT EXISTS batches(id INTEGER PRIMARY KEY, log INT NOT NULL, epoch INT NOT NULL, first INT NOT NULL,
+  stop INT NOT NULL,
   charged INT NOT NULL, header BLOB NOT NULL, body BLOB NOT NULL, UNIQUE(log, epoch, first));
-CREATE TABLE posts(content BLOB NOT NULL, batch INT NOT NULL, PRIMARY KEY(content, batch)) WITHOUT ROWID;
-CREATE INDEX posts_batch ON posts(batch)
+CREATE TABLE IF NOT EXISTS posts(content BLOB NOT NULL, batch INT NOT NULL, PRIMARY KEY(content, batch)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS posts_batch ON posts(batch);
+CREATE TABLE IF NOT EXISTS seals(anchor BLOB PRIMARY KEY, epoch INT NOT NULL)
 """
-
-
-def _extend(db: sqlite3.Connection) -> None:
-    """Add the tables of later releases. An older release can still open the file."""
-    db.execute("PRAGMA secure_delete = ON")  # an erased post must not stay in a free page
-    add_seats(db, "logs")
-    db.execute("CREATE TABLE IF NOT EXISTS seals(anchor BLOB PRIMARY KEY, epoch INT NOT NULL)")
-
-
 _LAYOUT: Final = Layout(
     "the store of append logs",
     "Missing batches are fetched again from their holders",
@@ -69,9 +61,10 @@ _LAYOUT: Final = Layout(
     _SCHEMA,
     page_bytes=SMALL_PAGE_BYTES,
     cache_kib=CACHE_KIB,
-    extend=_extend,
+    migrate=lambda db: add_seats(db, "logs"),
+    overwrites_deleted=True,  # an erased post must not stay in the file
     after_salvage=(
-        FORGET_SEATS,
+        *FORGET_SEATS,
         "DELETE FROM batches WHERE log NOT IN (SELECT id FROM logs)",
         "DELETE FROM posts WHERE batch NOT IN (SELECT id FROM batches)",
         "UPDATE logs SET due_ms = 0, used = (SELECT coalesce(sum(charged), 0) FROM batches WHERE log = logs.id)",

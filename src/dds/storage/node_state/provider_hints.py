@@ -6,7 +6,6 @@ a key keeps its first senders: the publisher knows a ContentID before anybody el
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Collection, Sequence
 from typing import Final, NamedTuple
 
@@ -18,14 +17,14 @@ SOURCES: Final = 1024  # groups of sender addresses that are charged separately
 HINT_ROW_BYTES: Final = 64  # charged for a hint beside its holders, and for each of its keys
 DELETED_AT_ONCE: Final = 16  # hints
 
-_SCHEMA: Final = """BEGIN;
+HINTS_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS hints(id INTEGER PRIMARY KEY, source INT NOT NULL, expires_ms INT NOT NULL, holders BLOB NOT NULL,
   keys BLOB NOT NULL);
 CREATE INDEX IF NOT EXISTS hints_source ON hints(source, expires_ms);
 CREATE TABLE IF NOT EXISTS hint_keys(key BLOB, sender BLOB, first INT NOT NULL, hint INT NOT NULL, PRIMARY KEY(key, sender))
   WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS hint_sources(source INTEGER PRIMARY KEY, size INT NOT NULL);
-COMMIT"""
+"""
 
 
 class ReceivedHint(NamedTuple):
@@ -34,10 +33,6 @@ class ReceivedHint(NamedTuple):
     expires_ms: int
     holders: bytes  # NodeIDs, concatenated
     keys: Collection[bytes]
-
-
-def add_hint_tables(db: sqlite3.Connection) -> None:
-    db.executescript(_SCHEMA)
 
 
 class ProviderHints:

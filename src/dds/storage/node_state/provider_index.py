@@ -10,7 +10,6 @@ peer that floods the index displaces only its own lists. Source: docs/spec/disco
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -19,10 +18,10 @@ from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB, MIB
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
-from dds.storage.node_state.provider_hints import ProviderHints, add_hint_tables
+from dds.storage.node_state.provider_hints import HINTS_SCHEMA, ProviderHints
 from dds.wire.providers import BUCKET_BYTES, LIST_LIFETIME_MS, ProviderKey, ProviderList, bucket_of, indices_in
 
-INDEX_VERSION: Final = 1
+INDEX_VERSION: Final = 2
 CACHE_KIB: Final = 2048
 HOLDERS_MAX: Final = 131_072  # every large holder of the network has lists here
 FOUND_MAX: Final = 8192  # holders of one key
@@ -34,14 +33,12 @@ EVICTED_AT_ONCE: Final = 64  # lists
 _HOLDER_BITS: Final = 40  # a list's id is its bucket, followed by its holder's number
 
 _SCHEMA = """
-CREATE TABLE holders(number INTEGER PRIMARY KEY, node BLOB NOT NULL UNIQUE, proven INT NOT NULL, size INT NOT NULL,
+CREATE TABLE IF NOT EXISTS holders(number INTEGER PRIMARY KEY, node BLOB NOT NULL UNIQUE, proven INT NOT NULL, size INT
+  NOT NULL,
   record BLOB NOT NULL);
-CREATE INDEX holders_eviction ON holders(proven, size DESC);
-CREATE TABLE lists(id INTEGER PRIMARY KEY, holder INT NOT NULL, expires_ms INT NOT NULL, entries BLOB NOT NULL);
-CREATE INDEX lists_holder ON lists(holder)
-"""
-# Triggers keep the totals right even while an older release uses the file.
-_TOTALS = """BEGIN;
+CREATE INDEX IF NOT EXISTS holders_eviction ON holders(proven, size DESC);
+CREATE TABLE IF NOT EXISTS lists(id INTEGER PRIMARY KEY, holder INT NOT NULL, expires_ms INT NOT NULL, entries BLOB NOT NULL);
+CREATE INDEX IF NOT EXISTS lists_holder ON lists(holder);
 CREATE TABLE IF NOT EXISTS totals AS SELECT total(size) AS size, count(*) AS holders FROM holders;
 CREATE TRIGGER IF NOT EXISTS holder_added AFTER INSERT ON holders
   BEGIN UPDATE totals SET size = size + new.size, holders = holders + 1; END;
@@ -49,21 +46,13 @@ CREATE TRIGGER IF NOT EXISTS holder_resized AFTER UPDATE OF size ON holders
   BEGIN UPDATE totals SET size = size + new.size - old.size; END;
 CREATE TRIGGER IF NOT EXISTS holder_deleted AFTER DELETE ON holders
   BEGIN UPDATE totals SET size = size - old.size, holders = holders - 1; END;
-COMMIT"""
-
-
-def _extend(db: sqlite3.Connection) -> None:
-    db.executescript(_TOTALS)
-    add_hint_tables(db)
-
-
+"""
 _LAYOUT: Final = Layout(
     "the provider index",
     "The other nodes send their lists again within a day",
     Durability.LOSABLE,
     INDEX_VERSION,
-    _SCHEMA,
-    _extend,
+    _SCHEMA + HINTS_SCHEMA,
     cache_kib=CACHE_KIB,
     is_derived=True,
     is_salvaged=False,

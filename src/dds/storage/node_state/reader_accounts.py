@@ -22,8 +22,9 @@ BOOK_VERSION: Final = 1
 PARTS_BYTES: Final = 16  # bytes x price outgrows SQLite's integers
 
 _SCHEMA: Final = """
-CREATE TABLE accounts(reader BLOB PRIMARY KEY, at_ms INT, free_bytes INT, rest INT, read_bytes INT, owed BLOB) WITHOUT ROWID;
-CREATE TABLE vouchers(reader BLOB, payer BLOB, cumulative INT, base INT, covered INT, redeemed INT, voucher BLOB,
+CREATE TABLE IF NOT EXISTS accounts(reader BLOB PRIMARY KEY, at_ms INT, free_bytes INT, rest INT, read_bytes INT, owed
+  BLOB) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS vouchers(reader BLOB, payer BLOB, cumulative INT, base INT, covered INT, redeemed INT, voucher BLOB,
 grant_file BLOB, PRIMARY KEY(reader, payer)) WITHOUT ROWID;
 """
 _PUT_ACCOUNT: Final = "INSERT OR REPLACE INTO accounts VALUES (?, ?, ?, ?, ?, ?)"

@@ -28,7 +28,7 @@ from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.node_state import spare_shares
 
-VERSION: Final = 1
+VERSION: Final = 2
 TIME_MS_MAX: Final = (1 << 63) - 1  # the most that SQLite stores
 COMMITS_MAX: Final = 1 << 20  # rows; the oldest are dropped, as their reservations have long expired
 
@@ -58,7 +58,6 @@ _LAYOUT: Final = Layout(
     Durability.LOSABLE,
     VERSION,
     _SCHEMA,
-    extend=lambda db: db.executescript(_SCHEMA),  # tables that a later release of the same version has added
     is_derived=True,
     page_bytes=SMALL_PAGE_BYTES,
     is_salvaged=False,  # a share whose commit is lost would look abandoned

@@ -40,11 +40,11 @@ _LAYOUT: Final = Layout(
     Durability.LOSABLE,
     1,
     """
-CREATE TABLE items(path TEXT PRIMARY KEY, identity TEXT, signature BLOB, is_whole INT, run INT, record TEXT);
-CREATE TABLE names(parent TEXT, folded TEXT, name TEXT, folder BLOB, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
-CREATE INDEX names_folder ON names(parent, folder);
-CREATE TABLE numbers(parent TEXT, folded TEXT, next INT, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
-CREATE TABLE runs(number INTEGER PRIMARY KEY)
+CREATE TABLE IF NOT EXISTS items(path TEXT PRIMARY KEY, identity TEXT, signature BLOB, is_whole INT, run INT, record TEXT);
+CREATE TABLE IF NOT EXISTS names(parent TEXT, folded TEXT, name TEXT, folder BLOB, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS names_folder ON names(parent, folder);
+CREATE TABLE IF NOT EXISTS numbers(parent TEXT, folded TEXT, next INT, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS runs(number INTEGER PRIMARY KEY)
 """,
 )
 

@@ -57,7 +57,8 @@ _LAYOUT: Final = Layout(
     "Nothing is lost: files are read again",
     Durability.LOSABLE,
     1,
-    "CREATE TABLE files(key BLOB PRIMARY KEY, digest BLOB, chunks BLOB, day INT); CREATE INDEX files_day ON files(day)",
+    "CREATE TABLE IF NOT EXISTS files(key BLOB PRIMARY KEY, digest BLOB, chunks BLOB, day INT); "
+    "CREATE INDEX IF NOT EXISTS files_day ON files(day)",
     is_shared=True,
     is_derived=True,
     is_salvaged=False,

@@ -222,7 +222,7 @@ async def _stream_table(listing: StreamedList, parts: Sequence[SitePart]) -> Hom
 
 
 def _advise(session: Session, found: HomeList, damaged: Sequence[Path]) -> None:
-    from dds.storage.client_state.catalog import LOSS_ADVICE
+    from dds.storage.client_state.schema import LOSS_ADVICE
 
     if row := next((row for row in found.contents if row.health == "healthy" and row.live != row.fragments), None):
         session.say(
