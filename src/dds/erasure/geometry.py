@@ -95,11 +95,6 @@ def contract_class(name: str, k: int, m: int) -> str:
     return f"{name}-{k}-{m}" if name == CUSTOM_CLASS or name in SIZED_CLASSES else name
 
 
-def is_wide_contract(name: str) -> bool:
-    """Released rules of the ledger ask this, so the answer for a name must never change."""
-    return any(name == contract_class(WIDE_CLASS, *each) for each in (WIDE_SHORT, *WIDE_LADDER))
-
-
 def built_in_contracts() -> list[str]:
     """The names of all contracts that puts can open, except those of custom geometries."""
     sized = (contract_class(name, *each) for name, geometries in SIZED_CLASSES.items() for each in geometries)
