@@ -86,7 +86,7 @@ class Story:
         for name in sorted(await self.holders(), key=lambda name: name != unmoved):
             await self.kill([name])
             await self.until(f"{name} is dead and replaced", lambda: self.is_whole_without(self.off))
-        await self.until("the DHT names every new holder, for its fragment and for the manifest", self.is_announced)
+        await self.until("the index names every new holder, for its fragment and for the manifest", self.is_announced)
         self.is_over = True
 
     async def leave_in_an_outage(self) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import ssl
 import urllib.request
@@ -14,8 +13,8 @@ from typing import Any
 
 import pytest
 
-from dds.node.node import Node, open_node
-from dds.primitives.cid import CID, cid_of, cid_text
+from dds.node.node import open_node
+from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import PeerRefused
 from dds.storage.homes.home import (
     Home,
@@ -119,13 +118,6 @@ def test_an_object_read_twice_from_another_region_comes_from_the_edge(dds: Progr
         assert read()["edge_bytes"] == 0
 
 
-async def until_announced(node: Node, contents: list[CID]) -> None:
-    """News reach the queue on disk a moment later."""
-    async with asyncio.timeout(HANG_S):
-        while await node.announcer.contents_announced("edge", 10) != contents:
-            await asyncio.sleep(0.01)
-
-
 async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
     files = NodeHome(tmp_path / "node")
     files.root.mkdir(mode=0o700)
@@ -138,7 +130,7 @@ async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
         with pytest.raises(PeerRefused):
             await client.get(node.node_id, path, max_bytes=MIB, timeout_s=HANG_S)
         assert node.edge is not None
-        await node.edge.keep(cid, [(cid, block)])
+        await node.edge.keep([(cid, block)])
         assert await client.get(node.node_id, path, max_bytes=MIB, timeout_s=HANG_S) == block
         page = await node.metrics_page()
         assert re.search(r"^dds_edge_hits_total 1$", page, re.MULTILINE)
@@ -154,14 +146,12 @@ async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
             timeout_s=HANG_S,
         )
         assert said == PopularityReply([0], [1000])
-        await until_announced(node, [cid])
-    async with open_node(load_node_config(files.config_file), files) as node:  # it knows what it has, and has said
+    async with open_node(load_node_config(files.config_file), files) as node:  # it knows what it has
         assert node.edge is not None
         assert await node.edge.block(cid) == block
         assert 990 <= node.edge.popularity.served_bytes([cid])[0] <= 1000
         (tmp_path / "node" / "edge" / f"{cid[4]:02x}" / cid_text(cid)).write_bytes(b"rotten")
         assert await node.edge.block(cid) is None
-        await until_announced(node, [])
 
 
 def test_a_region_that_is_none_is_refused(dds: Program, tmp_path: Path) -> None:

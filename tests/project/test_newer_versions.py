@@ -18,7 +18,6 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home
 from dds.storage.ledger_state.ledger_home import LedgerHome
 from dds.storage.ledger_state.ledger_store import LedgerStore
-from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.storage.node_state.block_file import INDEX_NAME, BlockFile
 from dds.storage.node_state.origin_jobs import _saved_job
 from dds.storage.node_state.reader_accounts import ReaderAccountStore
@@ -93,7 +92,7 @@ async def test_a_content_with_only_a_newer_manifest_is_not_called_unknown(tmp_pa
         assert caught.value.hint == "upgrade dds"
 
 
-@pytest.mark.parametrize("opened", [Catalog, ReaderAccountStore, AnnounceQueue, UnassignedLog, LedgerStore])
+@pytest.mark.parametrize("opened", [Catalog, ReaderAccountStore, UnassignedLog, LedgerStore])
 def test_a_newer_database_is_left_as_it_is(tmp_path: Path, opened: Callable[[Path], object]) -> None:
     path = tmp_path / "some.sqlite"
     with sqlite3.connect(path) as db:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 from hypothesis import given, settings
@@ -14,14 +12,12 @@ from dds.node.peers.host import format_bootstrap, parse_bootstrap
 from dds.primitives.errors import FormatError, InputError
 from dds.protocol.discovery import Sieve, select_records
 from dds.protocol.peers import FROM_DHT, PeerTable, Verdict
-from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.wire.codec import decode, encode
 from dds.wire.discovery import (
     CONTENT_ANNOUNCE,
     CONTENT_PROVIDER,
     NODE,
     SEGMENT_HOOK,
-    SEGMENT_PROVIDER,
     Kind,
     content_place,
     format_address,
@@ -40,7 +36,6 @@ from tests.support.network.discovery_samples import (
     signed_hook,
     signed_node,
     signed_provider,
-    signed_segment,
     signing_key,
 )
 
@@ -50,10 +45,9 @@ GENUINE = (
     signed_node(KEY),
     signed_provider(KEY),
     signed_announce(KEY, [KEY.public]),
-    signed_segment(KEY, 3),
     signed_hook(KEY, [KEY.public] * 16),
 )
-KINDS: tuple[Kind[Any], ...] = (NODE, CONTENT_PROVIDER, CONTENT_ANNOUNCE, SEGMENT_PROVIDER, SEGMENT_HOOK)
+KINDS: tuple[Kind[Any], ...] = (NODE, CONTENT_PROVIDER, CONTENT_ANNOUNCE, SEGMENT_HOOK)
 
 
 @st.composite
@@ -133,16 +127,3 @@ def test_address_and_bootstrap_text_parse_to_themselves_or_not_at_all(text: str)
         assert format_address(*parse_address(text)) == text
     with suppress(InputError):
         assert format_bootstrap(parse_bootstrap(text)) == text.strip()
-
-
-@given(st.binary(max_size=300))
-@settings(max_examples=repeats(50), deadline=None)
-def test_old_queue_that_is_damaged_is_refused_and_left_as_it_is(state: bytes) -> None:
-    with TemporaryDirectory() as directory:
-        old, queue = Path(directory) / "old", AnnounceQueue(Path(directory) / "queue")
-        old.write_bytes(state)
-        try:
-            queue.take_over(old, NOW_MS)
-        except FormatError:
-            assert old.read_bytes() == state
-        queue.close()

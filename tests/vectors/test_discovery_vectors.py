@@ -19,7 +19,6 @@ from dds.wire.discovery import (
     CONTENT_PROVIDER,
     NODE,
     SEGMENT_HOOK,
-    SEGMENT_PROVIDER,
     DhtPlace,
     Kind,
     content_place,
@@ -28,20 +27,17 @@ from dds.wire.discovery import (
     node_place,
     open_record,
     seal,
-    segment_place,
     unseal,
 )
 from dds.wire.signed import Signed
 from tests.support.network.discovery_samples import (
     CONTENT,
     NETWORK,
-    SEGMENT,
     node_id,
     signed_announce,
     signed_hook,
     signed_node,
     signed_provider,
-    signed_segment,
     signing_key,
 )
 
@@ -56,7 +52,6 @@ CASES: dict[str, tuple[Kind[Any], DhtPlace, bytes]] = {
         content_place(NETWORK, CONTENT),
         signed_announce(signing_key(3), [node_id(1), node_id(2)]),
     ),
-    "segment-provider": (SEGMENT_PROVIDER, segment_place(NETWORK, SEGMENT), signed_segment(signing_key(4), 15)),
     "segment-hook": (SEGMENT_HOOK, hook_place(NETWORK, CONTENT), signed_hook(signing_key(5), [node_id(1), node_id(2)])),
 }
 

@@ -25,7 +25,6 @@ from dds.node.monitor.capping import Capping
 from dds.node.monitor.monitor import Monitor
 from dds.node.part import Part
 from dds.node.pathfinder import Pathfinder
-from dds.node.peers.announcements import HoldingsAnnouncer
 from dds.node.peers.callers import Callers
 from dds.node.peers.dialback import DialbackHost
 from dds.node.peers.lan_peers import LanDiscovery
@@ -59,7 +58,7 @@ from dds.node.roles import (
 )
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.node_history import Cap
 from dds.protocol.providers import prompt_lists
 from dds.storage.disk.clock import wall_clock_ms
@@ -72,7 +71,7 @@ from dds.wire import withdrawals
 from dds.wire.annotations import annotation_of
 from dds.wire.manifest import Manifest
 from dds.wire.pack_manifest import member_contents
-from dds.wire.providers import content_key
+from dds.wire.providers import content_key, segment_key
 
 if TYPE_CHECKING:
     from dds.client.payment.channels import Purse
@@ -145,8 +144,8 @@ class Assembly:
         if self.edge is not None:
             self.routes.count_contents(self.edge.popularity.served_bytes)
         repair = make_repair(context, audits, collector, own_client)
-        losses = make_own_losses(context, audits, repair, collector, self._refused)
-        recheck = partial(keep_without_ledger, store, context.announcer) if collector is None else collector.recheck
+        losses = make_own_losses(context, audits, repair, collector, self._refused, self._list_share)
+        recheck = partial(keep_without_ledger, store) if collector is None else collector.recheck
         pace = replace(
             pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
         )
@@ -166,7 +165,6 @@ class Assembly:
             make_paying(context, purse, audits),
             reach,
             *self._ways_in(reach, dialback, audits),
-            context.announcer,
             make_peer_cache(context),
             context.peers,
             make_rendezvous(context, audits),
@@ -202,7 +200,7 @@ class Assembly:
                 on_sweep=self._on_sweep,
                 recheck=recheck,
                 databases=[context.files.root / name for name in ("heads.sqlite", "logs.sqlite")],
-                returned=context.announcer.announce_segment,
+                returned=self._list_share,
                 damaged=None if losses is None else losses.damaged,
             ),
             self._forwarder(lookup.learn),
@@ -211,7 +209,6 @@ class Assembly:
             self._logs,
             *self._rooms(audits, collector),
             self._keeper,
-            HoldingsAnnouncer(store, context.announcer, None if audits is None else audits.ledger),
         ]
         if ledger_keeper is not None:
             for part in filter(None, parts):
@@ -374,12 +371,13 @@ class Assembly:
         segment_id, manifest = done.encoding.segment_id, done.manifest
         rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
         hinted = any(row.segment_id == segment_id and self._node_id in row.holders for row in rows)
-        announcer, is_unnamed = self._context.announcer, done.is_repair or (manifest is not None and not hinted)
-        has_hints = announcer.omits_holdings() and not done.is_room  # heads and logs are found by their segment
+        is_unnamed = done.is_repair or (manifest is not None and not hinted)
+        has_hints = self._is_paid and not done.is_room  # heads and logs are found by their segment
         share_now, manifest_now = prompt_lists(
             done.index, done.encoding.stripes[0].m, is_paid=self._is_paid, has_hints=has_hints
         )
-        announcer.announce_segment(segment_id, done.index, hinted=hinted, list_now=share_now or is_unnamed)
+        if share_now or is_unnamed:
+            self._list_share(segment_id)
         for keeper in (self._heads, self._logs):
             if keeper is not None:
                 keeper.committed(done)
@@ -390,15 +388,17 @@ class Assembly:
 
     def _published(self, manifest: Manifest, list_now: bool = True, turn: int | None = None) -> None:
         """`turn`: the holders of a hinted put divide the index nodes among them, instead of each dialling all."""
-        if manifest.kind == withdrawals.KIND:
+        if manifest.kind == withdrawals.KIND or self._lists is None:
             return
         if manifest.members:  # after a repair or a move, which no publisher announces
             with suppress(FormatError):
                 for content in member_contents(manifest):
-                    self._context.announcer.announce_content(content, "manifest")
-        elif (annotation := annotation_of(manifest)) is None:
-            self._context.announcer.announce_content(manifest.content, "manifest", list_now=list_now and turn is None)
-            if list_now and turn is not None and self._lists is not None:
-                self._lists.changed(content_key(manifest.content), turn)
-        elif self._lists is not None:
+                    self._lists.changed(content_key(content))
+        elif (annotation := annotation_of(manifest)) is not None:
             self._lists.annotated(annotation)
+        elif list_now:
+            self._lists.changed(content_key(manifest.content), turn)
+
+    def _list_share(self, segment_id: SegmentID) -> None:
+        if self._lists is not None:
+            self._lists.changed(segment_key(segment_id))

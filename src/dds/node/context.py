@@ -8,7 +8,6 @@ from dataclasses import dataclass
 
 from dds.client.discovery.network import Purse
 from dds.node.peers.address_lookup import AddressLookup
-from dds.node.peers.announce import Announcer
 from dds.node.peers.host import PeerHost
 from dds.node.peers.questions import PeerRequests
 from dds.node.reads.repairs import Repairs
@@ -41,7 +40,6 @@ class NodeContext:
     client: PeerClient
     peers: PeerHost
     questions: PeerRequests
-    announcer: Announcer
     purse: Purse | None
     port: Callable[[], int]  # the server's port
     addresses: Callable[[], list[str]]  # the node's current public addresses

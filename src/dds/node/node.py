@@ -34,8 +34,6 @@ from dds.node.context import NodeContext
 from dds.node.keep.own_store import open_own_store, serve_until
 from dds.node.keep.staging import STAGED_SHARE_OF_CAPACITY, StagingQuota
 from dds.node.metrics_page import TimedFileOps, add_node_metrics
-from dds.node.peers.announce import Announcer, AnnouncerConfig
-from dds.node.peers.announcements import open_announce_queue, still_held
 from dds.node.peers.host import PeerHost, parse_bootstrap
 from dds.node.peers.questions import PeerRequests
 from dds.node.peers.reach import NodeReach
@@ -84,14 +82,13 @@ from dds.transport.limits import ServerLimits
 from dds.transport.routes import Request, Response, Route, refusal
 from dds.transport.server import PeerServer
 from dds.wire.discovery import RECORD_VERSION, NodeRecord, format_address
-from dds.wire.providers import HINTS_FEATURE, INDEX_FEATURE
+from dds.wire.providers import INDEX_FEATURE
 from dds.wire.workers import WORKERS_PATH
 
 STOP_GRACE_S: Final = 8.0  # for running requests; a devnet kills a node after 10 s
 STORE_THREADS: Final = 4
 MEMORY_BYTES_MIN: Final = 16 * MIB  # room for two of the largest requests
 FREE_STEP_BYTES: Final = 64 * MIB  # the published free space is rounded down to this, so that records change seldom
-ANNOUNCING: Final = AnnouncerConfig(puts_per_s_max=10, first_after_s=5.0)
 # Keys of node.toml that start so apply while the node runs.
 LIVE_KEYS: Final = (
     "advertised", "alert_", "capacity_bytes", "gateway_", "heartbeat_url", "log_level", "monthly_traffic_bytes", "rebalance",
@@ -263,7 +260,6 @@ class Node:
         self._client = PeerClient(key, network=config.network, bandwidth=bandwidth, distance=distance, payer=purse)
         self.peers = self._peer_host(seed)
         self._reach = NodeReach(config, files.config_file, self.peers.table, self._ports, self._addresses_changed)
-        self.announcer = self._announcer(seed)
         repairs = Repairs(store, pool, self._requests_now, wall_clock_ms)
         context = NodeContext(
             config=config,
@@ -280,7 +276,6 @@ class Node:
             client=self._client,
             peers=self.peers,
             questions=self._questions,
-            announcer=self.announcer,
             purse=purse,
             port=lambda: self.config.port,
             addresses=lambda: self.addresses,
@@ -320,18 +315,6 @@ class Node:
             bootstrap=[parse_bootstrap(text) for text in self.config.bootstrap],
         )
 
-    def _announcer(self, seed: bytes) -> Announcer:
-        return Announcer(
-            self._key,
-            self.config.network,
-            self.dht,
-            lambda: open_announce_queue(self.files.root),
-            lambda: self.addresses,
-            seed,
-            held=lambda announcements: still_held(self.store, announcements),
-            config=ANNOUNCING,
-        )
-
     def _requests_now(self) -> int:
         """Count the urgent requests in flight. A repair read counts until its reply starts."""
         return self.server.counters.requests_now - self.server.counters.can_wait_now
@@ -363,7 +346,6 @@ class Node:
             await part.start()
         add_node_metrics(self.metrics, self.server.counters, lambda: self.stats, self.peers.table)
         self.metrics.gauge("dds_dht_running", "1 while the DHT node runs.", lambda: float(self.dht.running))
-        self.metrics.gauge("dds_announcements", "Announcements being maintained.", lambda: len(self.announcer))
         stack.push_async_callback(cancel_all, self._start_workers())
         stack.callback(self.files.state_file.unlink, missing_ok=True)
 
@@ -411,7 +393,6 @@ class Node:
     def _addresses_changed(self) -> None:
         self.addresses = self._reach.addresses()
         self.peers.moved()
-        self.announcer.addresses_changed()
 
     # ---- reporting
 
@@ -474,7 +455,7 @@ class Node:
 
     def _features(self) -> str:
         has_only_ipv6 = self._pathfinder is not None and self._pathfinder.families == {6}
-        return (IPV6_ONLY_FEATURE if has_only_ipv6 else "") + (HINTS_FEATURE + INDEX_FEATURE if self._stores else "")
+        return (IPV6_ONLY_FEATURE if has_only_ipv6 else "") + (INDEX_FEATURE if self._stores else "")
 
     def _free_bytes(self) -> int:
         free = self._monitor.offered_bytes if self._stores and not self._monitor.is_paused else 0

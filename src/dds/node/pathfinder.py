@@ -240,7 +240,7 @@ class Pathfinder(Part):
             try:
                 own = node.peers.own_record()
                 await client.put(member.node_id, NODE_PATH, own, max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
-                if not hosts or parse_ip(hosts[0]) is None:  # an older release
+                if not hosts or parse_ip(hosts[0]) is None:  # it has not said where it sees us
                     return None
                 reply = await ask_dialback(client, member.node_id, node.peers.record_with(self._reach.candidates(hosts[0])))
             except RemoteError as error:

@@ -18,7 +18,6 @@ from dds.node.peers.reach import local_host
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.providers import is_index_enough
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes import known_nodes
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
@@ -93,7 +92,7 @@ def make_rendezvous(node: NodeContext, audits: NodeAudits | None) -> Part | None
     from dds.node.peers.rendezvous import Rendezvous
 
     if node.stores:  # it has posted collateral, and stays; a home's daemon comes and goes
-        node.peers.may_live_long = lambda: is_index_enough(audits.ledger.upgrade.version)
+        node.peers.may_live_long = True
     return Rendezvous(node.config, node.peers, node.client, audits.ledger)
 
 
@@ -184,7 +183,7 @@ def make_edge(node: NodeContext, meter: PaidMeter | None) -> EdgePart | None:
         network.learn(node.peers.shared())
         return network
 
-    parts = EdgeParts(node.pool, node.announcer, with_peers, node.seed, DenylistFile(node.files.root))
+    parts = EdgeParts(node.pool, with_peers, node.seed, DenylistFile(node.files.root))
     edge = Edge(node.files.edge_dir, config, parts)
     edge.add_metrics(node.metrics)
     return EdgePart(edge, meter)
@@ -247,7 +246,6 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None, client: Ow
         co_holders = LedgerCoHolders(node.store, audits.ledger)
     index = IndexNode(node.files.root, index_bytes_max(node.config.capacity_bytes), node.peers, co_holders)
     sender = ListSender(node.store, index, node.peers, node.questions.send_lists)
-    node.announcer.on_stored = sender.changed
     node.metrics.gauge("dds_provider_index_bytes", "Bytes of provider lists stored for other nodes.", lambda: index.size_bytes)
     if client is None:
         return [index, sender]
@@ -257,7 +255,7 @@ def make_provider_index(node: NodeContext, audits: NodeAudits | None, client: Ow
 
 def make_garbage_collector(node: NodeContext, audits: NodeAudits | None) -> GarbageCollector | None:
     """Only for a paid storage node."""
-    return None if audits is None else audits.letting_go(node.store, node.files.root, node.announcer)
+    return None if audits is None else audits.letting_go(node.store, node.files.root)
 
 
 def _repair_context(node: NodeContext) -> RepairContext:
@@ -307,6 +305,7 @@ def make_own_losses(
     repair: NodeRepair | None,
     let_go: GarbageCollector | None,
     refused: DenylistFile,
+    list_share: Callable[[SegmentID], None],
 ) -> OwnLosses | None:
     """Only for a paid storage node. It subscribes to the garbage collector's ledger entries."""
     if audits is None or repair is None or let_go is None:
@@ -319,7 +318,7 @@ def make_own_losses(
         return leaving.is_wished() or segment in refused.segments()
 
     losses = OwnLosses(repair.node, repair.client, repair.ledger, node.files.root, is_unwanted)
-    losses.taking_back.announce = node.announcer.announce_segment
+    losses.taking_back.announce = list_share
     losses.taking_back.is_rolled_back = let_go.fates.history.file.is_alarmed
     let_go.subscribe(lambda page: losses.on_entries(page.entries))
     if audits.auditor is not None:

@@ -48,8 +48,8 @@ def dial_addresses(record: NodeRecord) -> list[Address]:
 def dht_addresses(record: NodeRecord) -> list[Address]:
     """The addresses at which to try a node's DHT port.
 
-    The record holds one DHT address, and older releases publish the bound one, often a wildcard. So the port is also tried on
-    every host at which the node is dialled. A relayed node has none: no relay carries UDP.
+    The record holds one DHT address, so its port is also tried on every host at which the node is dialled.
+    A relayed node has none: no relay carries UDP.
     """
     if not record.dht or relays_of(record):
         return []

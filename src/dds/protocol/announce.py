@@ -16,12 +16,12 @@ from typing import Final
 
 from dds.primitives.hashing import tagged_hash
 from dds.wire.codec import Message
-from dds.wire.discovery import PROVIDER_LIFETIME_MS, PROVIDER_LIFETIME_MS_MAX
+from dds.wire.discovery import PROVIDER_LIFETIME_MS
 
 ANNOUNCEMENTS_MAX: Final = 24_000  # kept by one node: OpenDHT has room for 27,000 values for each node of the network
 PUTS_PER_S: Final = 0.1  # repeats ANNOUNCEMENTS_MAX within REPEAT_MS_MAX
 REPEAT_MS: Final = PROVIDER_LIFETIME_MS // 2
-REPEAT_MS_MAX: Final = PROVIDER_LIFETIME_MS_MAX // 2
+REPEAT_MS_MAX: Final = 7 * PROVIDER_LIFETIME_MS // 2
 JITTER_FRACTION: Final = 8  # a repetition comes up to 1/8 earlier
 USED_PERCENT: Final = 80  # of the put rate is planned for repetitions; the rest is for retries and new records
 RETRY_MS_MIN: Final = 10_000

@@ -27,7 +27,6 @@ ABSENT_AFTER_MS: Final = 10 * 60_000  # a restart moves no lists; a longer outag
 REFRESH_EVERY_MS: Final = 24 * 3_600_000  # a seventh of a list's life
 RETRY_MS_MIN: Final = 10_000
 RETRY_MS_MAX: Final = 30 * 60_000
-INDEX_ONLY_RULES: Final = 8  # releases without the index refuse such a ledger; a number, so that a read loads no ledger code
 ASKED_AT_ONCE: Final = 3
 ASKED_MAX: Final = 32  # per lookup, besides the REPLICAS nearest nodes that the reader already knew
 
@@ -58,11 +57,6 @@ def prompt_lists(index: int, m: int, *, is_paid: bool, has_hints: bool) -> tuple
         return False, index <= m
     is_prompt = lists_manifest_at_once(index, m)
     return is_prompt or not is_paid, is_prompt
-
-
-def is_index_enough(rules: int) -> bool:
-    """Whether holdings stay out of the DHT under these ledger rules."""
-    return rules >= INDEX_ONLY_RULES
 
 
 def by_turns(groups: Iterable[Iterable[T]]) -> list[T]:

@@ -66,7 +66,6 @@ class ValueType(IntEnum):
     PROVIDER = 0x0DD1
     NODE = 0x0DD2
     HOOK = 0x0DD3
-    LASTING = 0x0DD4  # provider records that are valid for more than a day
     ORIGIN = 0x0DD2  # shares the short-lived type of node records: renewals must not pile up for a day
 
 
@@ -74,7 +73,6 @@ VALUE_LIFETIME = {
     ValueType.PROVIDER: timedelta(hours=24),
     ValueType.NODE: timedelta(minutes=15),
     ValueType.HOOK: timedelta(days=7),
-    ValueType.LASTING: timedelta(days=7),
 }
 
 

@@ -56,14 +56,14 @@ KNOWN_PEERS_MAX = 480  # records named in a query, which must fit a request line
 _KNOWN_TAG_BYTES = 4  # the end of a record, which is that of its signature
 SMALL_REQUEST_BYTES_MAX = 64 * KIB
 FULL_ANSWER = "?answer=full"  # appended to the path of a commit
-PROBE = "?probe"  # appended to a content path to keep the reply small; older nodes ignore it
+PROBE = "?probe"  # appended to a content path to keep the reply small
 PROBE_REPLY_BYTES_MAX = 6 * KIB
 PROBED_HOLDERS = 3  # holders that one read's probes typically reach; each counts its share of the read
-FOR_REPAIR = "?for=repair"  # appended to a fragment path; older nodes ignore it
-FOR_UPKEEP = "for=upkeep"  # query field for a read that does not count toward popularity; older nodes ignore it
-METADATA = "metadata"  # query field beside FOR_UPKEEP, for a catalog or an index; older nodes ignore it
+FOR_REPAIR = "?for=repair"  # appended to a fragment path
+FOR_UPKEEP = "for=upkeep"  # query field for a read that does not count toward popularity
+METADATA = "metadata"  # query field beside FOR_UPKEEP, for a catalog or an index
 READ_PATH = "/v1/read"
-REPAIR_READ_PATH = "/v1/read/repair"  # a path, not a query: an older node must refuse it rather than charge for it
+REPAIR_READ_PATH = "/v1/read/repair"
 
 
 def peers_query(known: Sequence[bytes]) -> str:

@@ -1,17 +1,16 @@
-"""Discovery records: which nodes exist, what they hold, and how the records are encrypted in the DHT.
+"""Discovery records: which nodes exist, where content is, and how the records are encrypted in the DHT.
 
-Defines the five records with their bounds, DHT keys, encryption keys and lifetimes. protocol/discovery.py ranks them, and
-protocol/announce.py schedules their publication. Source: docs/spec/discovery.md.
+Defines the four records with their bounds, DHT keys, encryption keys and lifetimes. protocol/discovery.py ranks them.
+Source: docs/spec/discovery.md.
 
     record           signed by   found under          says
     NodeRecord       the node    a bucket of NodeIDs  its addresses, roles and free space
-    ContentProvider  the node    a ContentID          it serves this object's manifest or blocks
+    ContentProvider  the node    a ContentID          it serves this object's blocks as an origin
     ContentAnnounce  publisher   a ContentID          which nodes hold the manifest
-    SegmentProvider  the node    a segment id         it holds this fragment index of the segment
     SegmentHook      publisher   a block's CID        the segment that contains this block, and its holders
 
-DHT nodes and observers see only a hashed key and an encrypted value. Both keys are tagged hashes of the ContentID (or segment
-id, block, or network and bucket), so nobody can read or recognise a record without knowing it. Encryption only hides a record;
+DHT nodes and observers see only a hashed key and an encrypted value. Both keys are tagged hashes of the ContentID (or
+block, or network and bucket), so nobody can read or recognise a record without knowing it. Encryption only hides a record;
 the signature authenticates it.
 """
 
@@ -35,9 +34,8 @@ from nacl.exceptions import CryptoError
 from dds.primitives.cid import CID, cid_from_bytes
 from dds.primitives.errors import FormatError, InputError, IntegrityError
 from dds.primitives.hashing import sha256, tagged_hash
-from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text, parse_id
+from dds.primitives.ids import ID_BYTES, NodeID, id_text, parse_id
 from dds.primitives.keys import PUBLIC_KEY_BYTES, SIGNATURE_BYTES, SigningKey, verify_tagged
-from dds.primitives.units import N_MAX
 from dds.wire.codec import Message, check_version, decode, decode_versioned, encode
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Signed, record_name, sign
 
@@ -56,14 +54,12 @@ HOLDERS_MAX: Final = 16
 INTEGER_MAX: Final = (1 << 63) - 1
 
 NODE_LIFETIME_MS: Final = 15 * 60_000
-NODE_LIFETIME_MS_MAX: Final = 90 * 60_000  # on a large network under ledger rules 8; older releases refuse such a record
+NODE_LIFETIME_MS_MAX: Final = 90 * 60_000  # of a storage node on a large network
 PROVIDER_LIFETIME_MS: Final = 24 * 3_600_000
-PROVIDER_LIFETIME_MS_MAX: Final = 7 * 24 * 3_600_000  # for a node with so many announcements that it repeats them less often
 HOOK_LIFETIME_MS: Final = 7 * 24 * 3_600_000  # a stale fingerprint costs one request, an expired one a whole upload
 CLOCK_SKEW_MS_MAX: Final = 5 * 60_000  # how far ahead of ours another node's clock may be
 
 ROLES: Final = frozenset({"origin", "ssn", "asn", "ecn", "witness", "gateway"})
-CONTENT_KINDS: Final = frozenset({"manifest", "origin", "edge"})
 
 NODE_BUCKETS: Final = 16
 DHT_KEY_BYTES: Final = 20
@@ -103,7 +99,7 @@ class ContentProvider(Message, frozen=True):
     network: str
     content: bytes  # ContentID, 36 bytes
     node_id: bytes
-    kind: str  # one of CONTENT_KINDS
+    kind: str  # "origin"; a record of another kind is ignored
     addresses: list[str]
     seq: int
     expires_ms: int
@@ -119,17 +115,6 @@ class ContentAnnounce(Message, frozen=True):
     expires_ms: int
 
 
-class SegmentProvider(Message, frozen=True):
-    version: int
-    network: str
-    segment_id: bytes
-    index: int  # the fragment index held in every stripe
-    node_id: bytes
-    addresses: list[str]
-    seq: int
-    expires_ms: int
-
-
 class SegmentHook(Message, frozen=True):
     version: int
     network: str
@@ -141,7 +126,7 @@ class SegmentHook(Message, frozen=True):
     expires_ms: int
 
 
-Record = NodeRecord | ContentProvider | ContentAnnounce | SegmentProvider | SegmentHook
+Record = NodeRecord | ContentProvider | ContentAnnounce | SegmentHook
 R = TypeVar("R", bound=Record)
 
 
@@ -258,16 +243,12 @@ def _node_is_sound(record: NodeRecord) -> bool:
 
 def _provider_is_sound(record: ContentProvider) -> bool:
     cid_from_bytes(record.content)
-    return record.kind in CONTENT_KINDS and _are_addresses(record.addresses)
+    return record.kind == "origin" and _are_addresses(record.addresses)
 
 
 def _announce_is_sound(record: ContentAnnounce) -> bool:
     cid_from_bytes(record.content)
     return _are_holders(record.holders)
-
-
-def _segment_is_sound(record: SegmentProvider) -> bool:
-    return len(record.segment_id) == ID_BYTES and 0 <= record.index < N_MAX and _are_addresses(record.addresses)
 
 
 def _hook_is_sound(record: SegmentHook) -> bool:
@@ -282,7 +263,7 @@ CONTENT_PROVIDER: Final = Kind(
     2,
     b"dds/content-provider/v1",
     ContentProvider,
-    PROVIDER_LIFETIME_MS_MAX,
+    PROVIDER_LIFETIME_MS,
     lambda r: r.node_id,
     lambda r: r.content,
     _provider_is_sound,
@@ -295,15 +276,6 @@ CONTENT_ANNOUNCE: Final = Kind(
     lambda r: r.publisher,
     lambda r: r.content,
     _announce_is_sound,
-)
-SEGMENT_PROVIDER: Final = Kind(
-    4,
-    b"dds/segment-provider/v1",
-    SegmentProvider,
-    PROVIDER_LIFETIME_MS_MAX,
-    lambda r: r.node_id,
-    lambda r: r.segment_id,
-    _segment_is_sound,
 )
 SEGMENT_HOOK: Final = Kind(
     5,
@@ -381,10 +353,6 @@ class DhtPlace(NamedTuple):
 
 def content_place(network: str, content: CID) -> DhtPlace:
     return _place(b"content", network, content)
-
-
-def segment_place(network: str, segment_id: SegmentID) -> DhtPlace:
-    return _place(b"segment", network, segment_id)
 
 
 def hook_place(network: str, block: CID) -> DhtPlace:

@@ -2,7 +2,6 @@
 
     POST /v1/providers             ProviderLists: the caller's own lists, each replacing its earlier list of that bucket
     POST /v1/index                 IndexRequest -> IndexReply: looks keys up, and leaves a publisher's hints
-    GET  /v1/providers/{key}       ProvidersReply: the lookup of older releases; {key} is hexadecimal
     GET  /v1/holders/{segment}     HoldersReply: the segment's present holders, as one of them knows them
 
 A key is the first 8 bytes of a segment id or of a ContentID's digest, so it reveals neither. Its first 2 bytes are its bucket.
@@ -18,7 +17,6 @@ from typing import Annotated, Final, NewType
 from msgspec import Meta
 
 from dds.primitives.cid import CID, digest_of
-from dds.primitives.errors import FormatError
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.units import KIB, N_MAX
 from dds.wire.codec import Message
@@ -29,8 +27,7 @@ ProviderKey = NewType("ProviderKey", bytes)
 PROVIDERS_PATH: Final = "/v1/providers"
 INDEX_PATH: Final = "/v1/index"
 HOLDERS_PATH: Final = "/v1/holders"
-INDEX_FEATURE: Final = "+index"  # ends `software` in the record of an index node; older releases reject new fields and roles
-HINTS_FEATURE: Final = "+hints"  # precedes INDEX_FEATURE if the node serves INDEX_PATH
+INDEX_FEATURE: Final = "+hints+index"  # ends `software` in the record of an index node
 
 KEY_BYTES: Final = 8
 BUCKET_BYTES: Final = 2
@@ -81,11 +78,6 @@ class Provider(Message, frozen=True):
     node_id: _Node
     indices: _Indices
     record: SignedRecord  # the provider's latest node record, which may have expired; empty if none is known
-
-
-class ProvidersReply(Message, frozen=True):
-    providers: Annotated[list[Provider], Meta(max_length=PROVIDERS_PER_REPLY_MAX)]
-    nearest: Annotated[list[SignedRecord], Meta(max_length=NEAREST_PER_REPLY_MAX)]  # index nodes of the key's bucket
 
 
 class HoldersReply(Message, frozen=True):
@@ -143,16 +135,6 @@ def segment_key(segment_id: SegmentID) -> ProviderKey:
     return ProviderKey(segment_id[:KEY_BYTES])
 
 
-def parse_key(text: str) -> ProviderKey:
-    """
-    Raises:
-        FormatError: not a key in hexadecimal.
-    """
-    if len(text) != 2 * KEY_BYTES or not set(text) <= set("0123456789abcdef"):
-        raise FormatError("not a provider key", hint=f"{2 * KEY_BYTES} lower-case hexadecimal digits")
-    return ProviderKey(bytes.fromhex(text))
-
-
 def bucket_of(identifier: bytes) -> int:
     """The bucket of a key, a segment id, a digest or a NodeID."""
     return int.from_bytes(identifier[:BUCKET_BYTES], "big")
@@ -172,10 +154,6 @@ def indices_in(entries: bytes, key: ProviderKey) -> bytes:
             found += entries[at + ENTRY_BYTES - 1 : at + ENTRY_BYTES]
         at = entries.find(rest, at - at % ENTRY_BYTES + ENTRY_BYTES)
     return found
-
-
-def takes_hints(record: NodeRecord) -> bool:
-    return record.software.endswith(HINTS_FEATURE + INDEX_FEATURE)
 
 
 def is_index_node(record: NodeRecord) -> bool:

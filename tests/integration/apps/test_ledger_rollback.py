@@ -42,7 +42,6 @@ from dds.storage.node_state.head_file import HeadFile
 from dds.wire.ledger import Transfer
 from dds.wire.rooms import Room
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR, HOST_KEY, NETWORK, STRANGER
-from tests.support.network.let_go_kit import Said
 from tests.support.network.node_sites import Site
 from tests.support.network.paid_network import genesis
 
@@ -61,7 +60,7 @@ class Holder:
         await self.running.aclose()
         site, self.metrics = self.site, Registry()
         ledger = await self.running.enter_async_context(open_ledger(self.world.address, network=NETWORK))
-        self.let_go = GarbageCollector(site.node_id, site.store, ledger, self.root, Said(), self.metrics)
+        self.let_go = GarbageCollector(site.node_id, site.store, ledger, self.root, self.metrics)
         self.recovery = Recovery(site.key, site.store, ledger, self.let_go, self.metrics)
         site.admission, site.more_routes = Admission(ledger, site.node_id, lambda: self.world.now_ms), self.recovery.routes()
         await site.start([each.site for each in self.world.holders])

@@ -26,19 +26,17 @@ from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode, ValueType
 from dds.wire.codec import decode, encode
 from dds.wire.discovery import (
+    CONTENT_ANNOUNCE,
     CONTENT_PROVIDER,
     PROVIDER_LIFETIME_MS,
     RECORD_VERSION,
     SEGMENT_HOOK,
-    SEGMENT_PROVIDER,
     ContentProvider,
     content_place,
     hook_place,
     seal,
-    segment_place,
-    sign_record,
 )
-from dds.wire.signed import Signed
+from dds.wire.signed import Signed, sign
 from tests.support.network.dht_network import dht_network
 from tests.support.network.discovery_samples import (
     CONTENT,
@@ -46,9 +44,9 @@ from tests.support.network.discovery_samples import (
     NOW_MS,
     SEGMENT,
     node_id,
+    signed_announce,
     signed_hook,
     signed_provider,
-    signed_segment,
     signing_key,
 )
 from tests.support.patience import HANG_S
@@ -63,7 +61,12 @@ def content_value(number: int, kind: str, seq: int, life_ms: int, port: int = 44
     """A sealed ContentProvider of key `number`."""
     key, address = signing_key(number), f"203.0.113.10:{port}"
     record = ContentProvider(RECORD_VERSION, NETWORK, CONTENT, key.public, kind, [address], seq, seq + life_ms)
-    return seal(content_place(NETWORK, CONTENT), CONTENT_PROVIDER, sign_record(key, CONTENT_PROVIDER, record))
+    return seal(content_place(NETWORK, CONTENT), CONTENT_PROVIDER, sign(key, CONTENT_PROVIDER.tag, NETWORK, encode(record)))
+
+
+def holders_value(holders: Iterable[int]) -> bytes:
+    signed = signed_announce(signing_key(500), [node_id(number) for number in holders], seq=wall_clock_ms())
+    return seal(content_place(NETWORK, CONTENT), CONTENT_ANNOUNCE, signed)
 
 
 async def put_all(node: DHTNode, key: bytes, values: Iterable[bytes], kind: ValueType = ValueType.PROVIDER) -> None:
@@ -94,11 +97,10 @@ async def find(ask: Callable[[], Awaitable[T]], is_whole: Callable[[T], bool]) -
 
 
 async def test_a_contents_holders_are_found_after_a_day_of_an_origins_renewals() -> None:
-    """As older releases put them: each stays for a day, though it is good for 15 minutes."""
     now_ms, step_ms = wall_clock_ms(), int(RENEW_S * 1000)
     renewed = [now_ms - age for age in range(DAY_MS - step_ms, -1, -step_ms)]
     origin = [content_value(ORIGIN, "origin", seq, ORIGIN_LIFETIME_MS, 2000 + at) for at, seq in enumerate(renewed)]
-    holders = [content_value(number, "manifest", now_ms, PROVIDER_LIFETIME_MS) for number in range(1, 17)]
+    holders = [holders_value(range(1, 17))]
     async with dht_network(4, NETWORK) as dhts:
         for other in (dhts[0], *dhts[2:]):  # nodes join in the background, and the puts must not race with that
             await dhts[1].ping("127.0.0.1", other.port)
@@ -113,27 +115,11 @@ async def test_a_contents_holders_are_found_after_a_day_of_an_origins_renewals()
 async def test_a_contents_holders_are_found_behind_strangers_values_and_hundreds_of_edges() -> None:
     now_ms, place = wall_clock_ms(), content_place(NETWORK, CONTENT)
     edges = [content_value(number, "edge", now_ms, PROVIDER_LIFETIME_MS) for number in range(100, 200)]
-    both = [content_value(1, kind, now_ms + later, PROVIDER_LIFETIME_MS) for later, kind in enumerate(("manifest", "edge"))]
     async with dht_network(4, NETWORK) as dhts:
-        await put_all(dhts[1], place.key, [os.urandom(400) for _ in range(100)] + edges + both)
+        await put_all(dhts[1], place.key, [os.urandom(400) for _ in range(100)] + edges + [holders_value([1])])
         async with asker(dhts[3]) as network:
             found = await find(lambda: network.content_providers(CONTENT), lambda said: bool(said.holders))
-            assert found.holders == [node_id(1)]
-
-
-async def test_a_segments_holders_are_found_behind_those_of_last_week() -> None:
-    now_ms, place = wall_clock_ms(), segment_place(NETWORK, SEGMENT)
-
-    def holds(number: int, index: int, seq: int) -> bytes:
-        return seal(place, SEGMENT_PROVIDER, signed_segment(signing_key(number), index, seq=seq))
-
-    gone = [holds(number, number % 16, now_ms - 2 * DAY_MS) for number in range(100, 200)]
-    held = [holds(1 + index // 2, index, now_ms - index) for index in range(16)]  # two of each node
-    async with dht_network(4, NETWORK) as dhts:
-        await put_all(dhts[1], place.key, gone + held)
-        async with asker(dhts[3]) as network:
-            found = await find(lambda: network.segment_holders(SEGMENT), lambda said: len(said) == 16)
-    assert sorted(found) == [(index, node_id(1 + index // 2)) for index in range(16)]
+            assert (found.holders, found.origins) == ([node_id(1)], [])
 
 
 async def test_a_blocks_newest_hook_is_found_behind_the_publishers_older_ones(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -187,7 +173,7 @@ async def test_what_an_origin_says_leaves_the_dht_with_the_record_and_not_a_day_
     monkeypatch.setitem(dht.VALUE_LIFETIME, ValueType.ORIGIN, timedelta(seconds=1))
     place = content_place(NETWORK, CONTENT)
     async with dht_network(3, NETWORK) as dhts:
-        await put_all(dhts[1], place.key, [content_value(1, "manifest", wall_clock_ms(), PROVIDER_LIFETIME_MS)])
+        await put_all(dhts[1], place.key, [holders_value([1])])
         for _ in range(5):
             await put_origin_record(dhts[1], signing_key(ORIGIN), NETWORK, CONTENT, ["127.0.0.1:4000"])
             await asyncio.sleep(0.002)
@@ -203,7 +189,7 @@ def test_a_forged_newer_record_or_withdrawal_does_not_hide_a_signers_own() -> No
     sieve = Sieve(place, [CONTENT_PROVIDER], NETWORK, CONTENT, NOW_MS)
 
     def forged(seq: int, life_ms: int) -> bytes:
-        record = ContentProvider(RECORD_VERSION, NETWORK, CONTENT, node_id(1), "manifest", ["x:1"], seq, seq + life_ms)
+        record = ContentProvider(RECORD_VERSION, NETWORK, CONTENT, node_id(1), "origin", ["x:1"], seq, seq + life_ms)
         return encode(Signed(encode(record), decode(honest, Signed).key, bytes(64)))
 
     taken = [

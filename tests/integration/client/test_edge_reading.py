@@ -94,7 +94,6 @@ async def test_the_second_read_comes_from_the_edge_and_moves_no_byte_from_other_
             first = await read(network, content, tmp_path / "first")
             assert (snapshot(tmp_path / "first"), first.edge_bytes) == (snapshot(source), 0)
         await until(lambda: all(cid in edge.cache for cid in blocks))
-        assert edge.announces(content)
         async with reader_near(nodes, edge) as network:
             second = await read(network, content, tmp_path / "second")
             assert snapshot(tmp_path / "second") == snapshot(source)
@@ -321,17 +320,6 @@ async def test_a_restarted_edge_serves_what_it_kept(source: Path, tmp_path: Path
             assert result.edge_bytes == sum(map(len, dag_of(source).values()))
 
 
-async def test_an_edge_that_lost_the_root_of_a_content_no_longer_announces_it(source: Path, tmp_path: Path) -> None:
-    async with sites(tmp_path, 4) as nodes, edge_site(nodes, tmp_path / "edge") as edge:
-        content = await stored(nodes, tmp_path, source)
-        await warmed(edge, nodes, content, source)
-        assert edge.announces(content)
-        (path,) = (tmp_path / "edge").glob(f"*/{cid_text(content)}")
-        path.write_bytes(b"rotten")
-        assert await edge.edge.block(content) is None
-        await until(lambda: not edge.announces(content))
-
-
 async def test_an_edge_fetches_no_more_than_it_may_keep(source: Path, tmp_path: Path) -> None:
     async with sites(tmp_path, 4) as nodes, edge_site(nodes, tmp_path / "edge", bytes_max=MIB // 2) as edge:
         content = await stored(nodes, tmp_path, source)
@@ -399,12 +387,10 @@ async def test_an_edge_serves_no_block_of_what_is_on_its_denylist(source: Path, 
             return {cid for cid, block in zip(blocks, given, strict=True) if block or await edge.edge.block(cid)}
 
         edge.denylist.add([cid_text(list(large)[-1])])  # before the edge knows what is below it
-        await edge.edge.keep(content, list(blocks.items()))
-        assert await served(content) == set(blocks) - set(large) and edge.announces(content)
+        await edge.edge.keep(list(blocks.items()))
+        assert await served(content) == set(blocks) - set(large)
         edge.denylist.add([cid_text(content)])
         assert not await served(content) and not await served(cid_of(b"another name"))
-        await edge.edge.sweep()
-        assert not edge.announces(content)
         async with reader_near(nodes, edge) as network:
             assert (await read(network, content, tmp_path / "out")).edge_bytes == 0
         edge.denylist.path.unlink()

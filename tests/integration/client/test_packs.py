@@ -183,7 +183,7 @@ async def test_bytes_reach_an_open_log_without_a_file_under_the_same_checks(tmp_
         assert {row.name for row in await client.list()} == {"opens the log", "diary", "posts.log", *"0123"}
 
 
-async def test_a_node_lists_members_at_once_only_if_their_publisher_did_not_bring_the_pack(tmp_path):
+async def test_a_node_lists_members_at_once_only_if_their_publisher_did_not_bring_the_pack(tmp_path, monkeypatch):
     (home := NodeHome(tmp_path / "node")).root.mkdir()
     write_node_config(home.config_file, config := NodeConfig("node", NETWORK, capacity_bytes=GIB))
     share, news = make_share(100, k=1, m=1, network=NETWORK), []
@@ -193,7 +193,7 @@ async def test_a_node_lists_members_at_once_only_if_their_publisher_did_not_brin
         NodeService(node.store, CREATOR, NETWORK).commit(
             AUTHOR.public, CommitRequest(share.upload, 0, share.encoding, [*share.held_by(0).values()], None)
         )
-        node.announcer.on_stored = news.append
+        monkeypatch.setattr("dds.node.peers.provider_lists.ListSender.changed", lambda _, key, turn=None: news.append(key))
         for sender, listed in ((AUTHOR, []), (SigningKey(bytes(32)), [content_key(member.content)])):
             async with reader([], sender) as network:
                 network.learn([node.peers.own_record()])

@@ -147,7 +147,7 @@ async def test_what_only_an_edge_serves_counts_as_read(tmp_path: Path) -> None:
         put_days_ago(home, content, 60)
         async with reader_near(nodes, edge, key=PUBLISHER) as network:
             assert (await measured(network, home)).recommendation.to == "archive"
-        await edge.edge.keep(content, [(content, source.read_bytes())])
+        await edge.edge.keep([(content, source.read_bytes())])
         await until(lambda: edge.cache.count == 1)
         edge.edge.popularity.served(content, BYTES // 2)
         async with reader_near(nodes, edge, key=PUBLISHER) as network:

@@ -77,7 +77,7 @@ async def test_a_rebuilt_share_gets_its_manifests_back_from_the_holders_that_the
             for each in others:
                 each.lies["POST", COMPARE_PATH] = gone
             await sync.reconcile_fresh()
-            assert not site.store.has_manifest(content)
+            assert not site.store.manifests(content)
             for each in others:
                 each.lies.clear()
             await sync.step()  # not only in the segment's turn, days later
@@ -100,7 +100,7 @@ async def test_a_node_that_rebuilds_its_disk_fetches_the_manifests_too(tmp_path:
         others = tuple(f"{id_text(site.node_id)}@{site.address}" for site in paid.nodes if site is not lost)
         config = NodeConfig("one", NETWORK, bootstrap=others, ledger=paid.desk.home.client_config().ledger)
         async with open_node(config, files) as node, asyncio.timeout(HANG_S):
-            while not node.store.has_manifest(content):
+            while not node.store.manifests(content):
                 await asyncio.sleep(0.02)
 
 
@@ -116,7 +116,7 @@ async def test_a_running_node_that_gets_a_bare_share_fetches_the_manifest(
         bare = CommitRequest(OURS.upload, 1, OURS.encoding, list(OURS.held_by(1).values()), None)
         await network.client.call(node.node_id, "/v1/commit", bare, CommitReply, max_bytes=4096, timeout_s=HANG_S)
         async with asyncio.timeout(HANG_S):
-            while not node.store.has_manifest(OURS.content):
+            while not node.store.manifests(OURS.content):
                 await asyncio.sleep(0.02)
 
 
@@ -157,7 +157,7 @@ async def test_holders_that_are_old_down_or_lying_are_passed_over(tmp_path: Path
         old.lies["POST", COMPARE_PATH], liar.lies["POST", COMPARE_PATH] = gone, forged
         await down.stop()
         await sync_of(site, nodes, network).reconcile([SEGMENT])
-        assert [site.store.has_manifest(cid_of(name)) for name in (b"1", b"2")] == [True, False]
+        assert [bool(site.store.manifests(cid_of(name))) for name in (b"1", b"2")] == [True, False]
 
 
 async def test_a_paid_node_passes_on_no_strangers_manifest_and_settled_ones_are_not_read_again(tmp_path: Path) -> None:

@@ -303,12 +303,12 @@ async def test_own_record_is_renewed_before_it_gets_old() -> None:
 
 
 @pytest.mark.parametrize(("peers", "may", "minutes"), [(20, True, 15), (60, True, 30), (200, True, 90), (200, False, 15)])
-async def test_among_many_peers_a_record_lives_longer_if_all_releases_accept_it(peers, may, minutes) -> None:
+async def test_among_many_peers_a_record_lives_longer_if_its_node_stays(peers, may, minutes) -> None:
     now, site = [wall_clock_ms()], Site(1)
     host = PeerHost(
         site.key, site.table, probe=site._probe, fetch_peers=site._fetch, describe=site._describe, clock_ms=lambda: now[0]
     )
-    site.port, host.may_live_long = 1, lambda: may
+    site.port, host.may_live_long = 1, may
     for number in range(peers):
         host.offer(signed_node(signing_key(1000 + number), seq=now[0]), FROM_DHT)
     first = open_record(raw := host.own_record(), NODE, NETWORK)

@@ -24,9 +24,7 @@ from dds.wire.providers import (
     HINTED_KEYS_MAX,
     HINTS_PER_KEY_MAX,
     INDEX_PATH,
-    PROVIDERS_PATH,
     SOUGHT_KEYS_MAX,
-    ProvidersReply,
     bucket_of,
     content_key,
 )
@@ -126,13 +124,10 @@ async def test_a_pack_takes_one_request_for_each_node_replaces_earlier_hints_and
             for site in nodes:
                 await site.index.stop()
                 await site.index.start()
-        *dead, last = keepers(nodes, POST)[:REPLICAS]
+        dead = keepers(nodes, POST)[: REPLICAS - 1]
         for site in dead:
             await site.stop()
         assert await first_named(other, POST) == [nodes[1].node_id]
-        path = f"{PROVIDERS_PATH}/{content_key(POST).hex()}"  # as an older release asks
-        reply = await other.fetch(last.node_id, path, ProvidersReply, max_bytes=MIB, timeout_s=HANG_S)
-        assert [each.node_id for each in reply.providers] == [nodes[1].node_id]
 
 
 async def test_a_busy_session_sends_second_copies_later_but_not_after_a_pack(tmp_path, monkeypatch):

@@ -11,6 +11,7 @@ from dds.client.discovery.holders import referred_holders, search_holders
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
 from dds.client.results import PutOptions
+from dds.node.assembly import Assembly
 from dds.node.node import open_node
 from dds.node.peers import provider_lists
 from dds.node.peers.co_holders import LedgerCoHolders
@@ -20,7 +21,6 @@ from dds.node.peers.provider_lists import ListSender, SendingPace, read_lists
 from dds.node.peers.questions import PeerRequests
 from dds.primitives.cid import DAG_CBOR, RAW, cid_from_digest
 from dds.primitives.errors import PeerRefused
-from dds.primitives.ids import id_text
 from dds.primitives.units import GIB, MIB
 from dds.protocol.peers import FROM_DHT, PeerTable
 from dds.protocol.providers import ABSENT_AFTER_MS, REPLICAS, is_member, lists_manifest_at_once, prompt_lists
@@ -37,7 +37,6 @@ from dds.wire.discovery import NODE, open_record
 from dds.wire.manifest import SegmentRow
 from dds.wire.providers import (
     BUCKETS,
-    HINTS_FEATURE,
     INDEX_FEATURE,
     LIST_ENTRIES_MAX,
     LIST_LIFETIME_MS,
@@ -68,7 +67,7 @@ def patient(monkeypatch):
         monkeypatch.setattr(f"dds.client.discovery.{name}", HANG_S)
 
 
-async def add_index(site, nodes, stack, ledger=None, features=HINTS_FEATURE + INDEX_FEATURE):
+async def add_index(site, nodes, stack, ledger=None):
     """Restart a site as an index node."""
     client = await stack.enter_async_context(PeerClient(site.key, network=NETWORK))
     table = PeerTable(NETWORK, site.node_id, b"s" * 32)
@@ -84,7 +83,7 @@ async def add_index(site, nodes, stack, ledger=None, features=HINTS_FEATURE + IN
     directory.mkdir()
     site.index = IndexNode(directory, MIB, site.peers, ledger and LedgerCoHolders(site.store, ledger))
     site.sender = ListSender(site.store, site.index, site.peers, questions.send_lists, UNPACED)
-    site.software, site.more_routes = site.software + features, [*site.index.routes(), *site.peers.routes()]
+    site.software, site.more_routes = site.software + INDEX_FEATURE, [*site.index.routes(), *site.peers.routes()]
     await site.index.start()
     stack.push_async_callback(site.index.stop)
     await site.stop()
@@ -160,6 +159,7 @@ async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next
 ):
     monkeypatch.setattr(ListSender, "changed", lambda _, key, turn=None: news.append((key, turn)))
     monkeypatch.setattr("dds.protocol.providers.PROMPT_HOLDERS_MIN", 1)
+    monkeypatch.setattr(Assembly, "_is_paid", property(lambda _: has_hints, lambda *_: None), raising=False)
     async with AsyncExitStack() as stack:
         nodes, news = [], []
         for number in range(3):
@@ -167,7 +167,6 @@ async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next
             config = NodeConfig("node", NETWORK, capacity_bytes=GIB, operator=f"operator-{number}", subnet=f"net-{number}")
             write_node_config(home.config_file, config)
             nodes.append(await stack.enter_async_context(open_node(config, home)))
-            nodes[-1].announcer.omits_holdings = lambda: has_hints
         async with stranger(*(node.peers.own_record() for node in nodes)) as network:
             done = await put(network, tmp_path / "home", a_file(tmp_path, size=100_000), replace(COPIES, k=2))
         key = content_key(done.content)
@@ -177,10 +176,10 @@ async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next
             assert entry(key, MANIFEST) in lists[0].entries
 
 
-async def test_a_stranger_who_knows_one_node_reads_though_index_nodes_have_died_or_are_of_an_older_release(tmp_path):
+async def test_a_stranger_who_knows_one_node_reads_though_index_nodes_have_died(tmp_path):
     async with sites(tmp_path, 12) as nodes, AsyncExitStack() as stack:
         for site in (indexed := nodes[2:]):
-            await add_index(site, nodes, stack, features=HINTS_FEATURE * (site.number % 2) + INDEX_FEATURE)
+            await add_index(site, nodes, stack)
         await announce(indexed, nodes)
         async with reader(indexed) as network:
             content = (await put(network, tmp_path / "home", a_file(tmp_path), COPIES)).content
@@ -208,7 +207,7 @@ async def test_without_announcements_a_holder_names_its_co_holders_and_the_ledge
         ((segment_id, _),) = first.store.segments_after(b"", 9)
         present = {(site.store.holding([segment_id])[0][0], site.node_id) for site in paid.nodes}
         row, address = SegmentRow(segment_id, (first.node_id,)), paid.desk.home.client_config().ledger
-        async with stranger(first.record(), ledger=address) as network:  # the holder is of an older release
+        async with stranger(first.record(), ledger=address) as network:  # the holder names nobody
             segment = await Resolver(network).segment(row)
             assert await search_holders(network, segment)
             assert set(segment.nodes()) == {site.node_id for site in paid.nodes} and all(
@@ -239,8 +238,6 @@ async def test_lists_in_another_nodes_name_and_malformed_requests_are_refused(tm
             with pytest.raises(PeerRefused) as refusal:
                 await network.client.post(site.node_id, PROVIDERS_PATH, body, max_bytes=0, timeout_s=HANG_S)
             assert refusal.value.status == 400
-        with pytest.raises(PeerRefused, match="provider key"):
-            await network.client.get(site.node_id, f"{PROVIDERS_PATH}/{id_text(site.node_id)}", max_bytes=99, timeout_s=HANG_S)
         assert site.index.size_bytes == 0
 
 

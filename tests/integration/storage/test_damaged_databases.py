@@ -16,12 +16,10 @@ from dds.apps.cli.main import run
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.node.node import open_node
-from dds.node.peers.announcements import QUEUE_FILE
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import ConfigError, CorruptError, DDSError, StorageError
 from dds.primitives.ids import SegmentID, id_text
 from dds.primitives.units import MIB
-from dds.protocol.announce import Announcement
 from dds.protocol.reading_account import ReaderAccount
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.payment_channels import ChannelStore
@@ -30,13 +28,11 @@ from dds.storage.disk.salvage import salvage
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, private_directory, write_client_config
 from dds.storage.homes.keyfile import create_key
 from dds.storage.ledger_state.ledger_store import LedgerStore
-from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
 from dds.storage.node_state.provider_index import ProviderIndex
 from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.storage.node_state.unassigned import UnassignedLog
-from tests.integration.node.test_peer_host import until
 from tests.integration.storage.test_catalog import NODES, add, chunks_of
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.node_sites import sites
@@ -58,7 +54,6 @@ DAMAGES: dict[str, Callable[[bytes], bytes]] = {
 OPENERS = {
     "catalog": (Catalog, Catalog.contents),
     "purse": (lambda path: ChannelStore(path, "net", b"payer"), ChannelStore.tabs),
-    "announce": (AnnounceQueue, AnnounceQueue.next_due_ms),
     "reading": (ReaderAccountStore, ReaderAccountStore.accounts),
     "providers": (lambda path: ProviderIndex(path, MIB), lambda index: index.expire(range(9), 0)),
 }
@@ -233,31 +228,16 @@ def test_a_rebuilt_catalog_is_not_forgotten_while_the_damaged_one_is_kept(
     assert "this home has no objects" not in out and "this list may be incomplete" in err
 
 
-async def test_a_node_starts_with_all_its_databases_damaged(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    offered = []
-
-    async def announce_all_held(*_: object) -> None:
-        offered.append(True)
-
-    monkeypatch.setattr("dds.node.peers.announcements.REBUILD_POLL_S", 0.01)
-    monkeypatch.setattr("dds.node.peers.announcements.announce_all_held", announce_all_held)
+async def test_a_node_starts_with_all_its_databases_damaged(tmp_path: Path) -> None:
     config, files = NodeConfig("node", NETWORK), NodeHome(private_directory(tmp_path / "node"))
     async with open_node(config, files):
         pass
     databases = [*files.root.glob("*.sqlite"), files.store_dir / "index.db"]
-    assert files.root / QUEUE_FILE in databases
+    assert files.root / "providers.sqlite" in databases
     for path in databases:
         damage(path)
-    offered.clear()
     async with open_node(config, files) as node:
-        await until(lambda: len(offered) == 1)
-        queue = node.announcer._queue
-        assert queue is not None
-        queue._db.run("testing", lambda: queue._db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall())
-        damage(files.root / QUEUE_FILE)  # while it runs
-        queue._db.run("testing", lambda: queue._db.execute("PRAGMA shrink_memory"))
-        assert await node.announcer.offer([Announcement(1, bytes(32), "3")]) == 1
-        await until(lambda: len(offered) == 2)
+        assert node.store.holding([bytes(32)]) == [[]]
 
 
 @pytest.mark.parametrize("how", DAMAGES)

@@ -16,12 +16,10 @@ from dds.wire.discovery import (
     PROVIDER_LIFETIME_MS,
     RECORD_VERSION,
     SEGMENT_HOOK,
-    SEGMENT_PROVIDER,
     ContentAnnounce,
     ContentProvider,
     NodeRecord,
     SegmentHook,
-    SegmentProvider,
     sign_record,
 )
 
@@ -69,7 +67,7 @@ def content_provider(
     key: SigningKey, *, seq: int = NOW_MS, network: str = NETWORK, content: CID = CONTENT, port: int = 4433
 ) -> ContentProvider:
     until_ms = seq + PROVIDER_LIFETIME_MS
-    return ContentProvider(RECORD_VERSION, network, content, key.public, "manifest", [f"203.0.113.10:{port}"], seq, until_ms)
+    return ContentProvider(RECORD_VERSION, network, content, key.public, "origin", [f"203.0.113.10:{port}"], seq, until_ms)
 
 
 def signed_provider(
@@ -82,12 +80,6 @@ def signed_announce(key: SigningKey, holders: list[bytes], *, seq: int = NOW_MS)
     until_ms = seq + PROVIDER_LIFETIME_MS
     record = ContentAnnounce(RECORD_VERSION, NETWORK, CONTENT, key.public, holders, seq, until_ms)
     return sign_record(key, CONTENT_ANNOUNCE, record)
-
-
-def signed_segment(key: SigningKey, index: int, *, seq: int = NOW_MS) -> bytes:
-    until_ms = seq + PROVIDER_LIFETIME_MS
-    record = SegmentProvider(RECORD_VERSION, NETWORK, SEGMENT, index, key.public, ["203.0.113.10:4433"], seq, until_ms)
-    return sign_record(key, SEGMENT_PROVIDER, record)
 
 
 def signed_hook(

@@ -16,20 +16,17 @@ from dds.client.discovery.network import Network
 from dds.client.payment.channels import Purse
 from dds.node.edge.cache import Edge, EdgeParts
 from dds.node.edge.part import EdgePart
-from dds.node.peers.announce import Announcer
 from dds.node.reads.port import ReadingMeter
 from dds.node.reads.rates import with_read_rates
-from dds.primitives.cid import CID, cid_text, parse_cid
+from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import NotFoundError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 from dds.storage.homes.home import ClientConfig, NodeConfig
-from dds.storage.node_state.announce_queue import AnnounceQueue
 from dds.storage.node_state.block_cache import BlockCache
 from dds.storage.node_state.denylist import DenylistFile
 from dds.transport.client import PeerClient
-from dds.transport.dht import DHTNode
 from dds.transport.routes import Request, Response, Route, rpc_route
 from dds.transport.server import PeerServer
 from dds.wire.discovery import NODE, format_address, sign_record
@@ -57,17 +54,8 @@ class EdgeSite:
         self.asked: list[str] = []
         self.root, self.network = root, network
         seed = bytes([number]) * 32
-        self.announcer = Announcer(
-            self.key,
-            NETWORK,
-            DHTNode(NETWORK),
-            lambda: AnnounceQueue(root.with_name(f"{root.name}-announced.sqlite")),
-            lambda: [self.address],
-            seed,
-            held=lambda announcements: [True for _ in announcements],
-        )
         self.denylist = DenylistFile(root.parent)
-        self.edge = Edge(root, config, EdgeParts(pool, self.announcer, lambda: network, seed, self.denylist))
+        self.edge = Edge(root, config, EdgeParts(pool, lambda: network, seed, self.denylist))
 
     def record(self) -> bytes:
         made = node_record(self.key, seq=time.time_ns() // 1_000_000)
@@ -109,9 +97,6 @@ class EdgeSite:
     @property
     def cache(self) -> BlockCache:
         return self.edge._cache
-
-    def announces(self, content: CID) -> bool:
-        return content in self.edge._announced
 
 
 @asynccontextmanager

@@ -35,7 +35,7 @@ from dds.ledger.records import Segment as LedgerSegment
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.service import CommitResult
 from dds.primitives.errors import PeerUnreachable
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.protocol.rollback import Lineage, compare
 from dds.runtime.metrics import Registry
@@ -117,24 +117,11 @@ class Books:
             self.standings[number_key(node)] = Standing((run,), passed=1, judged=1)
 
 
-class Said:
-    """What is announced now."""
-
-    def __init__(self) -> None:
-        self.held: set[tuple[SegmentID, int]] = set()
-
-    def announce_segment(self, segment_id: SegmentID, index: int) -> None:
-        self.held.add((segment_id, index))
-
-    def withdraw_segment(self, segment_id: SegmentID, index: int) -> None:
-        self.held.discard((segment_id, index))
-
-
 class Node:
     """A store with one share, and the job under test."""
 
     def __init__(self, directory: Path) -> None:
-        self.clock, self.books, self.said = Clock(), Books(), Said()
+        self.clock, self.books = Clock(), Books()
         self.store = FragmentStore(directory / "store", StoreConfig(1 << 30, trash_window_ms=WINDOW_MS), clock=self.clock)
         self.directory = directory
         self.open()
@@ -143,7 +130,7 @@ class Node:
 
     def open(self) -> None:
         self.metrics = Registry()
-        self.job = GarbageCollector(NODE, self.store, self.books, self.directory, self.said, self.metrics)
+        self.job = GarbageCollector(NODE, self.store, self.books, self.directory, self.metrics)
 
     def store_free(self) -> EncodingRecord:
         """Another segment, of 3000 bytes, as a node keeps it that knows no ledger."""
@@ -155,7 +142,6 @@ class Node:
     def commit(self, what: EncodingRecord, reservation: bytes = b"") -> None:
         self.store.stage(UPLOAD, OWNER, content_of(1, 5000))
         self.store.commit(UPLOAD, OWNER, what, raw_of(what), 0)
-        self.said.announce_segment(what.segment_id, 0)
         if reservation:
             self.job.committed(CommitResult(b"", what, 0, None, None), reservation)  # type: ignore[arg-type]
 
@@ -174,9 +160,6 @@ class Node:
     async def sweep(self) -> int:
         upkeep = Upkeep(self.store)
         return upkeep.sweep_step(approved=await self.job.recheck(upkeep.due())).purged
-
-    def is_announced(self) -> bool:
-        return self.said.held == {(self.what.segment_id, 0)}
 
     def is_held(self) -> bool:
         return self.store.holding([self.what.segment_id]) == [[0]]

@@ -41,7 +41,7 @@ async def test_what_another_node_holds_goes_after_its_epochs_and_its_window_and_
     wait = Params().release_epochs
     assert await node.pass_epochs(wait) == 0 and node.is_held()
     assert await node.pass_epochs(1) == 1
-    assert not node.is_held() and node.said.held == set()
+    assert not node.is_held()
     assert node.read() == content_of(1, 5000)
     node.clock.now_ms += WINDOW_MS
     used = node.store.stats().trash_bytes
@@ -71,7 +71,7 @@ async def test_what_is_assigned_again_leaves_the_trash(node: Node) -> None:
     node.books.assign(node.what, NUMBER)
     node.clock.now_ms += 10 * WINDOW_MS
     assert await node.sweep() == 0
-    assert node.is_held() and node.said.held == {(node.what.segment_id, 0)}
+    assert node.is_held()
 
 
 async def test_a_share_waits_for_its_reservation_however_long_that_is_open(node: Node) -> None:
@@ -126,7 +126,7 @@ async def test_another_ledger_empties_no_trash(node: Node) -> None:
     await node.pass_epochs(Params().release_epochs + 1)
     node.clock.now_ms += 10 * WINDOW_MS
     node.books.genesis_ms = 77
-    assert await node.sweep() == 0 and node.is_held() and node.is_announced()
+    assert await node.sweep() == 0 and node.is_held()
 
 
 async def test_a_ledger_behind_the_epoch_that_an_earlier_release_saw_takes_nothing_away(node: Node) -> None:
@@ -187,7 +187,7 @@ async def test_what_is_in_the_trash_without_a_note_leaves_it(node: Node) -> None
     node.open()
     node.clock.now_ms += 10 * WINDOW_MS
     assert await node.sweep() == 0
-    assert node.is_held() and node.said.held == {(node.what.segment_id, 0)}
+    assert node.is_held()
 
 
 async def test_what_was_stored_before_the_node_named_a_ledger_is_kept_and_counted(node: Node) -> None:
@@ -227,9 +227,9 @@ async def test_a_node_that_names_no_ledger_any_more_empties_no_trash(node: Node)
     assert not node.is_held()
     node.clock.now_ms += 10 * WINDOW_MS
     upkeep = Upkeep(node.store)
-    approved = await keep_without_ledger(node.store, node.said, upkeep.due())
+    approved = await keep_without_ledger(node.store, upkeep.due())
     assert upkeep.sweep_step(approved=approved).purged == 0
-    assert node.is_held() and node.said.held == {(node.what.segment_id, 0)}
+    assert node.is_held()
     assert await node.pass_epochs(1) == 1  # it names the ledger again
 
 
@@ -247,7 +247,7 @@ async def test_a_commit_that_comes_while_the_ledger_is_asked_is_not_released(
 
     monkeypatch.setattr(node.job._notes, "seen", seen_then_commit)
     assert await node.pass_epochs(1) == 0
-    assert node.is_held() and node.said.held == {(node.what.segment_id, 0)}
+    assert node.is_held()
 
 
 async def test_a_share_that_was_released_between_its_commit_and_the_note_of_it_is_held(node: Node) -> None:

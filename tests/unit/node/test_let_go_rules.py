@@ -19,7 +19,6 @@ from dds.runtime.metrics import Registry
 from dds.wire.ledger import AddReceipts, AnyBody, Redraw, RegisterSegments, Settle
 from dds.wire.ledger_api import Head
 from tests.support.ledger.ledger_storage import Storage
-from tests.support.network.let_go_kit import Said
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of
 
 ONE = sha256(b"one")
@@ -44,7 +43,7 @@ class Holder:
         self.store.commit(UPLOAD, OWNER, WHAT, raw_of(WHAT), INDEX)
         node_id = NodeID(self.ledger.nodes[self.number].public)
         self.rollbacks = 0
-        self.job = GarbageCollector(node_id, self.store, self, directory, Said(), Registry())
+        self.job = GarbageCollector(node_id, self.store, self, directory, Registry())
 
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
         return [self.ledger.state.find(table, identifier) for table, identifier in wanted]

@@ -83,7 +83,7 @@ async def test_a_node_freed_while_it_was_away_keeps_what_nobody_took_over(node: 
     free(node)
     node.open()
     assert await node.pass_epochs(LONG) == 0
-    assert node.is_held() and node.is_announced()
+    assert node.is_held()
 
 
 async def test_it_goes_only_when_the_node_that_took_over_has_passed_an_audit_since(node: Node) -> None:
@@ -92,7 +92,7 @@ async def test_it_goes_only_when_the_node_that_took_over_has_passed_an_audit_sin
     assert await node.pass_epochs(LONG) == 0
     node.books.assign(node.what, OTHER)
     assert await node.pass_epochs(LONG) == 0
-    assert node.is_held() and node.is_announced()
+    assert node.is_held()
     node.books.passes(OTHER, epoch=node.books.epoch)
     assert await node.pass_epochs(1) == 1
 
@@ -111,7 +111,7 @@ async def test_what_lies_in_the_trash_is_held_again_when_its_replacement_is_gone
     assert await node.pass_epochs(LONG) == 1
     node.books.faulted.add(number_key(OTHER))
     await node.pass_epochs(1)
-    assert node.is_held() and node.is_announced()
+    assert node.is_held()
 
 
 async def test_what_lies_in_the_trash_waits_there_while_a_new_replacement_has_yet_to_prove_itself(node: Node) -> None:
@@ -197,7 +197,7 @@ async def test_ended_content_stays_for_its_grace_in_which_the_node_ran_and_the_l
     for _ in range(20):
         assert await node.job.look_through() == 0  # the ledger stands still
     assert await node.pass_epochs(2) == 0
-    assert node.is_held() and node.is_announced()
+    assert node.is_held()
     assert await node.pass_epochs(1) == 1
 
 
@@ -215,7 +215,7 @@ async def test_a_devnet_that_was_off_over_night_comes_back_with_everything(node:
     node.books.epoch += 12 * 720
     node.books.segments.clear()
     assert await node.pass_epochs(LONG) == 0
-    assert node.is_held() and node.is_announced()
+    assert node.is_held()
 
 
 # -- space --------------------------------------------------------------------------------------------------------------------
@@ -325,10 +325,9 @@ async def test_what_an_earlier_release_threw_away_too_early_is_held_again_at_the
             db.executemany(f"INSERT INTO {table} VALUES ({', '.join('?' * len(found[0]))})", found)
     db.close()
     node.store.release(*node.share[::2], node.share.root)
-    node.said.withdraw_segment(node.what.segment_id, 0)
     node.open()
     await node.pass_epochs(1)
-    assert node.is_held() and node.is_announced()
+    assert node.is_held()
     node.replace()
     assert await node.pass_epochs(2) == 1  # since when it is unassigned was not forgotten
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 from dds.primitives.cid import cid_of
 from dds.protocol.discovery import (
     RECORDS_MAX,
-    SUBJECTS_REMEMBERED_MAX,
     VALUES_MAX,
     VERIFICATIONS_MAX,
-    Memory,
     Selection,
     Sieve,
     select_records,
@@ -121,27 +119,3 @@ def test_both_kinds_under_one_key_are_told_apart() -> None:
     assert sieve.take(seal(PLACE, CONTENT_PROVIDER, provider))
     assert sieve.take(seal(PLACE, CONTENT_ANNOUNCE, announce))
     assert (sieve.signed(CONTENT_PROVIDER), sieve.signed(CONTENT_ANNOUNCE)) == ([provider], [announce])
-
-
-def test_memory_keeps_the_latest_success_first_and_forgets_failures() -> None:
-    memory = Memory()
-    memory.proved(CONTENT, node_id(1))
-    memory.proved(CONTENT, node_id(2))
-    assert memory.recall(CONTENT) == [node_id(2), node_id(1)]
-    memory.proved(CONTENT, node_id(1))
-    memory.failed(CONTENT, node_id(2))
-    memory.failed(CONTENT, node_id(9))
-    assert memory.recall(CONTENT) == [node_id(1)]
-    memory.failed(CONTENT, node_id(1))
-    assert (len(memory), memory.recall(CONTENT)) == (0, [])
-
-
-def test_memory_is_bounded_in_subjects_and_signers() -> None:
-    memory = Memory()
-    for number in range(SUBJECTS_REMEMBERED_MAX + 10):
-        memory.proved(number.to_bytes(36, "big"), node_id(1))
-    for number in range(RECORDS_MAX + 10):
-        memory.proved(CONTENT, number.to_bytes(32, "big"))
-    assert len(memory) == SUBJECTS_REMEMBERED_MAX
-    assert len(memory.recall(CONTENT)) == RECORDS_MAX
-    assert memory.recall((0).to_bytes(36, "big")) == []

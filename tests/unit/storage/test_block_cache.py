@@ -70,12 +70,11 @@ def test_only_what_matches_its_name_is_kept(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("rotten", [b"", b"short", block(2), block(1) + b"x"])
 def test_a_damaged_block_is_dropped_and_never_served(rotten: bytes, tmp_path: Path) -> None:
-    gone: list[CID] = []
-    cache = opened(tmp_path, on_gone=gone.extend)
+    cache = opened(tmp_path)
     cache.put(cid(1), block(1))
     files(tmp_path)[0].write_bytes(rotten)
     assert cache.get(cid(1)) is None
-    assert (cache.counters.damaged, cache.size, files(tmp_path), gone) == (1, 0, [], [cid(1)])
+    assert (cache.counters.damaged, cache.size, files(tmp_path)) == (1, 0, [])
     assert cache.put(cid(1), block(1))
     assert cache.get(cid(1)) == block(1)
 

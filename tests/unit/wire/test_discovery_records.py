@@ -19,16 +19,15 @@ from dds.wire.discovery import (
     NODE_LIFETIME_MS,
     NODE_LIFETIME_MS_MAX,
     RECORD_VERSION,
-    SEGMENT_PROVIDER,
     content_place,
     format_address,
+    hook_place,
     is_current,
     node_bucket,
     node_place,
     open_record,
     parse_address,
     seal,
-    segment_place,
     sign_record,
     unseal,
 )
@@ -37,13 +36,11 @@ from tests.support.network.discovery_samples import (
     CONTENT,
     NETWORK,
     NOW_MS,
-    SEGMENT,
     content_provider,
     node_record,
     signed_announce,
     signed_node,
     signed_provider,
-    signed_segment,
     signing_key,
 )
 
@@ -56,7 +53,6 @@ def test_every_record_stays_near_its_aim_of_three_hundred_bytes() -> None:
     assert len(seal(place, NODE, sign_record(KEY, NODE, plain))) <= 320
     assert len(seal(place, NODE, signed_node(KEY, dht="203.0.113.10:4434"))) <= 370  # with a relay and a socket of iroh
     assert len(seal(place, CONTENT_PROVIDER, signed_provider(KEY))) <= 300
-    assert len(seal(place, SEGMENT_PROVIDER, signed_segment(KEY, 15))) <= 300
     assert len(seal(place, CONTENT_ANNOUNCE, signed_announce(KEY, [KEY.public] * 7))) <= 500
 
 
@@ -154,7 +150,7 @@ def test_sealed_record_is_unreadable_without_the_content_id() -> None:
     assert unseal(place, value) == (CONTENT_PROVIDER.code, raw)
     assert unseal(content_place(NETWORK, cid_of(b"another page")), value) is None
     assert unseal(content_place("devnet-2", CONTENT), value) is None
-    assert unseal(segment_place(NETWORK, SEGMENT), value) is None
+    assert unseal(hook_place(NETWORK, CONTENT), value) is None
 
 
 def test_every_flipped_byte_of_a_sealed_record_is_noticed() -> None:

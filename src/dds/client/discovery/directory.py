@@ -27,7 +27,7 @@ from dds.storage.homes.known_hosts import present_hosts
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient
 from dds.wire.discovery import CLOCK_SKEW_MS_MAX, NODE, NODE_LIFETIME_MS, NodeRecord, is_current, open_record, relays_of
-from dds.wire.providers import TAGS_MAX, is_index_node, record_tag, takes_hints
+from dds.wire.providers import TAGS_MAX, is_index_node, record_tag
 
 log = logging.getLogger(__name__)
 
@@ -124,9 +124,6 @@ class Directory:
         """A node with an old record has probably left. A new record or a referral brings it back."""
         if node in self._latest and self._latest[node][0].seq + NODE_LIFETIME_MS <= self._clock_ms():
             self._leave_ring(node)
-
-    def takes_hints(self, node: NodeID) -> bool:
-        return node in self._latest and takes_hints(self._latest[node][0])
 
     def tags(self, nodes: Iterable[NodeID]) -> bytes:
         """Return the tags of as many of these members of the ring as fit a request."""

@@ -19,7 +19,7 @@ from dds.client.discovery.connections import SMALL_NETWORK_NODES_MAX
 from dds.client.discovery.network import ContentProviders, Network
 from dds.client.discovery.upkeep import marked
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import ContentRefused, DDSError, PeerProtocolError, PeerRefused, UnavailableError
+from dds.primitives.errors import ContentRefused, DDSError, PeerRefused, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.protocol.lookup import Presence, after_failure, after_search
 from dds.protocol.providers import by_turns
@@ -183,8 +183,7 @@ class ManifestSearch:
         node, error = (self._probes if is_probe else self._requests).pop(task), task.exception()
         if error is not None and not isinstance(error, DDSError):
             raise error
-        # An older node ignores the query; the transport cuts its full reply off if that is too long.
-        if is_probe and (isinstance(error, PeerProtocolError) or (error is None and not task.result().manifests)):
+        if is_probe and error is None and not task.result().manifests:
             self._confirmed.append(node)
             return None
         if error is None:

@@ -10,7 +10,7 @@ import asyncio
 import contextlib
 import logging
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import cached_property
@@ -35,7 +35,7 @@ from dds.primitives.units import MIB
 from dds.protocol.addresses import is_loopback, is_private_daemon
 from dds.protocol.edge_choice import EdgeChoice
 from dds.protocol.forwarding import Turns
-from dds.protocol.providers import by_turns, is_index_enough
+from dds.protocol.providers import by_turns
 from dds.protocol.ranking import NodeRanking
 from dds.protocol.speeds import SourceLoads, SpeedMeter
 from dds.runtime.tasks import gather_all
@@ -49,8 +49,6 @@ from dds.transport.dht import DHTNode
 from dds.wire.codec import Message, decode
 from dds.wire.discovery import (
     NODE,
-    ContentProvider,
-    SegmentProvider,
     is_current,
     parse_address,
 )
@@ -65,7 +63,6 @@ if TYPE_CHECKING:  # imported on use, since reading a post needs none of them
 
 log = logging.getLogger(__name__)
 M = TypeVar("M", bound=Message)
-T = TypeVar("T")
 
 NODES_KNOWN_MS: Final = 5 * 60_000  # then peers are queried again; node records are valid for 15 minutes or more
 RECHECK_MS: Final = 15_000  # minimum time between exchanges triggered by unreachable nodes
@@ -434,11 +431,6 @@ class Network:
         if not self.is_known(node):
             await self._addresses.search(node)
 
-    @property
-    def _is_index_enough(self) -> bool:
-        """False until this session has read the ledger's rules."""
-        return any(is_index_enough(ledger.upgrade.version) for ledger in self._ledgers.values())
-
     async def content_providers(self, content: CID) -> ContentProviders:
         """Find an object's origins, and its manifest's holders in the provider index and the DHT."""
         search = self.search_providers(content_key(content))
@@ -447,15 +439,10 @@ class Network:
         return ContentProviders(list(dict.fromkeys([*search.manifest_holders(), *found.holders])), found.origins)
 
     async def segment_holders(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
-        """Return the (fragment index, node) pairs that nodes announce in the provider index or the DHT."""
+        """Return the (fragment index, node) pairs that nodes list in the provider index."""
         search = self.search_providers(segment_key(segment_id))
-        if self._is_index_enough:
-            await search.finish()
-            return search.fragment_holders()
-        lookup = self._ask_dht(lambda locator: locator.find_segment(segment_id, fresh=True))
-        _, records = await gather_all([search.finish(), lookup])
-        in_dht = [(record.index, self._provider(record)) for record in records or ()]
-        return list(dict.fromkeys([*search.fragment_holders(), *in_dht]))
+        await search.finish()
+        return search.fragment_holders()
 
     # -- the DHT ----------------------------------------------------------------------------------------------------------
 
@@ -465,41 +452,25 @@ class Network:
             return None if self._given_dht.is_isolated else self._given_dht
         return await self._guest.node(min(self._directory.answered.values(), default=0.0), wait_s_min)
 
-    async def _ask_dht(self, question: Callable[[Locator], Awaitable[T]]) -> T | None:
-        """Run a DHT query. Returns None if there is no DHT node, or it has just stopped."""
-        dht = await self.dht()
-        if dht is None:
-            return None
-        if self._locator is None:
-            from dds.client.discovery.locate import Locator
-
-            self._locator = Locator(self.name, dht, os.urandom(32), clock_ms=self.now_ms)
-        try:
-            return await question(self._locator)
-        except UnavailableError:
-            return None
-
     async def providers_in_dht(self, content: CID) -> ContentProviders:
         """Find an object's manifest holders, interleaved across records, and its origins in the DHT. Without the DHT, any known
         node may be a holder.
         """
-        found = await self._ask_dht(lambda locator: locator.find_content(content, fresh=True))
+        found = None
+        if (dht := await self.dht()) is not None:
+            if self._locator is None:
+                from dds.client.discovery.locate import Locator
+
+                self._locator = Locator(self.name, dht, os.urandom(32), clock_ms=self.now_ms)
+            with contextlib.suppress(UnavailableError):  # the DHT node has just stopped
+                found = await self._locator.find_content(content)
         if found is None:
             return ContentProviders([node for node, record in self._nodes.items() if not is_private_daemon(record)], [])
-        own = [self._provider(record) for record in found.providers if record.kind == "manifest"]
         named = [[NodeID(holder) for holder in record.holders] for record in found.announces]
-        origins = sorted((record for record in found.providers if record.kind == "origin"), key=lambda record: -record.seq)
+        origins = sorted(found.origins, key=lambda record: -record.seq)
         for record in origins:  # each put serves from a different address
             self._directory.dial_at(NodeID(record.node_id), [parse_address(address) for address in record.addresses])
-        return ContentProviders(by_turns([*named, own]), [NodeID(record.node_id) for record in origins])
-
-    def _provider(self, record: ContentProvider | SegmentProvider) -> NodeID:
-        """Return the record's node, and adopt the record's addresses if they are the newest."""
-        node = NodeID(record.node_id)
-        known = self._nodes.get(node)
-        if not self.client.known(node) or (known is not None and known.seq < record.seq):
-            self._directory.dial_at(node, [parse_address(address) for address in record.addresses])
-        return node
+        return ContentProviders(by_turns(named), [NodeID(record.node_id) for record in origins])
 
     async def announce(self, content: CID, holders: Sequence[NodeID]) -> None:
         """Tell the provider index who holds the manifest, so that a stranger finds it before the holders list it."""
@@ -514,7 +485,7 @@ class Network:
         return not missed or self.is_small
 
     def _fall_back_on_dht(self, holders: Mapping[CID, Sequence[NodeID]], missed: set[ProviderKey]) -> None:
-        left = [each for each in holders.items() if not self._is_index_enough or content_key(each[0]) in missed]
+        left = [each for each in holders.items() if content_key(each[0]) in missed]
         if left and not self.is_small:
             self.in_background(self._announce_in_dht(left))
 

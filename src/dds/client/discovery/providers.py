@@ -18,7 +18,6 @@ from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ids import ID_BYTES, NodeID, id_text
 from dds.protocol.providers import ASKED_MAX, PROMPT_REPLICAS, REPLICAS, Lookup, by_turns
 from dds.transport.client import PeerClient
-from dds.wire.codec import decode
 from dds.wire.providers import (
     HINT_HOLDERS_MAX,
     INDEX_PATH,
@@ -26,15 +25,12 @@ from dds.wire.providers import (
     KEY_BYTES,
     MANIFEST,
     NEAREST_PER_REPLY_MAX,
-    PROVIDERS_PATH,
-    REPLY_BYTES_MAX,
     SOUGHT_KEYS_MAX,
     Hint,
     IndexReply,
     IndexRequest,
     KeyHolders,
     ProviderKey,
-    ProvidersReply,
     bucket_of,
     split,
 )
@@ -76,9 +72,7 @@ class IndexClient:
         return Lookup(bucket_of(key), known, width, {*spared, *filter(self.connections.is_avoided, known[:REPLICAS])})
 
     async def tell(self, node: NodeID, hints: list[Hint]) -> list[NodeID] | None:
-        """Send hints. Returns the node's referrals, or None if it has failed or takes no hints."""
-        if not self._directory.takes_hints(node):
-            return None
+        """Send hints. Returns the node's referrals, or None if it has failed."""
         known = self._directory.tags(self._nearest_of(key for hint in hints for key in split(hint.keys, KEY_BYTES)))
         try:
             return self._directory.learn((await self._call(node, IndexRequest([], hints, known))).nearest, are_referrals=True)
@@ -103,12 +97,8 @@ class IndexClient:
         try:
             while queue:
                 batch = {key: queue.pop(key) for key in list(islice(queue, SOUGHT_KEYS_MAX))}
-                if self._directory.takes_hints(node):
-                    for future, answer in zip(batch.values(), await self._ask_all(node, list(batch)), strict=True):
-                        future.set_result(answer)
-                else:
-                    for (key, _), future in batch.items():
-                        future.set_result(await self._ask_older_release(node, key))
+                for future, answer in zip(batch.values(), await self._ask_all(node, list(batch)), strict=True):
+                    future.set_result(answer)
         except DDSError as error:
             self._failed(node, error)
         finally:
@@ -131,14 +121,6 @@ class IndexClient:
         self._directory.learn(reply.records)
         referrals = self._directory.learn(reply.nearest, are_referrals=True)
         return [Answer(each, referrals) for each in reply.holders]
-
-    async def _ask_older_release(self, node: NodeID, key: ProviderKey) -> Answer:
-        path, timeout_s = f"{PROVIDERS_PATH}/{key.hex()}", self.connections.wait_s(TIMEOUT_S)
-        raw = await self._client.get(node, path, max_bytes=REPLY_BYTES_MAX, timeout_s=timeout_s)
-        reply = decode(raw, ProvidersReply, max_bytes=REPLY_BYTES_MAX)
-        self._directory.learn([each.record for each in reply.providers])
-        listed = [(each.node_id, each.indices) for each in reply.providers]
-        return Answer(KeyHolders([], listed), self._directory.learn(reply.nearest, are_referrals=True))
 
     async def _call(self, node: NodeID, request: IndexRequest) -> IndexReply:
         most, timeout_s = INDEX_REPLY_BYTES_MAX, self.connections.wait_s(TIMEOUT_S)

@@ -25,7 +25,7 @@ from dds.node.audit.sealer import Sealer
 from dds.node.audit.settler import Settler
 from dds.node.audit.witness import Witness
 from dds.node.keep.admission import Admission
-from dds.node.keep.garbage_collector import Announcements, GarbageCollector
+from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.part import Part
 from dds.node.peers.address_lookup import Learn, locate
 from dds.primitives.errors import FormatError, PeerProtocolError
@@ -85,11 +85,11 @@ class NodeAudits(Part):
         rooms, log = RoomAudits(p.client, p.learn, p.network, p.ledger, p.metrics), WitnessLog(directory / p.network)
         return Witness(p.key, p.network, p.ledger, log, p.pool, look_at, p.metrics, possession, rooms)
 
-    def letting_go(self, store: FragmentStore, directory: Path, said: Announcements) -> GarbageCollector | None:
+    def letting_go(self, store: FragmentStore, directory: Path) -> GarbageCollector | None:
         """Return the garbage collector, or None if the node stores nothing for others."""
         p = self._parts
         node_id = NodeID(p.key.public)
-        return None if self.auditor is None else GarbageCollector(node_id, store, p.ledger, directory, said, p.metrics)
+        return None if self.auditor is None else GarbageCollector(node_id, store, p.ledger, directory, p.metrics)
 
     def sealing(self, store: FragmentStore, let_go: GarbageCollector, others_wait: Callable[[], bool]) -> Sealer:
         p = self._parts

@@ -1,6 +1,6 @@
 """The edge cache: serves blocks to nearby readers and fetches them on a miss.
 
-Handles requests, announcements and cache sweeps. Eviction is in protocol/edge_cache.py, the disk layout in
+Handles requests and cache sweeps. Eviction is in protocol/edge_cache.py, the disk layout in
 storage/node_state/block_cache.py, fetching in warming.py and access control in part.py. An edge adds no durability and is not
 trusted: readers verify every block.
 
@@ -21,10 +21,8 @@ from typing import Final, ParamSpec, TypeVar
 from dds.client.discovery.network import Network
 from dds.node.edge.members import Members
 from dds.node.edge.warming import Warmer
-from dds.node.peers.announce import Announcer
 from dds.node.reads.popularity import ContentCounter
 from dds.primitives.cid import CID, RAW, cid_from_bytes, codec_of
-from dds.primitives.errors import LimitError
 from dds.protocol.erasure import CACHE_LEASE_MS
 from dds.protocol.warming_budget import account_of
 from dds.runtime.logs import event
@@ -36,9 +34,7 @@ from dds.storage.node_state.denied_blocks import DeniedBlocks
 from dds.storage.node_state.denylist import DenylistFile
 from dds.wire.retrieval import EDGE_REPLY_BYTES_MAX, EdgeReadRequest
 
-ANNOUNCED_MAX: Final = 4096  # objects; only readers in this region find the others
 SWEEP_S_MAX: Final = 60.0
-EDGE_KIND: Final = "edge"
 
 _log: Final = logging.getLogger("dds.edge")
 P = ParamSpec("P")
@@ -50,7 +46,6 @@ class EdgeParts:
     """The node's resources that the edge uses."""
 
     pool: Executor
-    announcer: Announcer
     network: Callable[[], Network]  # the current nodes; called when an object's fetch starts
     seed: bytes  # 32 secret bytes of this node
     denylist: DenylistFile
@@ -61,25 +56,19 @@ class Edge:
 
     def __init__(self, root: Path, config: NodeConfig, parts: EdgeParts) -> None:
         self._config, self._parts = config, parts
-        self._loop = asyncio.get_running_loop()
-        self._cache = BlockCache(
-            root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, on_gone=self._on_gone, age_s_max=CACHE_LEASE_MS / 1000
-        )
+        self._cache = BlockCache(root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, age_s_max=CACHE_LEASE_MS / 1000)
         self._denied = DeniedBlocks(parts.denylist, self._cache.peek)
         self._members = Members(self._cache.peek)
-        self._announced: set[CID] = set()
         self.warmer = Warmer(parts.network, self)
         self.popularity = ContentCounter(root)
 
     async def start(self) -> None:
-        """Load the cache of an earlier run. The announcer must be running.
+        """Load the cache of an earlier run.
 
         Raises:
             StorageError: the cache's directory cannot be used.
         """
-        kept = set(await self._run(self._cache.load))
-        self._announced = set(await self._parts.announcer.contents_announced(EDGE_KIND, ANNOUNCED_MAX))
-        self._withdraw([content for content in self._announced if content not in kept])
+        await self._run(self._cache.load)
         self.warmer.start()
         event(_log, logging.INFO, "edge ready", blocks=self._cache.count, bytes=self._cache.size)
 
@@ -94,10 +83,8 @@ class Edge:
         }
 
     async def sweep(self) -> None:
-        """Delete expired blocks, and stop announcing denied content."""
+        """Delete expired blocks."""
         await self._run(self._cache.expire)
-        denied = await self._run(self._denied.current)
-        self._withdraw([content for content in self._announced if content in denied])
 
     # -- requests ---------------------------------------------------------------------------------------------------------
 
@@ -167,40 +154,15 @@ class Edge:
         denied = self._denied.current()
         return [not (cid in denied and codec_of(cid) == RAW) and self._cache.wants(cid, size) for cid, size in cids]
 
-    async def keep(self, content: CID, blocks: Sequence[tuple[CID, bytes]]) -> None:
-        if content in await self._run(self._keep, blocks):
-            self._announce(content)
+    async def keep(self, blocks: Sequence[tuple[CID, bytes]]) -> None:
+        await self._run(self._keep, blocks)
 
-    def _keep(self, blocks: Sequence[tuple[CID, bytes]]) -> list[CID]:
-        """Returns those that are cached now and may be served."""
-        kept = [cid for cid, block in blocks if self._cache.put(cid, block)]
-        denied = self._denied.current()
+    def _keep(self, blocks: Sequence[tuple[CID, bytes]]) -> None:
+        for cid, block in blocks:
+            self._cache.put(cid, block)
+        self._denied.current()
         for cid, block in blocks:
             self._denied.note(cid, block)
-        return [cid for cid in kept if cid not in denied]
-
-    # -- announcing -------------------------------------------------------------------------------------------------------
-
-    def _announce(self, content: CID) -> None:
-        """Announce an object whose root is cached."""
-        if content in self._announced or len(self._announced) >= ANNOUNCED_MAX:
-            return
-        try:
-            self._parts.announcer.announce_content(content, EDGE_KIND)
-        except LimitError as error:
-            event(_log, logging.WARNING, "content not announced", error=error)
-        else:
-            self._announced.add(content)
-
-    def _on_gone(self, gone: list[CID]) -> None:
-        """Called by the cache, in a pool thread."""
-        self._loop.call_soon_threadsafe(self._withdraw, gone)
-
-    def _withdraw(self, gone: list[CID]) -> None:
-        for cid in gone:
-            if cid in self._announced:
-                self._announced.discard(cid)
-                self._parts.announcer.withdraw_content(cid, EDGE_KIND)
 
     # -- reporting --------------------------------------------------------------------------------------------------------
 

@@ -60,7 +60,7 @@ class Shelf(Protocol):
         """Whether each (block, estimated bytes) is worth fetching."""
         ...
 
-    async def keep(self, content: CID, blocks: Sequence[tuple[CID, bytes]]) -> None: ...
+    async def keep(self, blocks: Sequence[tuple[CID, bytes]]) -> None: ...
 
 
 @dataclass(slots=True)
@@ -202,7 +202,7 @@ class Warmer:
         if blocks:
             self.counters.fetched_blocks += len(blocks)
             self.counters.fetched_bytes += fetched
-            await self._shelf.keep(job.content, blocks)
+            await self._shelf.keep(blocks)
         return blocks
 
     async def _continue_walk(self, job: _Job, walk: _Walk, source: _Source) -> None:

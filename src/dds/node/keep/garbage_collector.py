@@ -4,9 +4,9 @@ Applies the decisions of protocol/garbage_collection.py to each share. The ledge
 decides whether to trust it, and fragment_store.py sets the trash window. Only shares that this ledger once assigned here
 (storage/node_state/unassigned.py) are collected:
 
-1. The ledger no longer assigns the share here, and no open reservation awaits it. It is still held and announced.
+1. The ledger no longer assigns the share here, and no open reservation awaits it. It is still held.
 2. Its new holder has proven it, or its retention is over, and `release_epochs` have passed, during which it may still be
-audited. It moves to the trash, where it is served but not announced.
+audited. It moves to the trash, where it is still served.
 3. After the trash window it is checked once more, and deleted. If no node holds it any more, it is restored.
 
 A share skips the trash if its release has served its notice, or if a paid upload needs its space (making_room.py).
@@ -29,7 +29,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from functools import cached_property
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final
 
 from dds.ledger.records import Segment
 from dds.ledger_client.epoch_worker import EpochWorker
@@ -72,14 +72,6 @@ class SegmentPage:
     entries: Mapping[SegmentID, Segment | None]
 
 
-class Announcements(Protocol):
-    """Announces the shares held here. `Announcer` implements it."""
-
-    def announce_segment(self, segment_id: SegmentID, index: int) -> None: ...
-
-    def withdraw_segment(self, segment_id: SegmentID, index: int) -> None: ...
-
-
 @dataclass(slots=True)
 class Kept:
     """Totals of the shares that are kept without an assignment, as of one full scan."""
@@ -110,10 +102,9 @@ class GarbageCollector(Part):
         store: FragmentStore,
         ledger: HistoryPort,
         directory: Path,
-        said: Announcements,
         metrics: Registry,
     ) -> None:
-        self._store, self._announcer = store, said
+        self._store = store
         self._notes = UnassignedLog(directory / LOG_FILE)
         self._count_spare()
         self.room_maker = RoomMaker(store, self.evict)
@@ -314,15 +305,12 @@ class GarbageCollector(Part):
                 kept.until_ms = until_ms if kept.until_ms is None else min(until_ms, kept.until_ms)
 
     async def _restore(self, holds: Sequence[HoldKey]) -> None:
-        self._moved.add(await restore_all(self._store, self._announcer, sorted(holds)), "restored")
+        self._moved.add(await restore_all(self._store, sorted(holds)), "restored")
 
     async def _release(self, hold: HoldKey, epoch: int) -> bool:
         """Move a share to the trash, unless it was committed again since the ledger was read. Returns whether it moved."""
         if not await asyncio.to_thread(self._to_trash, hold, epoch):
             return False
-        (left,) = await asyncio.to_thread(self._store.holding, [hold.segment])
-        if hold.place not in left:
-            self._announcer.withdraw_segment(hold.segment, hold.place)
         self._moved.add(1, "released")
         event(_log, logging.INFO, "let go", segment=id_text(hold.segment), index=hold.place)
         return True
@@ -359,19 +347,14 @@ def _is_discarded(hold: HoldKey, said: Verdicts) -> bool:
     return said.may_go(hold) and said.noted[hold].retention.discard_epoch is not None
 
 
-async def restore_all(store: FragmentStore, said: Announcements, holds: Sequence[HoldKey]) -> int:
-    """Restore these shares from the trash and announce them. Returns how many were there."""
-    restored = 0
-    for hold in holds:
-        if await asyncio.to_thread(store.restore, hold):
-            said.announce_segment(hold.segment, hold.place)
-            restored += 1
-    return restored
+async def restore_all(store: FragmentStore, holds: Sequence[HoldKey]) -> int:
+    """Restore these shares from the trash. Returns how many were there."""
+    return sum([await asyncio.to_thread(store.restore, hold) for hold in holds])
 
 
-async def keep_without_ledger(store: FragmentStore, said: Announcements, due: Sequence[HoldKey]) -> Collection[HoldKey]:
+async def keep_without_ledger(store: FragmentStore, due: Sequence[HoldKey]) -> Collection[HoldKey]:
     """The `recheck` of a node without a ledger: nothing can authorize a deletion, so every share stays."""
-    if restored := await restore_all(store, said, due):
+    if restored := await restore_all(store, due):
         event(_log, logging.WARNING, "out of the trash: no ledger says any longer that it may go", shares=restored)
     return ()
 

@@ -82,7 +82,7 @@ class StoreKeeper(Part):
         on_sweep: Callable[[], Awaitable[None]],
         recheck: Recheck | None = None,
         damaged: Damaged | None = None,
-        returned: Callable[[SegmentID, int], None] = lambda segment, index: None,
+        returned: Callable[[SegmentID], None] = lambda segment: None,
         databases: Sequence[Path] = (),
     ) -> None:
         """`recheck` selects the trashed shares that may be deleted now; by default, all whose window is over. `damaged`
@@ -132,7 +132,7 @@ class StoreKeeper(Part):
             event(_log, logging.WARNING, "cannot take shares back from a disk", error=error)
             return False
         for hold in taken or ():
-            self._returned(hold.segment, hold.place)
+            self._returned(hold.segment)
         return is_copying or taken is not None
 
     async def _keep_unlisted(self) -> bool:

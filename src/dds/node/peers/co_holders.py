@@ -10,7 +10,6 @@ from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.registered_nodes import assigned_holders
 from dds.primitives.errors import LimitError
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.announce import Pacer
 from dds.storage.fragments.reader import FragmentReader
 
 QUERIES_PER_S: Final = 5.0  # anyone may ask, and each request costs a ledger query
@@ -20,7 +19,7 @@ QUERIES_BURST: Final = 100
 class LedgerCoHolders:
     def __init__(self, store: FragmentReader, ledger: LedgerClient) -> None:
         self._store, self._ledger = store, ledger
-        self._pacer = Pacer(QUERIES_PER_S, QUERIES_BURST, time.monotonic())
+        self._paced_until_s = time.monotonic()  # when the admitted queries would end, at QUERIES_PER_S
 
     async def __call__(self, segment_id: SegmentID) -> list[tuple[int, NodeID]]:
         """Returns no holders unless a share of the segment is here, if only in the trash.
@@ -30,6 +29,8 @@ class LedgerCoHolders:
         """
         if not await asyncio.to_thread(self._store.known, [segment_id]):
             return []
-        if not self._pacer.take(time.monotonic(), 1):
+        now_s = time.monotonic()
+        if self._paced_until_s - now_s >= QUERIES_BURST / QUERIES_PER_S:
             raise LimitError("too many holder queries to this node", hint="ask another holder")
+        self._paced_until_s = max(self._paced_until_s, now_s) + 1 / QUERIES_PER_S
         return await assigned_holders(self._ledger, segment_id)

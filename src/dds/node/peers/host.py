@@ -155,7 +155,7 @@ class PeerHost(Part):
         self._contact = None if dht is None else DhtContact(dht, self._dht_addresses, self.changed)
         self._dialled_ms: int | None = None  # when a peer last reached us at our present addresses
         self.dialled_directly_ms: int | None = None  # the same without a relay, at any address
-        self.may_live_long: Callable[[], bool] = lambda: False  # its record may; set by roles.py
+        self.may_live_long = False  # its record may; set by roles.py
         self.registered: set[NodeID] = set()  # other nodes on the ledger; kept by rendezvous.py
         self.has_moved = asyncio.Event()  # cleared by rendezvous.py
         self.has_news = asyncio.Event()  # a peer is new, has moved or changed its state; cleared by cache.py
@@ -364,7 +364,7 @@ class PeerHost(Part):
     def _renew(self, now_ms: int) -> None:
         assert self._describe is not None
         seq = max(now_ms, self._last_seq() + 1)
-        lifetime_ms = long_lifetime_ms(len(self.table)) if self.may_live_long() else NODE_LIFETIME_MS
+        lifetime_ms = long_lifetime_ms(len(self.table)) if self.may_live_long else NODE_LIFETIME_MS
         record = msgspec.structs.replace(self._describe(), seq=seq, expires_ms=seq + lifetime_ms)
         self._own = record, sign_record(self._key, NODE, record)
 

@@ -46,7 +46,6 @@ from dds.wire.providers import (
     INDEX_REQUEST_BYTES_MAX,
     KEY_BYTES,
     LISTS_REQUEST_BYTES_MAX,
-    MANIFEST,
     NEAREST_PER_REPLY_MAX,
     PROVIDERS_PATH,
     PROVIDERS_PER_REPLY_MAX,
@@ -60,9 +59,7 @@ from dds.wire.providers import (
     Provider,
     ProviderKey,
     ProviderLists,
-    ProvidersReply,
     bucket_of,
-    parse_key,
     record_tag,
     split,
 )
@@ -135,7 +132,6 @@ class IndexNode(Part):
                 max_body_bytes=INDEX_REQUEST_BYTES_MAX,
                 max_reply_bytes=INDEX_REPLY_BYTES_MAX,
             ),
-            Route("GET", PROVIDERS_PATH + "/{key}", self._get_providers, max_reply_bytes=REPLY_BYTES_MAX),
             Route("GET", HOLDERS_PATH + "/{segment}", self._get_holders, max_reply_bytes=REPLY_BYTES_MAX),
         ]
 
@@ -272,19 +268,6 @@ class IndexNode(Part):
             found.append(KeyHolders(hinted[::-1], [(each.node, each.indices) for each in chosen]))
             records.update({each.node: each.record for each in chosen})
         return found, records
-
-    async def _get_providers(self, request: Request) -> Response:
-        key = parse_key(request.params["key"])
-        (holders,), stored = await self._find([key])
-        indices, named = dict(holders.listed), _named(holders)
-        if len(named) > PROVIDERS_PER_REPLY_MAX:
-            named = [node for node in named if node in indices]
-        providers = [
-            Provider(node, indices.get(node, bytes((MANIFEST,))), self._record_of(node) or stored.get(node, b""))
-            for node in named
-        ]
-        nearest = self.ring().nearest(bucket_of(key), NEAREST_PER_REPLY_MAX)
-        return message_response(ProvidersReply(providers, [raw for node in nearest if (raw := self._record_of(node))]))
 
     def _rank(self, listed: Listed) -> tuple[bool, bool]:
         peer = self._peers.table.get(listed.node)

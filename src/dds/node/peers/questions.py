@@ -11,7 +11,7 @@ from typing import Final
 
 from dds.client.discovery.queries import peers_of
 from dds.node.peers.host import PeerHost
-from dds.primitives.errors import PeerRefused, PeerUnreachable
+from dds.primitives.errors import PeerUnreachable
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.peers import PeerTable
 from dds.transport.client import PeerClient
@@ -40,10 +40,7 @@ class PeerRequests:
         loop = asyncio.get_running_loop()
         began = loop.time()
         host, limit = self._host(), SIGNED_RECORD_BYTES_MAX
-        try:
-            raw = await self._client.put(node, NODE_PATH, host.own_record(), max_bytes=limit, timeout_s=TIMEOUT_S)
-        except PeerRefused:  # an older release
-            raw = await self._client.get(node, NODE_PATH, max_bytes=limit, timeout_s=TIMEOUT_S)
+        raw = await self._client.put(node, NODE_PATH, host.own_record(), max_bytes=limit, timeout_s=TIMEOUT_S)
         host.offer(raw, node)
         return loop.time() - began
 

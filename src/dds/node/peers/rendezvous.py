@@ -76,5 +76,5 @@ class Rendezvous(Part):
                 for raw in await peers_of(self._client, host, timeout_s=TIMEOUT_S):
                     self._peers.offer(raw, host)
             await self._client.put(host, NODE_PATH, self._peers.own_record(), timeout_s=TIMEOUT_S)
-        except DDSError as error:  # it is down or of an older release, or we are not registered yet
+        except DDSError as error:  # it is down, or we are not registered yet
             log.debug("ledger host %s did not accept this node's record: %s", id_text(host), error.message)

@@ -34,7 +34,7 @@ class TakingBack:
         self._store = store
         self._client = client
         self._ledger = ledger
-        self.announce: Callable[[SegmentID, int], None] = lambda segment, index: None
+        self.announce: Callable[[SegmentID], None] = lambda segment: None
         self.is_rolled_back: Callable[[], bool] = lambda: False  # the ledger may then have forgotten the same shares
         self.unknown: set[Share] = set()  # tried again even if an audit has cost the assignment: it may be the last copy
         self._absent: set[Share] = set()
@@ -80,7 +80,7 @@ class TakingBack:
         if not here:
             self._absent.add(share)
         elif here == needed:
-            self.announce(segment_id, index)
+            self.announce(segment_id)
             event(_log, logging.INFO, "a share was taken back from unlisted files", segment=id_text(segment_id))
         return 0 < here < needed
 

@@ -340,11 +340,6 @@ class FragmentReader:
         with disk_errors("looking up segments"), self._read_lock:
             return [segment for segment in segment_ids if self._reader.holds_of(segment)]
 
-    def has_manifest(self, cid: CID) -> bool:
-        """Whether a manifest of this content is held."""
-        with disk_errors("looking up a manifest"), self._read_lock:
-            return bool(self._reader.manifest_rows(cid))
-
     def _at_its_place(self, root: FragmentRoot, take: Callable[[FragmentPlace], T]) -> T:
         def attempt() -> T:
             with self._read_lock:

@@ -44,7 +44,7 @@ HINT: Final = (
     "it up)"
 )
 _RETURNED_HINT: Final = "this disk was given up. Mount it elsewhere, and take its shares back with: dds node add-disk DIR"
-_LEFT_BY_EARLIER_RUNS: Final = ("announce.sqlite", "announce.state")  # older releases made these after their store
+_LEFT_BY_EARLIER_RUNS: Final = ("announce.sqlite", "announce.state")  # releases that noted no store made these after it
 
 
 def check_store(files: NodeHome, *, all_disks: bool = True) -> None:

@@ -62,7 +62,6 @@ class BlockCache:
     Args:
         ttl_s: a block expires after this many seconds without a read.
         age_s_max: it is not served this long after it was fetched, however often it is read.
-        on_gone: called, from any thread, with the blocks that were removed.
     """
 
     def __init__(
@@ -72,14 +71,13 @@ class BlockCache:
         ttl_s: float,
         seed: bytes,
         *,
-        on_gone: Callable[[list[CID]], None] = lambda gone: None,
         ops: FileOps | None = None,
         clock: Callable[[], float] = lambda: time.time(),  # looked up late, for the simulator
         age_s_max: float = math.inf,
     ) -> None:
         self.counters = CacheCounters()
         self._root, self._ttl_s, self._age_s_max = root, min(ttl_s, age_s_max), age_s_max
-        self._on_gone, self._ops, self._clock = on_gone, ops or FileOps(), clock
+        self._ops, self._clock = ops or FileOps(), clock
         self._index = EdgeCache(bytes_max, seed)
         self._looking = threading.Lock()  # guards the index; held briefly
         self._changing = threading.Lock()  # serializes disk changes; taken before the index lock
@@ -263,8 +261,6 @@ class BlockCache:
         for cid in sorted(cids):
             with suppress(OSError):
                 self._ops.unlink(self._path(cid))
-        if cids:
-            self._on_gone(sorted(cids))
 
 
 def block_path(root: Path, cid: CID) -> str:
