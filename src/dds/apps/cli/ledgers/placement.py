@@ -151,11 +151,13 @@ def _derive_from_file(path: Path, segments: Sequence[bytes]) -> tuple[list[Deriv
     """
     from dds.apps.cli.ledgers.ledger_archive import Archive
     from dds.apps.cli.ledgers.placement_replay import DrawWatch, last_reservations
+    from dds.ledger.genesis import hash_of
+    from dds.wire.seal import seal
 
     archive = Archive(path)
     exported = archive.blocks
     genesis = exported.genesis()
-    wanted = last_reservations(exported.blocks(), genesis.network, segments)
+    wanted = last_reservations(exported.blocks(), seal(genesis.network, hash_of(genesis)), segments)
     _insist_all(segments, wanted)
     watch = DrawWatch(wanted)
     copy = archive.copy(watch)
