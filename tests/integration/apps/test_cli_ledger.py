@@ -42,8 +42,8 @@ from dds.ledger import rent
 from dds.ledger.params import Params, devnet_params
 from dds.ledger.records import (
     ACCOUNTS,
-    CHAIN,
     CONTRACTS,
+    SEGMENTS,
     Chain,
     Contract,
     Endowment,
@@ -62,7 +62,7 @@ from dds.ledger_client.journal import Record
 from dds.primitives.errors import FormatError, InputError, PeerUnreachable
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import id_text
-from dds.primitives.money import TOKEN, short_tokens
+from dds.primitives.money import AMOUNT_MAX, TOKEN, short_tokens
 from dds.primitives.units import GIB, MIB
 from dds.runtime.ports import free_ports
 from dds.storage.disk.clock import wall_clock_ms
@@ -71,7 +71,7 @@ from dds.storage.homes.keyfile import create_key
 from dds.storage.ledger_state.ledger_home import LedgerHome
 from dds.storage.ledger_state.ledger_store import BlockRecord
 from dds.wire.codec import decode, encode
-from dds.wire.ledger import Bond, Settle, StripeRun, Transfer, open_tx, sign_tx
+from dds.wire.ledger import Bond, CollectPay, Loss, ReportLoss, Settle, StripeRun, Transfer, open_tx, sign_tx
 from dds.wire.ledger_api import BlockReply, TxOutcome
 from tests.support.ledger.ledger_desk import (
     BEGAN_MS,
@@ -79,6 +79,7 @@ from tests.support.ledger.ledger_desk import (
     NETWORK,
     NODES,
     OPERATOR,
+    SEALED,
     SLOT_BYTES,
     STRANGER,
     LedgerDesk,
@@ -130,11 +131,9 @@ sent = LedgerClient._send
 
 
 @pytest.fixture
-def sealed_desk(tmp_path: Path) -> Iterator[LedgerDesk]:
-    """Its ledger signs for a name of its own, which a program learns from it."""
-    with ledger_desk(tmp_path, rules=2) as made:
-        assert made.run("contract", "open", "standard", "--deposit", "20", "-y") == exits.OK
-        yield made
+def funded_desk(desk: LedgerDesk) -> LedgerDesk:
+    assert desk.run("contract", "open", "standard", "--deposit", "20", "-y") == exits.OK
+    return desk
 
 
 def balance_of(desk: LedgerDesk, account: bytes) -> int:
@@ -153,9 +152,9 @@ PAYMENTS = {  # what each takes from the creator's account, in tokens
 
 
 def test_a_payment_whose_command_was_cut_off_is_made_once_by_the_same_command(
-    sealed_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    funded_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    desk, left = sealed_desk, 980
+    desk, left = funded_desk, 980
     for pay, tokens in PAYMENTS.items():
         with monkeypatch.context() as patch:
             patch.setattr(LedgerClient, "_send", unheard)
@@ -177,21 +176,22 @@ def test_a_payment_whose_command_was_cut_off_is_made_once_by_the_same_command(
 
 
 def test_all_that_a_command_took_before_it_was_cut_off_is_told_by_the_same_command(
-    sealed_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    funded_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     take = ("contract", "withdraw", "standard", "all")
     with monkeypatch.context() as patch:
         patch.setattr(LedgerClient, "_send", unheard)
-        assert sealed_desk.run(*take) == exits.UNAVAILABLE
+        assert funded_desk.run(*take) == exits.UNAVAILABLE
     capsys.readouterr()
-    assert sealed_desk.run("--json", *take) == exits.OK
+    assert funded_desk.run("--json", *take) == exits.OK
     said = json_of(capsys)
     assert (said["amount"], said["repeated"]) == (20 * TOKEN, True)
-    assert sealed_desk.run(*take) == exits.BAD_INPUT  # there is nothing left
+    assert funded_desk.run("--json", *take) == exits.OK
+    assert json_of(capsys)["amount"] == 0
 
 
 def test_a_join_that_was_cut_off_before_its_node_was_registered_stakes_once(
-    sealed_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    funded_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def cut_off(client: LedgerClient, raws: Sequence[bytes], *, again: bool = False) -> list[TxOutcome]:
         if count_bonds(raws):
@@ -199,30 +199,26 @@ def test_a_join_that_was_cut_off_before_its_node_was_registered_stakes_once(
         raise PeerUnreachable("went away", peer="the ledger")
 
     def count_bonds(raws: Sequence[bytes]) -> int:
-        chain = sealed_desk.replica.find(CHAIN)
-        assert chain is not None
-        return sum(isinstance(open_tx(raw, chain.network).body, Bond) for raw in raws)
+        return sum(isinstance(open_tx(raw, SEALED).body, Bond) for raw in raws)
 
     join = ("node", "join", "--pool", "7", "--bond", "300", "--yes")
-    assert sealed_desk.run("node", "init", "--region", "east", "--capacity", "10GiB") == exits.OK
+    assert funded_desk.run("node", "init", "--region", "east", "--capacity", "10GiB") == exits.OK
     with monkeypatch.context() as patch:
         patch.setattr(LedgerClient, "_send", cut_off)
-        assert sealed_desk.run(*join) == exits.UNAVAILABLE
-    assert balance_of(sealed_desk, CREATOR.public) == (980 - 300) * TOKEN
-    assert sealed_desk.run(*join) == exits.OK
-    assert balance_of(sealed_desk, CREATOR.public) == (980 - 300 - 7) * TOKEN
+        assert funded_desk.run(*join) == exits.UNAVAILABLE
+    assert balance_of(funded_desk, CREATOR.public) == (980 - 300) * TOKEN
+    assert funded_desk.run(*join) == exits.OK
+    assert balance_of(funded_desk, CREATOR.public) == (980 - 300 - 7) * TOKEN
 
 
 def test_what_another_ledger_or_nobody_can_read_among_the_sent_holds_up_no_payment(
-    sealed_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
+    funded_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(ledger_sender, "SAME_ATTEMPTS_MAX", 2)
-    desk, pay = sealed_desk, ("wallet", "send", TO, "5", "--yes")
+    desk, pay = funded_desk, ("wallet", "send", TO, "5", "--yes")
     body, sent_dir = Transfer(STRANGER.public, 5 * TOKEN), desk.home.root / "sent"
-    chain = desk.replica.find(CHAIN)
-    assert chain is not None
     foreign = [sign_tx(CREATOR, f"{NETWORK}#{'0' * 64}", 0, body, b"salt"), b"no transaction"]
-    foreign.append(sign_tx(CREATOR, chain.network, 99, body, b"salt"))  # before the ledger was restored from a backup
+    foreign.append(sign_tx(CREATOR, SEALED, 99, body, b"salt"))  # before the ledger was restored from a backup
     for number, raw in enumerate(foreign):
         record = encode(Record(wall_clock_ms(), [raw]))
         (sent_dir / f"{id_text(CREATOR.public)}-{number}.txs").write_bytes(record)
@@ -573,7 +569,7 @@ def test_a_changed_outcome_is_found_by_verify(desk: LedgerDesk, tmp_path: Path, 
 
 def test_a_block_that_gives_another_root_stops_the_replay() -> None:
     copy = Copy(genesis())
-    raw = sign_tx(CREATOR, NETWORK, 0, Transfer(STRANGER.public, 1))
+    raw = sign_tx(CREATOR, SEALED, 0, Transfer(STRANGER.public, 1))
     assert not copy.apply(BlockReply(1, BEGAN_MS, b"r" * 32, (raw,), ("",)))
     assert len(copy.problems) == 1 and "the root is" in copy.problems[0]
     assert not Copy(genesis()).apply(BlockReply(2, BEGAN_MS, b"r" * 32, (), ()))
@@ -634,17 +630,17 @@ def test_a_contract_is_opened_changed_filled_and_emptied(desk: LedgerDesk, capsy
     identifier = capsys.readouterr().out.splitlines()[0]
     assert identifier == id_text(contract_id(CREATOR.public, "standard"))
     made = contract_of(desk)
-    assert (made.escrow, made.term_epochs, made.price_max, made.k, made.m) == (10 * TOKEN, 720, 2 * 1325, 10, 6)
+    assert (made.escrow, made.term_epochs, made.price_max, made.k, made.m) == (10 * TOKEN, 720, AMOUNT_MAX, 10, 6)
     assert desk.run("contract", "set", "standard", "--term", "60d") == exits.OK
-    assert (contract_of(desk).term_epochs, contract_of(desk).price_max) == (1440, 2 * 1325)
+    assert (contract_of(desk).term_epochs, contract_of(desk).price_max) == (1440, AMOUNT_MAX)
     assert desk.run("contract", "topup", identifier, "5", "--wallet", "operator", "-y") == exits.OK
     assert id_text(CREATOR.public) in capsys.readouterr().err  # whose it is, before a stranger pays in
     assert desk.run("contract", "withdraw", "standard", "2") == exits.OK
     assert contract_of(desk).escrow == 13 * TOKEN
     assert desk.run("contract", "withdraw", "standard", "all") == exits.OK
     assert contract_of(desk).escrow == 0
-    assert desk.run("contract", "withdraw", "standard", "all") == exits.BAD_INPUT
-    capsys.readouterr()
+    assert desk.run("contract", "withdraw", "standard", "all") == exits.OK
+    assert "nothing to withdraw" in capsys.readouterr().out
     assert desk.run("explain", identifier, "--json") == exits.OK
     said = json_of(capsys)
     assert (said["kind"], said["balance_change"]) == ("contract", 0)
@@ -657,7 +653,7 @@ def test_the_wallets_contracts_are_listed_and_shown(desk: LedgerDesk, capsys: Ca
     assert desk.run("contract", "list", "--json") == exits.OK
     listed = json_of(capsys)["contracts"]
     assert [(each["class_name"], each["escrow"], each["price_max"]) for each in listed] == [
-        ("standard", 3 * TOKEN, 2650),
+        ("standard", 3 * TOKEN, AMOUNT_MAX),
         ("custom-4-2", 0, 999),
     ]
     assert desk.run("contract", "show", "standard") == exits.OK
@@ -695,6 +691,7 @@ def test_what_is_stored_is_paid_for_shown_and_explained_to_the_last_unit(desk: L
     desk.report(0, 2)  # node 1 missed one
     desk.report(0, 1, 2)
     desk.send(CREATOR, Settle([sha256(b"one")]))
+    desk.send(OPERATOR, CollectPay(1), CollectPay(2))
     capsys.readouterr()
     assert desk.run("contract", "show", "custom", "--json") == exits.OK
     shown = json_of(capsys)
@@ -870,10 +867,8 @@ def test_earnings_name_what_was_slashed(desk: LedgerDesk, capsys: Capture) -> No
     desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "1", "--term", "10", "-y")
     desk.store("custom-2-1", b"one")
     desk.pass_epochs(1)
-    for _ in range(6):
-        desk.report(0, 2)  # node 1 misses one after the other
-    desk.pass_epochs(1)
-    desk.run("wallet", "send", TO, "1", "-y")
+    index = [each.node for each in desk.replica.find(SEGMENTS, sha256(b"one")).assignments].index(1)
+    desk.send(NODES[1], ReportLoss([Loss(sha256(b"one"), index)]))
     before, found = 50 * TOKEN, node_of(desk, 1)
     taken = before - found.pool_free - found.pool_locked
     capsys.readouterr()

@@ -164,7 +164,7 @@ def test_contracts_are_found_after_their_opening_was_pruned(desk: LedgerDesk, ca
 
 
 def test_what_a_contract_pays_for_is_known_without_any_old_event(tmp_path: Path, capsys: Capture) -> None:
-    with ledger_desk(tmp_path, rules=2) as desk:
+    with ledger_desk(tmp_path) as desk:
         desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "9", "--term", "8766", "-y")
         store(desk, "a", "b")
         content(desk, "site", a=3)

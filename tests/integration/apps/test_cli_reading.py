@@ -27,8 +27,8 @@ from tests.support.ledger.ledger_desk import (
     CREATOR,
     CREATOR_TOKENS,
     EPOCH_MS,
-    NETWORK,
     NODES,
+    SEALED,
     STRANGER,
     LedgerDesk,
     ledger_desk,
@@ -144,10 +144,10 @@ def test_a_grant_moves_nothing_and_pays_whom_it_names_up_to_its_amount(
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
     raw = read_grant(file)  # as dds get --grant does
-    grant = open_grant(raw, NETWORK)
+    grant = open_grant(raw, SEALED)
     assert (grant.sponsor, grant.grantee, grant.amount) == (CREATOR.public, STRANGER.public, TOKEN // 4)
     node = NODES[0].public
-    voucher = Voucher(1, NETWORK, CREATOR.public, node, TOKEN, 0, grant_name(grant))
+    voucher = Voucher(1, SEALED, CREATOR.public, node, TOKEN, 0, grant_name(grant))
     desk.send(NODES[0], RedeemVouchers([sign_voucher(STRANGER, voucher)], [raw]))
     assert deposit_of(desk).amount == TOKEN - TOKEN // 4
 

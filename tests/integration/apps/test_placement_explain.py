@@ -32,9 +32,9 @@ from tests.support.ledger.placement_chain import CONTRACT, CREATOR, NODES, Chain
 Capture = pytest.CaptureFixture[str]
 
 
-def rederive(chain: Chain, segment: bytes, *, reservation: bytes = b"", rules: int = 1) -> Derived:
+def rederive(chain: Chain, segment: bytes, *, reservation: bytes = b"") -> Derived:
     watch = DrawWatch({segment: reservation or chain.segment().reservation})
-    copy = Copy(genesis(rules), watch)
+    copy = Copy(genesis(), watch)
     assert all(copy.apply(block) for block in chain.blocks), copy.problems
     return derive(copy, watch, segment)
 
@@ -83,19 +83,20 @@ def test_a_redraw_is_derived_with_those_who_hold_the_segment() -> None:
     assert [(each.number, each.indices) for each in found.draws] == [(0, (0, 1, 2, 3, 4, 5)), (1, (4,)), (2, (1,))]
     assert (found.seats[4].how, found.seats[1].how) == ("as drawn by redraw 1", "as drawn by redraw 2")
     redraw = found.draws[1].drawing
-    assert [each.reason for each in redraw.left_out].count(Reason.HOLDS) == 5
+    holders = {each.node_id for each in redraw.left_out if each.reason == Reason.HOLDS}
+    assert holders == set(found.draws[0].drawing.found.chosen), "also the one that has lost its fragment"
     assert {each.node_id for each in redraw.held} == {each.node for each in found.seats if each.index not in (1, 4)} | {
         found.draws[0].drawing.found.chosen[1]
     }
 
 
 def test_a_successor_is_derived_like_who_is_drawn_for_a_freed_index() -> None:
-    chain = Chain(rules=3)
+    chain = Chain()
     (reservation,) = chain.reserve()
     chosen = chain.reservation(reservation).chosen
     segment = chain.register(reservation, chosen)
     chain.hand_over(2)
-    found = rederive(chain, segment, rules=3)
+    found = rederive(chain, segment)
     assert not found.problems
     assert [(each.number, each.indices) for each in found.draws] == [(0, (0, 1, 2, 3, 4, 5)), (1, (2,))]
     assert found.seats[2].how == "as drawn by redraw 1" and found.seats[2].node != NODES[chosen[2]].public
@@ -191,7 +192,7 @@ def a_drawing(pool: list[Candidate], n: int, m: int) -> Drawing:
 
 
 def test_a_dealt_draw_is_told_with_everybody_that_it_did_without() -> None:
-    """In a large network under rules 2: derived before the transaction is applied, it is what the ledger then has."""
+    """In a large network: derived before the transaction is applied, it is what the ledger then has."""
     state = network([GIB] * 300, account=CREATOR.public)
     contract = contract_id(CREATOR.public, "standard")
     assert apply_tx(state, Tx(b"", CREATOR.public, 0, OpenContract("standard", 3, 3, 100, 10**4, TOKEN))).ok

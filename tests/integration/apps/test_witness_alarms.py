@@ -26,9 +26,9 @@ from tests.support.network.node_sites import reader, sites
 Capture = pytest.CaptureFixture[str]
 
 
-def two_witnesses(rules: int, **params: int):
+def two_witnesses(**params: int):
     """Nodes 0 and 1 are witnesses of two operators, so each is needed for a quorum."""
-    made = genesis(rules)
+    made = genesis()
     second = replace(made.nodes[1], operator=STRANGER.public, roles=("ssn", "witness"))
     return replace(
         made,
@@ -61,11 +61,8 @@ async def client_checks(desk: LedgerDesk, directory: Path) -> list[str]:
         return [check.grade for check in await check_quorum(network, desk.home.client_config())]
 
 
-@pytest.mark.parametrize("rules", [6, 7])
-def test_status_and_doctor_raise_an_alarm_while_the_witnesses_have_no_quorum(
-    tmp_path: Path, capsys: Capture, rules: int
-) -> None:
-    with ledger_desk(tmp_path, began=two_witnesses(rules)) as desk:
+def test_status_and_doctor_raise_an_alarm_while_the_witnesses_have_no_quorum(tmp_path: Path, capsys: Capture) -> None:
+    with ledger_desk(tmp_path, began=two_witnesses()) as desk:
         as_node(desk, 1)
         desk.pass_epochs(1)
         desk.send(CREATOR, OpenContract("standard", 2, 1, 720, 4_000, TOKEN))
@@ -84,14 +81,14 @@ def test_status_and_doctor_raise_an_alarm_while_the_witnesses_have_no_quorum(
         assert f"no: {alarm}" in told(desk, capsys, "node", "status")
         status = told(desk, capsys, "ledger", "status")
         assert f"ALARM: {alarm}" in status
-        assert ("lose their seats after 20 h" in status) == (rules == 7)
+        assert "lose their seats after 20 h" in status
         assert json.loads(told(desk, capsys, "ledger", "status", "--json"))["witnesses"]["is_stalled"]
         advice = WitnessHealth(2, 2, 1, is_stalled=True).alarm(desk.replica.params, ("ssn", "origin"))
         assert advice is not None and advice.todo.endswith("dds node set --role origin --role ssn --role witness")
-        assert asyncio.run(client_checks(desk, tmp_path / "sites")) == ["fail"]
+        assert asyncio.run(client_checks(desk, tmp_path / "sites")) == ["fail", "warn"]  # the second is about the votes
 
         earnings = json.loads(told(desk, capsys, "node", "earnings", "--json"))["storing"]
-        assert (earnings["witnessing"] > 0) == (rules == 7)
+        assert earnings["witnessing"] > 0
 
         judge(desk, 1)
         assert "yes: the node holds 1 share" in told(desk, capsys, "node", "status")
@@ -99,11 +96,11 @@ def test_status_and_doctor_raise_an_alarm_while_the_witnesses_have_no_quorum(
         for _ in range(5):
             desk.send(NODES[1], WitnessReport(desk.replica.params.epoch_of(desk.now_ms[0]), b"\x07", [], b"", b""))
             desk.report()
-        assert ("no: the witnesses disagreed" if rules == 7 else "missed the last") in told(desk, capsys, "node", "status")
+        assert "no: the witnesses disagreed" in told(desk, capsys, "node", "status")
 
 
 def test_the_first_witness_of_a_network_has_three_epochs_to_report_before_an_alarm(tmp_path: Path, capsys: Capture) -> None:
-    with ledger_desk(tmp_path, began=replace(genesis(7), nodes=(), operators=())) as desk:
+    with ledger_desk(tmp_path, began=replace(genesis(), nodes=(), operators=())) as desk:
         desk.pass_epochs(10)
         assert desk.run("node", "init", "--capacity", "10GiB") == desk.run("node", "join", "--yes") == exits.OK
         for _ in range(4):  # the last two are still open for reports
@@ -115,24 +112,20 @@ def test_the_first_witness_of_a_network_has_three_epochs_to_report_before_an_ala
         assert "no: 0 of 1 witnesses report" in told(desk, capsys, "node", "status")
 
 
-@pytest.mark.parametrize("rules", [6, 7])
-def test_a_node_that_returns_sends_one_heartbeat_and_has_its_place_and_its_seat_again(
-    tmp_path: Path, capsys: Capture, rules: int
-) -> None:
+def test_a_node_that_returns_sends_one_heartbeat_and_has_its_place_and_its_seat_again(tmp_path: Path, capsys: Capture) -> None:
     async def checks() -> list[bool]:
         async with open_ledger(desk.home.client_config().ledger, network=NETWORK) as ledger:
-            assert len(await registered_nodes(ledger)) == (1 if rules == 7 else 3)
+            assert len(await registered_nodes(ledger)) == 1
             return [await HeartbeatSender(key, ledger).check(desk.replica.epoch) for key in (NODES[1], NODES[1], CREATOR)]
 
-    with ledger_desk(tmp_path, began=two_witnesses(rules, offline_epochs=2, unseat_epochs=2)) as desk:
+    with ledger_desk(tmp_path, began=two_witnesses(offline_epochs=2, unseat_epochs=2)) as desk:
         as_node(desk, 1)
         desk.pass_epochs(1)
         for _ in range(8):
             desk.report()
         found = json.loads(told(desk, capsys, "node", "status", "--json"))["paid"]
-        assert ("marked the node offline" in found["standing"]) == (rules == 7)
+        assert "marked the node offline" in found["standing"]
         asking = [ask["number"] for ask in json.loads(told(desk, capsys, "market", "asks", "--json"))["asks"]]
-        assert asking == ([0] if rules == 7 else [2, 1, 0])
-        assert asyncio.run(checks()) == [rules == 7, False, False]
-        if rules == 7:
-            assert desk.replica.find(STANDINGS, number_key(1)).silent == desk.replica.find(SEATS, number_key(1)).unheard == 0
+        assert asking == [0]
+        assert asyncio.run(checks()) == [True, False, False]
+        assert desk.replica.find(STANDINGS, number_key(1)).silent == desk.replica.find(SEATS, number_key(1)).unheard == 0

@@ -55,20 +55,18 @@ async def overwrite_log(client, store):
     await opened.close()
 
 
-@pytest.mark.parametrize("rules", [9, 10])
-async def test_what_a_server_packs_and_releases_after_the_quote_is_restored_and_paid(tmp_path, rules):
-    async with paid_network(tmp_path, 3, rules=rules) as paid:
+async def test_what_a_server_packs_and_releases_after_the_quote_is_restored_and_paid(tmp_path):
+    async with paid_network(tmp_path, 3) as paid:
         async with machine(paid, "first") as (_, store), session(paid, "new") as client:
             await fill(store)
             await store.delete("media", [*FILES])
             paid.desk.now_ms[0] += 1
             async with planning(client, select("media"), room_bytes=ROOM_BYTES) as planned:
                 await store.maintain()
-                if rules == 10:  # before them, taking a release back is not free
-                    await planned.run()
-        assert (await restore(paid)).objects == (0 if rules == 10 else 3)
+                await planned.run()
+        assert (await restore(paid)).objects == 0
         async with machine(paid, "first", read_only=True) as (_, store):
-            assert (ShortCommit in map(type, (await store._finder.look()).commits)) == (rules == 10)
+            assert ShortCommit in map(type, (await store._finder.look()).commits)
         assert await contents(paid) == FILES
 
 

@@ -160,8 +160,8 @@ async def test_one_writer_at_a_time_and_nothing_acknowledged_is_lost_to_a_failur
                     await new.delete("media", ["new"])
 
 
-async def test_under_older_rules_the_server_renews_its_data(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 4, rules=7) as paid, machine(paid, "only", replace(OPTIONS, term="9")) as (client, store):
+async def test_the_server_renews_its_data_under_a_contract_that_does_not_renew(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid, machine(paid, "only", replace(OPTIONS, term="9")) as (client, store):
         await store.create_bucket("media")
         await put(store, "photo", noise(1, 500_000))
         await store.maintain()
@@ -177,14 +177,10 @@ async def test_under_older_rules_the_server_renews_its_data(tmp_path: Path) -> N
         await store._upkeep.round()
         ends = client.catalog.terms.ends(before)
         assert len(ends) == 3 and all(end.ends_ms > before[cid].ends_ms for cid, end in ends.items())  # with log and layer
-        assert store.renew_limit is None and store.status().warnings == []
 
 
-@pytest.mark.parametrize("rules", [10, 11])
-async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path, monkeypatch, rules):
-    """From rules 11 on, it chooses none."""
-    monkeypatch.setattr(renewal_budget, "AMPLE_BYTES_MIN", 100_000)
-    async with paid_network(tmp_path, 4, rules=rules) as paid:
+async def test_a_server_sets_no_limit_and_warns_about_one_that_the_owner_chose(tmp_path):
+    async with paid_network(tmp_path, 4) as paid:
         async with machine(paid, "first") as (_, store):
             first = await renewal_budget.budget_limit(paid.ledger, CREATOR)
             assert store.renew_limit == first > 0
@@ -194,7 +190,7 @@ async def test_a_server_raises_only_a_limit_that_a_server_chose(tmp_path, monkey
         async with machine(paid, "second") as (_, store):
             await put(store, "film", noise(1, 10 * MIB))
             await store.maintain()
-            assert store.renew_limit > first if rules == 10 else store.renew_limit == first == NO_LIMIT
+            assert store.renew_limit == first == NO_LIMIT
             assert store.status().warnings == []
             for limit, warning in ((7, "more than the limit"), (0, "renewal is off")):
                 await renewal_budget.set_budget(paid.ledger, CREATOR, limit)

@@ -113,8 +113,8 @@ async def test_the_key_backup_alone_brings_back_what_was_stored_after_it(
             assert (await client.remove([diary.content])).segments == 1
 
 
-async def test_no_home_ends_what_another_needs_before_there_are_pins(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 4, rules=8) as paid:
+async def test_no_home_ends_what_another_needs(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid:
         one = home_on(paid, "a")
         async with open_client(one) as a, open_client(home_on(paid, "b")) as b:
 
@@ -135,31 +135,17 @@ async def test_no_home_ends_what_another_needs_before_there_are_pins(tmp_path: P
             first, second, segment = await both_put("album", 1)
             await asyncio.gather(a.catalog_sync.sync(), b.catalog_sync.sync())  # both create it
             term = course(segment)
-            for node in paid.nodes:
-                node.lies["POST", HEADS_PATH] = refuse
-            with pytest.raises(UnavailableError, match="nothing was removed"):
-                await a.remove([first])
-            for node in paid.nodes:
-                node.lies.clear()
             async with open_client(home_of(tmp_path / "c", paid.nodes, CREATOR, one.client_config().ledger)) as copied:
                 assert (await listed(copied)).keys() == {first, second}
             assert (await a.remove([first])).shared == 1 and course(segment) == term
             assert (await listed(b)).keys() == {second}
 
-            # B has not uploaded its entry when A releases: B pays again.
+            # B has not uploaded its entry when A removes, but has pinned the segment.
             first, third, segment = await both_put("late", 3)
-            assert (await a.remove([first])).segments == 1 and course(segment)[0] == Course.LEAVING
-            assert "was renewed" in (await b.catalog_sync.sync()).notes[0]
-            assert course(segment)[0] == Course.PAID and course(segment)[1] >= term[1] - 1
-
-            # B uploads it, and goes offline, while A waits for its user's confirmation: A pays again.
-            first, fourth, segment = await both_put("between", 5)
-            async with a.catalog_sync.releasing():
-                await b.catalog_sync.sync()
-                await a._own_terms()._remove_stored([first], lambda plan: True, lambda progress: None, [])
-                assert course(segment)[0] == Course.LEAVING
-            assert course(segment)[0] == Course.PAID and course(segment)[1] >= term[1] - 1
-            assert (await listed(a)).keys() == (await listed(b)).keys() == {second, third, fourth}
+            term, removed = course(segment), await a.remove([first])
+            assert (removed.segments, removed.elsewhere) == (0, 1) and course(segment) == term
+            await b.catalog_sync.sync()
+            assert (await listed(a)).keys() == (await listed(b)).keys() == {second, third}
 
 
 async def test_a_put_reuses_the_version_that_another_home_stored_under_its_name(tmp_path: Path) -> None:

@@ -10,17 +10,16 @@ from pathlib import Path
 import pytest
 
 from dds.client.payment import put_payment as contract_desk
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.offers import Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, Contract, contract_id
+from dds.ledger.rent import quote
 from dds.ledger_client.client import open_ledger
 from dds.primitives.errors import UnavailableError
 from dds.primitives.money import TOKEN
-from dds.storage.client_state.standing_terms import StandingTerms
 from dds.wire.codec import decode
-from dds.wire.ledger import OpenContract, Transfer
+from dds.wire.ledger import OpenContract, SetContract, Transfer
 from dds.wire.ledger_api import EntriesReply, Head, open_head
 from tests.support.ledger.ledger_desk import CREATOR, CREATOR_TOKENS, NETWORK, OPERATOR, LedgerDesk, ledger_desk
 from tests.support.storage.store_kit import segment_of
@@ -43,10 +42,9 @@ async def a_put(books: LedgerDesk, term: str = "720") -> AsyncIterator[PutPaymen
 
 @asynccontextmanager
 async def a_session(books: LedgerDesk) -> AsyncIterator[Callable[[], PutPayment]]:
-    """Gives desks that share what those of one program share."""
+    """Gives payments that share a ledger client, as those of one program do."""
     async with open_ledger(books.home.client_config().ledger, network=NETWORK) as ledger:
-        claims = EscrowClaims()
-        yield lambda: PutPayment(ledger, CREATOR, CLASS, Geometry(2, 1), "720", None, accept, claims)
+        yield lambda: PutPayment(ledger, CREATOR, CLASS, Geometry(2, 1), "720", None, accept)
 
 
 def contract(books: LedgerDesk) -> Contract:
@@ -59,6 +57,12 @@ def balance(books: LedgerDesk) -> int:
     found = books.replica.find(ACCOUNTS, CREATOR.public)
     assert found is not None
     return found.balance
+
+
+def held(books: LedgerDesk) -> int:
+    """What one reservation takes from the account."""
+    params = books.replica.params
+    return quote(params, [FRAGMENT] * 3, params.price_start, 720).total
 
 
 def test_a_put_that_fails_gets_everything_back(books: LedgerDesk) -> None:
@@ -109,43 +113,40 @@ def test_what_a_killed_put_had_reserved_is_cancelled_by_the_next_once_it_has_exp
     assert contract(books).reserved == 0
 
 
-def test_two_puts_at_once_do_not_starve_each_other_of_escrow(books: LedgerDesk) -> None:
+def test_two_puts_at_once_hold_no_more_than_they_have_reserved(books: LedgerDesk) -> None:
     async def both() -> None:
         async with a_put(books) as one, a_put(books) as two:
             await one.begin(2 * FRAGMENT)
-            await two.begin(2 * FRAGMENT)  # finds the first one's deposit, and counts on it
+            await two.begin(2 * FRAGMENT)
             for _ in range(2):
                 await one.reserve(3, 1, FRAGMENT)
                 await two.reserve(3, 1, FRAGMENT)
 
     asyncio.run(both())
-    assert contract(books).reservations == 4 and contract(books).escrow >= contract(books).reserved
+    assert contract(books).reservations == 4 and contract(books).escrow == contract(books).reserved == 4 * held(books)
 
 
 @pytest.mark.parametrize("programs", [1, 3])
 def test_many_puts_at_once_all_get_what_they_reserve_and_those_that_fail_get_their_money_back(
     books: LedgerDesk, programs: int
 ) -> None:
-    async def pays(desk: PutPayment, fails: bool) -> int:
+    async def pays(desk: PutPayment, fails: bool) -> None:
         await desk.begin(4 * FRAGMENT)
         for _ in range(2):
             await desk.reserve(3, 1, FRAGMENT)
         if fails:
             await desk.fail()
-            return desk.spent.deposited
-        desk.end()
-        return desk.spent.deposited
 
-    async def all_at_once() -> int:
+    async def all_at_once() -> None:
         async with AsyncExitStack() as stack:
             opened = [await stack.enter_async_context(a_session(books)) for _ in range(programs)]
             puts = [pays(opened[number % programs](), fails=number % 4 == 3) for number in range(12)]
-            return sum(await asyncio.gather(*puts))
+            await asyncio.gather(*puts)
 
-    deposited = asyncio.run(all_at_once())
+    asyncio.run(all_at_once())
     assert contract(books).reservations == 24
     # nine puts' reservations stay, three puts' are cancelled
-    assert contract(books).escrow == deposited >= contract(books).reserved > 0
+    assert contract(books).escrow == contract(books).reserved == 18 * held(books)
     assert balance(books) == CREATOR_TOKENS * TOKEN - contract(books).escrow
 
 
@@ -156,28 +157,12 @@ def test_a_put_that_fails_leaves_what_another_counts_on(books: LedgerDesk) -> No
             for one in (fails, stays):
                 await one.begin(4 * FRAGMENT)
                 await one.reserve(3, 1, FRAGMENT)
-            deposited = stays.spent.deposited
             await fails.fail()
-            await stays.reserve(3, 1, FRAGMENT)
-            assert stays.spent.deposited == deposited
+            assert contract(books).escrow == contract(books).reserved == held(books)
             await stays.fail()
 
     asyncio.run(both())
     assert (contract(books).escrow, balance(books)) == (0, CREATOR_TOKENS * TOKEN)
-
-
-def test_the_deposit_of_a_put_under_way_is_none_for_the_next_one(books: LedgerDesk) -> None:
-    async def both() -> None:
-        async with a_session(books) as desk:
-            first, second = desk(), desk()
-            await first.begin(4 * FRAGMENT)
-            await first.reserve(3, 1, FRAGMENT)
-            (offer, other) = await first.offer(4 * FRAGMENT), await second.offer(4 * FRAGMENT)
-            assert other.escrow < offer.escrow / 2  # what one reservation took less than was quoted for it
-            first.end()
-            assert (await second.offer(4 * FRAGMENT)).escrow == offer.escrow
-
-    asyncio.run(both())
 
 
 def test_a_put_that_is_cancelled_while_it_reserves_gets_everything_back(books: LedgerDesk) -> None:
@@ -197,7 +182,7 @@ def test_a_put_that_is_cancelled_while_it_reserves_gets_everything_back(books: L
     assert (contract(books).escrow, contract(books).reserved, balance(books)) == (0, 0, CREATOR_TOKENS * TOKEN)
 
 
-def test_a_put_that_reserves_more_than_was_agreed_tops_up_each_time(books: LedgerDesk) -> None:
+def test_a_put_that_reserves_more_than_was_quoted_gets_everything_back(books: LedgerDesk) -> None:
     async def reserves() -> None:
         async with a_put(books) as desk:
             await desk.begin(2 * FRAGMENT)
@@ -235,7 +220,6 @@ def test_a_put_keeps_the_term_and_the_price_limit_that_its_contract_was_given(bo
 def test_the_term_of_one_put_is_not_that_of_the_next(books: LedgerDesk) -> None:
     async def puts(term: str) -> int:
         async with a_put(books, term) as desk:
-            desk.standing = StandingTerms(books.home.terms_dir)
             await desk.begin(FRAGMENT)
             reserved = await desk.reserve(3, 1, FRAGMENT)
             await desk.release(reserved)
@@ -245,25 +229,22 @@ def test_the_term_of_one_put_is_not_that_of_the_next(books: LedgerDesk) -> None:
     assert contract(books).term_epochs == 720
 
 
-def test_a_segment_is_paid_for_as_long_as_agreed_although_another_put_has_changed_the_contract(books: LedgerDesk) -> None:
+def test_a_segment_is_paid_for_as_long_as_agreed_although_the_contract_has_changed(books: LedgerDesk) -> None:
     record = segment_of([b"a film that takes an hour to send"])
 
     async def puts() -> None:
-        async with a_put(books, "720") as long, a_put(books, "12") as short:
+        async with a_put(books, "720") as long:
             await long.begin(FRAGMENT)
             reserved = await long.reserve(3, 1, FRAGMENT)
-            await short.begin(FRAGMENT)
-            await short.reserve(3, 1, FRAGMENT)
-            assert contract(books).term_epochs == 12
+            await long.ledger.submit(CREATOR, SetContract(contract_id(CREATOR.public, CLASS), 12, 1))
             assert await long.register(reserved, record, record.encode(), [])
 
     asyncio.run(puts())
     segment = books.replica.find(SEGMENTS, record.segment_id)
-    assert segment is not None and [sponsor.end_epoch for sponsor in segment.sponsors] == [720]
+    assert segment is not None and [sponsor.end_epoch for sponsor in segment.sponsors] == [1 + 720]
 
 
-@pytest.mark.parametrize("rules", [1, 2])
-def test_years_are_paid_at_once_for_no_more_than_the_quote_and_the_contract_keeps_its_term(tmp_path: Path, rules: int) -> None:
+def test_years_are_paid_at_once_for_no_more_than_the_quote_and_the_contract_keeps_its_term(tmp_path: Path) -> None:
     record = segment_of([b"to be kept for five years" * 40_000])
     offers: list[Offer] = []
 
@@ -271,21 +252,22 @@ def test_years_are_paid_at_once_for_no_more_than_the_quote_and_the_contract_keep
         offers.append(offer)
         return True
 
-    async def puts(books: LedgerDesk) -> None:
+    async def puts(books: LedgerDesk) -> int:
         async with a_put(books, "5y") as desk:
             desk.confirm = agrees
             await desk.begin(2 * FRAGMENT)  # 2+1 of that is what three copies take
             reserved = await desk.reserve(3, 1, FRAGMENT)
             assert await desk.register(reserved, record, record.encode(), [])
             assert (desk.payment().term_epochs, desk.payment().sponsored) == (5 * 8766, 0)
+            return desk.payment().total
 
-    with ledger_desk(tmp_path, rules=rules) as books:
-        asyncio.run(puts(books))
+    with ledger_desk(tmp_path) as books:
+        paid = asyncio.run(puts(books))
         segment = books.replica.find(SEGMENTS, record.segment_id)
-        assert segment is not None and segment.sponsors[0].end_epoch == 5 * 8766
+        assert segment is not None and segment.sponsors[0].end_epoch == 1 + 5 * 8766
         assert contract(books).term_epochs == 720
         (offer,) = offers
-        assert CREATOR_TOKENS * TOKEN - balance(books) == offer.deposit <= offer.quote.total
+        assert CREATOR_TOKENS * TOKEN - balance(books) == paid <= offer.quote.total
 
 
 def test_a_ticket_is_proven_anew_when_an_upload_takes_long(books: LedgerDesk, monkeypatch: pytest.MonkeyPatch) -> None:

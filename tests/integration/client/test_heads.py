@@ -23,7 +23,7 @@ from dds.storage.node_state.head_store import Stored
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.heads import HEADS_PATH, HeadReply, Numbered
 from dds.wire.ipns import sign_record
-from dds.wire.ledger import Settle
+from dds.wire.ledger import PauseIntake, Settle
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK, STRANGER
 from tests.support.network.node_sites import Site, home_of, sites
 from tests.support.network.paid_network import paid_network
@@ -104,13 +104,15 @@ async def test_two_writers_lose_nothing_and_the_head_outlives_all_its_first_hold
 
 
 async def test_a_head_follows_its_anchor_to_another_class_and_can_be_created_again_after_it_has_expired(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 7, rules=8) as paid:
+    async with paid_network(tmp_path, 7) as paid:
         nodes = paid.nodes
         async with open_client(home_of(tmp_path / "one", nodes, CREATOR, paid.desk.home.client_config().ledger)) as client:
             key = client.heads.key("notes")
             await client.heads.keep(key, replace(THREE, term="4"))
             first, before = await client.heads.update(key, None, "/ipfs/x"), holders(nodes, key)
             await paid.pass_epochs(2)
+            for site in before:  # so that all holders change
+                await paid.ledger.submit(site.key, PauseIntake(site.number, True))
             await client.move(key.anchor.content, "custom", k=2, m=2, term="2")
             for site in before:
                 site.lies[ROUTE] = lacks_the_route

@@ -23,8 +23,9 @@ from dds.apps.cli.content.renew import quote_lines, result_line
 from dds.client.objects.renewal import RenewalOffer, Renewed
 from dds.client.payment.books import read_books
 from dds.ledger.params import Params
+from dds.ledger.pins import first_pin
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, SponsorEntry, contract_id
-from dds.ledger.rent import rent
+from dds.ledger.rent import quote, rent
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import PeerUnreachable
@@ -37,7 +38,7 @@ from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.storage.client_state.term_records import DAY_MS, End, Need, ends_soon
 from dds.storage.homes.home import write_client_config
 from dds.wire.histories import VersionNote
-from dds.wire.ledger import ExtendSegments, Settle, Sponsor
+from dds.wire.ledger import ExtendSegments, Sponsor, Transfer, Unsponsor
 from dds.wire.ledger_api import TxOutcome
 from tests.integration.storage.test_catalog import add
 from tests.support.ledger.ledger_desk import (
@@ -48,11 +49,15 @@ from tests.support.ledger.ledger_desk import (
     NODES,
     OPERATOR,
     SLOT_BYTES,
+    STRANGER,
     LedgerDesk,
     ledger_desk,
 )
 
 TERM = 100  # epochs, of the contract
+GRACE = 10  # epochs that the repair reserve of such a term pays
+LAG = 2  # of the rent clock behind judged epochs: epoch 0 has no committee, and the last one is not closed
+NOTICE = 14 * 24  # epochs
 Capture = pytest.CaptureFixture[str]
 
 
@@ -71,6 +76,8 @@ def store(desk: LedgerDesk, *names: str) -> None:
     """Segments of two stripes each, paid for TERM epochs from the next one on."""
     for name in names:
         desk.store("custom-2-1", name.encode())
+        with Catalog(desk.home.catalog_file) as catalog:
+            catalog.keeping.set_pins({segment(name): [first_pin(desk.replica.find(SEGMENTS, segment(name)).reservation)]})
 
 
 def content(desk: LedgerDesk, name: str, **stripes: int) -> CID:
@@ -88,6 +95,18 @@ def sponsor(desk: LedgerDesk, name: str) -> SponsorEntry:
     return next(entry for entry in found.sponsors if entry.contract == contract_id(CREATOR.public, "custom-2-1"))
 
 
+def balance(desk: LedgerDesk) -> int:
+    account = desk.replica.find(ACCOUNTS, CREATOR.public)
+    assert account is not None
+    return account.balance
+
+
+def escrow(desk: LedgerDesk) -> int:
+    contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
+    assert contract is not None
+    return contract.escrow
+
+
 def answer(desk: LedgerDesk, capsys: Capture, *argv: str, code: int = exits.OK) -> Any:
     capsys.readouterr()
     assert desk.run("--json", *argv) == code
@@ -97,7 +116,13 @@ def answer(desk: LedgerDesk, capsys: Capture, *argv: str, code: int = exits.OK) 
 def pass_epochs(desk: LedgerDesk, count: int) -> None:
     """And let the ledger know, by a block."""
     desk.pass_epochs(count)
-    desk.run("contract", "topup", "custom", "0.1", "-y")
+    desk.send(OPERATOR, Transfer(STRANGER.public, 1))
+
+
+def judge_until(desk: LedgerDesk, epoch: int) -> None:
+    desk.pass_epochs(desk.now_ms[0] == BEGAN_MS)
+    desk.judge(epoch - desk.replica.params.epoch_of(desk.now_ms[0]))
+    pass_epochs(desk, 0)
 
 
 def when(epoch: int) -> str:
@@ -129,23 +154,25 @@ def test_who_puts_a_changed_folder_is_told_that_the_older_ones_stay(desk: Ledger
 
 def test_a_content_is_paid_until_the_first_end_among_the_stripes_that_it_needs(desk: LedgerDesk, capsys: Capture) -> None:
     store(desk, "a")
-    desk.pass_epochs(10)
+    judge_until(desk, 10)
     store(desk, "b")
     content(desk, "early", a=1, b=2)
     content(desk, "late", b=1)
     content(desk, "late", b=1)  # put twice
     found = answer(desk, capsys, "list", "--no-health")
     assert [(row["name"], row["paid_until"], row["term"]) for row in found["contents"]] == [
-        ("early", when(1 + TERM), "paid"),
+        ("early", when(1 + TERM + LAG), "paid"),
         ("late", when(11 + TERM), "paid"),
     ]
     assert found["size_bytes"] == 2 << 20
     assert sum(row["rent_month"] for row in found["contents"]) == found["rent_month"] > 0
+    assert desk.run("contract", "set", "custom", "--no-renew") == exits.OK  # or the dates would count on the escrow
+    capsys.readouterr()
     assert desk.run("list", "--no-health") == exits.OK
     said = capsys.readouterr().out
-    date = date_text(BEGAN_MS + (1 + TERM) * EPOCH_MS)
+    date = date_text(BEGAN_MS + (1 + TERM + LAG) * EPOCH_MS)
     assert date in said and "2 objects, 2.0 MiB" in said
-    assert answer(desk, capsys, "contract", "show", "custom")["paid_until"] == when(1 + TERM)
+    assert answer(desk, capsys, "contract", "show", "custom")["paid_until"] == when(1 + TERM + LAG)
     for command in ("list", "show"):
         assert desk.run("contract", command, *(["custom"] if command == "show" else [])) == exits.OK
         assert date in capsys.readouterr().out
@@ -166,6 +193,7 @@ def test_a_home_lists_what_it_has_noted_when_nobody_answers(desk: LedgerDesk, ca
 
 def test_a_segment_is_unpaid_when_its_last_sponsor_has_ended(desk: LedgerDesk) -> None:
     store(desk, "a")
+    desk.run("contract", "withdraw", "custom", "all")
     wanted = [segment("a"), segment("never")]
 
     def unpaid() -> list[bool]:
@@ -177,9 +205,9 @@ def test_a_segment_is_unpaid_when_its_last_sponsor_has_ended(desk: LedgerDesk) -
         return [is_unpaid(books, each) for each in wanted]
 
     assert unpaid() == [False, True]
-    pass_epochs(desk, TERM)
+    judge_until(desk, TERM + GRACE + LAG)
     assert unpaid() == [False, True]
-    pass_epochs(desk, 1)
+    judge_until(desk, 1 + TERM + GRACE + LAG)
     assert unpaid() == [True, True]
 
 
@@ -224,21 +252,16 @@ def test_a_renewal_that_was_cut_off_after_it_had_paid_does_not_pay_again(
         assert sponsor(desk, "a").end_epoch == 1 + TERM + more
 
 
-def test_a_renewal_costs_no_more_than_its_quote_and_takes_what_the_escrow_lacks(desk: LedgerDesk, capsys: Capture) -> None:
+def test_a_renewal_costs_no_more_than_its_quote_and_is_paid_from_the_account(desk: LedgerDesk, capsys: Capture) -> None:
     store(desk, "a")
     content(desk, "one", a=3)
-    desk.run("contract", "withdraw", "custom", "all")
-    desk.pass_epochs(30)
-    before = desk.replica.find(ACCOUNTS, CREATOR.public)
+    judge_until(desk, 30)
+    before, in_escrow = balance(desk), escrow(desk)
     assert desk.run("renew", "--all", "--yes") == exits.OK
-    said = capsys.readouterr()
-    after, contract = (
-        desk.replica.find(ACCOUNTS, CREATOR.public),
-        desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1")),
-    )
-    assert before is not None and after is not None and contract is not None
-    moved = before.balance - after.balance
-    assert 0 < contract.escrow < moved and "renewed for" in said.err and "quote: at most" in said.err
+    said = capsys.readouterr().err
+    quoted = quote(Params(), [2 * SLOT_BYTES] * 3, 1325 * 105 // 100, 720).total  # a quote allows for a rise of 5 %
+    assert 0 < before - balance(desk) <= quoted and escrow(desk) == in_escrow
+    assert "quote: at most" in said and "renewed for" in said
     assert sponsor(desk, "a").end_epoch == 1 + TERM + 720
 
 
@@ -251,21 +274,23 @@ def test_a_declined_renewal_changes_nothing(desk: LedgerDesk, capsys: Capture) -
 
 
 def test_what_has_just_ended_is_renewed_from_now_and_what_is_gone_says_put_again(desk: LedgerDesk, capsys: Capture) -> None:
-    store(desk, "a")
-    desk.pass_epochs(1)
     store(desk, "b")
+    desk.run("contract", "set", "custom", "--term", "10")
+    store(desk, "a")
+    desk.run("contract", "withdraw", "custom", "all")
     content(desk, "gone", a=3, b=3)
     content(desk, "over", b=3)
+    judge_until(desk, LAG)
     answer(desk, capsys, "list", "--no-health")
-    pass_epochs(desk, 1 + TERM)  # the first epoch without pay for b, the second for a
+    judge_until(desk, over := 1 + TERM + GRACE + LAG)  # the first epoch without pay for b
     rows = {row["name"]: row for row in answer(desk, capsys, "list", "--no-health")["contents"]}
     assert {row["term"] for row in rows.values()} == {"ended"}
-    assert rows["gone"]["paid_until"] == when(1 + TERM)
+    assert rows["gone"]["paid_until"] == when(11 + LAG)
     found = answer(desk, capsys, "renew", "--all", "--term", "50", "--yes", code=exits.FAILED)
     renewed = {row["name"]: row for row in found["contents"]}
     assert "its term ended on" in renewed["gone"]["problem"] and "dds get" in renewed["gone"]["hint"]
     assert renewed["over"]["problem"] is None
-    assert sponsor(desk, "b").end_epoch == 2 + TERM + 50  # not longer for the sake of one that is gone
+    assert sponsor(desk, "b").end_epoch == over - LAG + 50  # not longer for the sake of one that is gone
 
 
 def test_stripes_that_only_others_pay_for_are_joined_for_as_long_as_was_asked(desk: LedgerDesk, capsys: Capture) -> None:
@@ -276,13 +301,15 @@ def test_stripes_that_only_others_pay_for_are_joined_for_as_long_as_was_asked(de
     store(desk, "a")
     content(desk, "one", a=1)
     desk.send(OPERATOR, Sponsor(contract_id(OPERATOR.public, "custom-2-1"), segment("a"), (3).to_bytes(8, "little")))
-    pass_epochs(desk, TERM + 5)
-    for term, asked in ((3, TERM + 8), (300, TERM + 308)):  # shorter than the contract's, and longer
+    desk.send(CREATOR, Unsponsor(contract_id(CREATOR.public, "custom-2-1"), [segment("a")]))
+    judge_until(desk, now := TERM + 5)
+    for term, asked in ((3, now + 3), (300, now + 303)):  # shorter than the contract's, and longer
         found = answer(desk, capsys, "renew", "one", "--term", str(term), "--yes")
         (row,), entry = found["contents"], sponsor(desk, "a")
         assert row["problem"] is None and row["beside"] is (term == 3)
-        assert entry.stripes & 1 and BEGAN_MS + entry.end_epoch * EPOCH_MS >= row["after_ms"]
-        assert asked <= entry.end_epoch <= asked + 1  # who joins does so from the next epoch on
+        end = entry.end_epoch + LAG
+        assert entry.stripes & 1 and BEGAN_MS + end * EPOCH_MS >= row["after_ms"]
+        assert asked <= end <= asked + 1  # who joins does so from the next epoch on
         assert found["rent"] <= rent(SLOT_BYTES * 3, 1325 * 2, term + 2)
     contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
     assert contract is not None and contract.term_epochs == TERM
@@ -296,29 +323,27 @@ def test_renewing_an_unlisted_object_mentions_other_payers_only_if_there_are_som
 
 
 def test_removing_ends_the_rent_of_what_no_other_content_needs(desk: LedgerDesk, capsys: Capture) -> None:
+    desk.run("contract", "set", "custom", "--term", "1000")
     store(desk, "own", "shared")
     content(desk, "going", own=3, shared=1)
     content(desk, "staying", shared=2)
-    pass_epochs(desk, 5)
+    judge_until(desk, 5)
     assert desk.run("rm", "going") == exits.BAD_INPUT  # nobody is there to ask
     assert "stored together with other objects of yours, so you keep paying" in capsys.readouterr().err
-    assert sponsor(desk, "own").end_epoch == 1 + TERM
+    assert sponsor(desk, "own").end_epoch == 1001
     found = answer(desk, capsys, "rm", "going", "--yes")
-    assert (found["segments"], found["shared_segments"], found["refund_from"]) == (1, 1, when(7))
-    assert (sponsor(desk, "own").end_epoch, sponsor(desk, "shared").end_epoch) == (6, 1 + TERM)
+    assert (found["segments"], found["shared_segments"], found["refund_from"]) == (1, 1, when(7 + NOTICE))
+    assert (sponsor(desk, "own").end_epoch, sponsor(desk, "shared").end_epoch) == (6 - LAG + NOTICE, 1001)
     assert [row["name"] for row in answer(desk, capsys, "list", "--no-health")["contents"]] == ["staying"]
 
 
 def test_what_comes_back_is_about_what_was_said(desk: LedgerDesk, capsys: Capture) -> None:
+    desk.run("contract", "set", "custom", "--term", "1000")
     store(desk, "a")
     content(desk, "one", a=3)
-    said = answer(desk, capsys, "rm", "one", "--yes")["refund"]
-    before = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
-    desk.pass_epochs(4)
-    desk.send(CREATOR, Settle([segment("a")]))
-    after = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
-    assert before is not None and after is not None
-    assert said <= after.escrow - before.escrow <= said * 1.02  # nobody was judged, so nobody earned the one epoch
+    said, before = answer(desk, capsys, "rm", "one", "--yes")["refund"], escrow(desk)
+    judge_until(desk, NOTICE + 6)
+    assert 0 < said <= escrow(desk) - before <= said * 1.02
 
 
 def test_a_removed_segment_is_not_counted_on_by_the_next_put(desk: LedgerDesk, capsys: Capture) -> None:
@@ -383,6 +408,7 @@ def test_a_catalog_of_an_older_release_opens_and_gets_its_terms(tmp_path: Path) 
     with sqlite3.connect(path) as db:
         db.execute("DROP TABLE ends")
         db.execute("DROP TABLE needs")
+        db.execute("PRAGMA user_version = 1")
     db.close()
     assert ends_soon(path, 0).ending == 0 == ends_soon(tmp_path / "none", 0).ending
     need = {segment("a"): Need((1 << 64) - 1, 10, 16)}

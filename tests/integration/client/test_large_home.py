@@ -19,7 +19,6 @@ from dds.primitives.errors import InputError
 from dds.protocol.references import reference_of
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.client_state.selection import Selection
 from tests.integration.client.test_home_terms import content, segment, store
 from tests.support.ledger.ledger_desk import BEGAN_MS, ledger_desk
@@ -135,10 +134,9 @@ async def test_the_first_streamed_rows_read_nothing_of_later_packs(tmp_path, mon
 
 async def test_checking_one_post_gives_the_health_of_its_pack_and_the_latest_check_counts(tmp_path):
     async with home_with_pack(tmp_path) as (paid, client, _):
-        care, sibling = client.catalog.care, client.catalog.newest_named("post-0").cid
+        care = client.catalog.care
         await client.contents(summed=True)
-        care.note_looks({sibling: HealthRecord(1, 3, 2, 4)})  # as an older release does
-        assert Counter(each.live for each in care.looks().values()) == {4: COPIES + 2, 3: 1}
+        assert Counter(each.live for each in care.looks().values()) == {4: COPIES + 3}
         for node in paid.nodes[2:]:
             await node.stop()
         await client.contents(Selection("post"))
@@ -174,7 +172,7 @@ def test_only_a_terminal_sums_up_and_a_selection_has_the_dates_of_the_whole_list
         assert desk.run("list", "--no-health", *argv) == 0
         return capsys.readouterr().out
 
-    with ledger_desk(tmp_path, rules=2) as desk:
+    with ledger_desk(tmp_path) as desk:
         desk.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "0.01", "--term", "100", "-y")
         store(desk, "pack", "other")
         posts = [content(desk, f"post-{number}", pack=1) for number in range(COPIES)]

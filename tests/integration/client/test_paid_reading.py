@@ -21,7 +21,7 @@ from dds.transport.client import PeerClient
 from dds.wire.ledger import Deposit, RequestWithdrawal, Withdraw
 from dds.wire.retrieval import ReadingTerms, VoucherRequest
 from dds.wire.vouchers import ANY_NODE, Grant, Voucher, grant_name, sign_grant, sign_voucher
-from tests.support.ledger.ledger_desk import CREATOR, NETWORK, NODES, OPERATOR, STRANGER, LedgerDesk, ledger_desk
+from tests.support.ledger.ledger_desk import CREATOR, NETWORK, NODES, OPERATOR, SEALED, STRANGER, LedgerDesk, ledger_desk
 from tests.support.network.paid_site import BLOCK_BYTES, BLOCK_COST, NODE_KEY, PATH, PRICE, PaidSite, paid_site, reading
 from tests.support.patience import HANG_S
 
@@ -63,7 +63,7 @@ async def read_on_credit(site: PaidSite, client: PeerClient) -> PeerRefused:
 
 
 def voucher_of(key: SigningKey, cumulative: int, *, node: bytes = NODE_KEY.public, epoch: int = 0) -> bytes:
-    return sign_voucher(key, Voucher(1, NETWORK, key.public, node, cumulative, epoch))
+    return sign_voucher(key, Voucher(1, SEALED, key.public, node, cumulative, epoch))
 
 
 def test_a_willing_reader_pays_exactly_for_what_it_read_and_the_node_redeems_it(desk: LedgerDesk, tmp_path: Path) -> None:
@@ -196,7 +196,8 @@ def test_forged_foreign_and_replayed_vouchers_buy_nothing(desk: LedgerDesk, tmp_
             forged = bytearray(genuine)
             forged[-1] ^= 1
             others = voucher_of(STRANGER, 4 * BLOCK_COST, node=NODES[1].public)
-            for raw in (genuine, bytes(forged), others, b"", genuine[:-1]):
+            unsealed = sign_voucher(STRANGER, Voucher(1, NETWORK, STRANGER.public, site.node_id, 4 * BLOCK_COST, 0))
+            for raw in (genuine, bytes(forged), others, unsealed, b"", genuine[:-1]):
                 with pytest.raises(PeerRefused) as refused:
                     await send_voucher(site, thief, raw)
                 assert refused.value.status in (400, 422)
@@ -314,7 +315,7 @@ def test_a_node_that_lost_its_accounts_is_not_paid_twice_for_the_same(desk: Ledg
 
 def test_a_sponsors_grant_pays_for_the_one_it_names(desk: LedgerDesk, tmp_path: Path) -> None:
     desk.send(CREATOR, Deposit(TOKEN))
-    grant = Grant(1, NETWORK, CREATOR.public, STRANGER.public, 12 * BLOCK_COST, ANY_NODE, 100, bytes(32))
+    grant = Grant(1, SEALED, CREATOR.public, STRANGER.public, 12 * BLOCK_COST, ANY_NODE, 100, bytes(32))
     raw = sign_grant(CREATOR, grant)
 
     async def work() -> None:
@@ -326,7 +327,7 @@ def test_a_sponsors_grant_pays_for_the_one_it_names(desk: LedgerDesk, tmp_path: 
                     await site.read(client)
                 assert purse.paid == 12 * BLOCK_COST
             assert await site.meter.redeemer.redeem() == 12 * BLOCK_COST == TOKEN - deposit_of(desk, CREATOR.public)
-            stolen = Voucher(1, NETWORK, CREATOR.public, site.node_id, 99, 0, grant_name(grant))
+            stolen = Voucher(1, SEALED, CREATOR.public, site.node_id, 99, 0, grant_name(grant))
             async with reading(desk, tmp_path / "other", site, key=OPERATOR, deposit=0) as (other, _):
                 with pytest.raises(PeerRefused):
                     await send_voucher(site, other, sign_voucher(OPERATOR, stolen), raw)
@@ -355,7 +356,7 @@ def test_anonymous_readers_of_an_address_share_a_small_allowance(desk: LedgerDes
 def test_a_batch_with_a_bad_voucher_pays_the_others(desk: LedgerDesk, tmp_path: Path) -> None:
     """A grant that ends between two looks at the ledger must not hold up who pays for itself."""
     desk.send(CREATOR, Deposit(TOKEN))
-    grant = Grant(1, NETWORK, CREATOR.public, STRANGER.public, TOKEN // 2, ANY_NODE, 1, bytes(32))
+    grant = Grant(1, SEALED, CREATOR.public, STRANGER.public, TOKEN // 2, ANY_NODE, 1, bytes(32))
 
     async def work() -> None:
         async with (

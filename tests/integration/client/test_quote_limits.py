@@ -17,7 +17,7 @@ from dds.client.sites.sites import publish, rollback
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.sender import AccountSender
-from dds.ledger_client.spending import counting, separately
+from dds.ledger_client.spending import counting
 from dds.node.origin.jobs import Job
 from dds.node.origin.sending import Sending
 from dds.primitives.amounts import YEAR_MS
@@ -28,7 +28,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.node_state.block_file import BlockFileWriter
 from dds.storage.node_state.origin_jobs import SavedJob
 from dds.storage.trees.source import SourceOptions, build_dag
-from dds.wire.ledger import ExtendSegments, OpenContract, RegisterSegments, SetContract, WithdrawEscrow
+from dds.wire.ledger import OpenContract, Pay, SetContract
 from dds.wire.origin import OriginPut
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR
 from tests.support.network.bucket_kit import noise, session
@@ -62,14 +62,13 @@ class Quotes(list[Offer]):
         return True
 
 
-@pytest.mark.parametrize("rules", [7, 8])
-async def test_a_put_copies_what_would_cost_more_to_share_and_shares_the_rest(tmp_path: Path, rules: int) -> None:
+async def test_a_put_copies_what_would_cost_more_to_share_and_shares_the_rest(tmp_path: Path) -> None:
     """The large object has three stripes of 2 MiB, and the small file lies in the last one."""
     video, robots = noise("video", 4 * MIB), noise("robots", 300)
     large = tree(tmp_path / "large", a=video, b=noise("more", MIB), c=robots)
     tiny = tree(tmp_path / "tiny", a=noise("index", 200), b=robots, c=noise("style", 200))
     other = tree(tmp_path / "other", a=video, b=noise("other", MIB // 2), c=robots)
-    async with paid_network(tmp_path, 4, rules=rules) as paid, session(paid, "own") as client:
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client:
         await client.put(large, options(24))
         quotes, before = Quotes(), balance(paid)
         stored = await client.put(tiny, options(8000), confirm=quotes)
@@ -230,15 +229,14 @@ async def test_the_daemon_pays_no_more_than_the_quote_that_was_handed_over(tmp_p
             blocks.close()
 
 
-@pytest.mark.parametrize("overtaken", [SetContract, RegisterSegments])
 async def test_a_short_term_is_paid_as_quoted_while_another_program_resets_the_contract(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, overtaken: type
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source, quotes, request = tree(tmp_path / "tree", file=noise("short", 50_000)), Quotes(), AccountSender._request
     resets, due = [], []
 
     async def overtaking(sender, batch, raws, nonce):
-        if due and isinstance(batch[0].body, overtaken):
+        if due and isinstance(batch[0].body, Pay):
             await second.network.configured_ledger().submit(CREATOR, due.pop())
         return await request(sender, batch, raws, nonce)
 
@@ -248,7 +246,7 @@ async def test_a_short_term_is_paid_as_quoted_while_another_program_resets_the_c
             due.extend(resets)
 
     monkeypatch.setattr(AccountSender, "_request", overtaking)
-    async with paid_network(tmp_path, 4, rules=9) as paid, session(paid, "own") as client, session(paid, "other") as second:
+    async with paid_network(tmp_path, 4) as paid, session(paid, "own") as client, session(paid, "other") as second:
         result = await client.put(source, options(24), uploading, confirm=quotes)
         assert resets and not due and 0 < result.payment.total <= quotes[0].total
 
@@ -269,25 +267,6 @@ async def test_retention_keeps_a_version_that_was_also_put_while_it_was_publishe
         first = await publish(client, site, "blog", keep=1)
         assert (await publish(client, later, "blog")).removed == []
         assert first.stored.content in {row.content for row in (await client.contents()).contents}
-
-
-async def test_a_renewal_replaces_a_deposit_that_another_program_has_taken(tmp_path: Path, monkeypatch) -> None:
-    submit, taken, quotes = LedgerClient.submit, [], Quotes()
-
-    async def after_another_program(self, key, body, **options):
-        if isinstance(body, ExtendSegments) and len(taken) < 2:
-            taken.append(contract(paid).escrow // 2)
-            with separately():
-                await submit(self, key, WithdrawEscrow(body.contract, taken[-1]))
-        return await submit(self, key, body, **options)
-
-    async with paid_network(tmp_path, 4, rules=9) as paid, session(paid, "own") as client:
-        stored = await client.put(io.BytesIO(noise("file", 100_000)), options(24))
-        before = balance(paid)
-        monkeypatch.setattr(LedgerClient, "submit", after_another_program)
-        (row,) = (await client.renew([stored.content], "720", confirm=quotes)).contents
-        assert row.after_ms > row.before_ms and len(taken) == 2 and all(taken)
-        assert before - balance(paid) <= quotes[0].total
 
 
 async def test_a_renewal_says_what_part_of_its_quote_is_for_the_address(tmp_path: Path) -> None:

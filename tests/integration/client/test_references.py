@@ -78,10 +78,9 @@ def before(monkeypatch, owner, name, action):
     monkeypatch.setattr(owner, name, interrupted)
 
 
-@pytest.mark.parametrize("rules", [8, 9])
 @pytest.mark.parametrize("step", ["register", "reuse_all"])
-async def test_a_removal_during_a_put_leaves_what_the_put_relies_on(tmp_path, monkeypatch, rules, step):
-    async with two_homes(tmp_path, rules=rules) as (paid, a, _):
+async def test_a_removal_during_a_put_leaves_what_the_put_relies_on(tmp_path, monkeypatch, step):
+    async with two_homes(tmp_path) as (paid, a, _):
         monday = (await a.put(album(tmp_path / "monday", 1), LONG)).content
         shared = segment_of(a, monday)
         before(monkeypatch, PutPayment, step, lambda: a.remove([monday]))
@@ -344,9 +343,8 @@ async def test_a_repair_takes_over_the_date_of_a_forgotten_copy_before_it_releas
         assert await days(b) == {content: 400} and is_paid(paid, segment_of(b, content))
 
 
-@pytest.mark.parametrize("rules", [8, 9])
-async def test_a_home_keeps_what_it_has_renewed_when_the_home_that_stored_it_removes_it(tmp_path, rules):
-    async with two_homes(tmp_path, rules=rules) as (_, a, b):
+async def test_a_home_keeps_what_it_has_renewed_when_the_home_that_stored_it_removes_it(tmp_path):
+    async with two_homes(tmp_path) as (_, a, b):
         content = (await a.put(album(tmp_path / "album", 1), SHORT)).content
         await b.renew([content], "390d", adopt=True)
         assert (await a.remove([content])).elsewhere == 1 and await days(b) == {content: 400}

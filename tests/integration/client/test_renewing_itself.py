@@ -4,34 +4,41 @@ moves, with a witness that judges each epoch."""
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from dds.apps.cli.common import exits
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import open_payment
+from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.results import PutOptions
-from dds.ledger.records import ACCOUNTS, CONTRACTS, contract_id
-from dds.ledger_client.client import open_ledger
-from dds.primitives.cid import CID
+from dds.ledger.records import contract_id
 from dds.primitives.ids import id_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.client_state.term_records import ends_soon
-from dds.wire.ledger import OpenContract, WitnessReport
-from tests.integration.client.test_home_terms import TERM, Capture, answer, content, pass_epochs, sponsor, store, when
+from dds.wire.ledger import OpenContract
+from tests.integration.client.test_home_terms import (
+    GRACE,
+    TERM,
+    Capture,
+    answer,
+    balance,
+    content,
+    escrow,
+    pass_epochs,
+    sponsor,
+    store,
+    when,
+)
 from tests.integration.node.test_home_daemon import started
-from tests.support.ledger.ledger_desk import CREATOR, EPOCH_MS, NETWORK, NODES, LedgerDesk, ledger_desk
-
-GRACE = 10  # epochs that the repair reserve of such a term pays
+from tests.support.ledger.ledger_desk import CREATOR, EPOCH_MS, LedgerDesk, ledger_desk
 
 
 @pytest.fixture
 def desk(tmp_path: Path) -> Iterator[LedgerDesk]:
     """With one content, paid for until epoch 1 + TERM of those that were judged; the first one is not."""
-    with ledger_desk(tmp_path, rules=2) as made:
+    with ledger_desk(tmp_path) as made:
         made.run("contract", "open", "custom", "-k", "2", "-m", "1", "--deposit", "1", "--term", str(TERM), "-y")
         store(made, "a")
         content(made, "site", a=3)
@@ -39,42 +46,13 @@ def desk(tmp_path: Path) -> Iterator[LedgerDesk]:
         yield made
 
 
-async def epochs(desk: LedgerDesk, count: int) -> AsyncIterator[None]:
-    """Yields after each epoch, which all three nodes pass. One connection, because a handshake costs more than an epoch."""
-    async with open_ledger(desk.home.client_config().ledger, network=NETWORK) as ledger:
-        for _ in range(count):
-            await ledger.submit(NODES[0], WitnessReport(desk.replica.params.epoch_of(desk.now_ms[0]), b"\x07", [], b"", b""))
-            desk.pass_epochs(1)
-            yield
-
-
-def judged(desk: LedgerDesk, count: int) -> None:
-    async def run() -> None:
-        async for _ in epochs(desk, count):
-            pass
-
-    asyncio.run(run())
-
-
-def balance(desk: LedgerDesk) -> int:
-    account = desk.replica.find(ACCOUNTS, CREATOR.public)
-    assert account is not None
-    return account.balance
-
-
-def escrow(desk: LedgerDesk) -> int:
-    contract = desk.replica.find(CONTRACTS, contract_id(CREATOR.public, "custom-2-1"))
-    assert contract is not None
-    return contract.escrow
-
-
 def test_a_content_whose_escrow_pays_is_renewed_and_nobody_is_warned(desk: LedgerDesk, capsys: Capture) -> None:
     (row,) = answer(desk, capsys, "list", "--no-health")["contents"]
     assert (row["renews"], row["in_grace"], row["todo"], row["paid_until"]) == (True, False, None, when(2 + TERM))
     assert row["kept_until_ms"] > row["paid_until_ms"] + 100 * TERM * EPOCH_MS
-    judged(desk, TERM - 5)
+    desk.judge(TERM - 5)
     assert ends_soon(desk.home.catalog_file, desk.now_ms[0]).ending == 0
-    judged(desk, 10)
+    desk.judge(10)
     again = answer(desk, capsys, "list", "--no-health")["contents"][0]
     assert again["term"] == "paid" and again["paid_until_ms"] >= row["paid_until_ms"] + TERM * EPOCH_MS
     assert desk.run("list", "--no-health") == exits.OK
@@ -88,9 +66,9 @@ def test_without_money_it_is_told_in_time_has_its_grace_and_is_brought_back(desk
     (row,) = answer(desk, capsys, "list", "--no-health")["contents"]
     assert (row["renews"], row["kept_until"], row["todo"]) == (False, None, "dds renew site")
     assert answer(desk, capsys, "contract", "show", "custom")["lacks"] > 0
-    judged(desk, TERM - 10)
+    desk.judge(TERM - 10)
     assert ends_soon(desk.home.catalog_file, desk.now_ms[0]).ending == 1
-    judged(desk, 13)
+    desk.judge(13)
     (row,) = answer(desk, capsys, "list", "--no-health")["contents"]
     assert (row["term"], row["in_grace"], row["paid_until"]) == ("paid", True, when(2 + TERM + GRACE + 1))
     assert answer(desk, capsys, "contract", "show", "custom")["in_grace"] == 1
@@ -103,7 +81,7 @@ def test_without_money_it_is_told_in_time_has_its_grace_and_is_brought_back(desk
 
 
 def test_a_month_in_which_the_ledger_stood_still_moves_the_end_and_ends_nothing(desk: LedgerDesk, capsys: Capture) -> None:
-    judged(desk, 5)
+    desk.judge(5)
     before = answer(desk, capsys, "list", "--no-health")["contents"][0]
     pass_epochs(desk, 30 * 24)
     after = answer(desk, capsys, "list", "--no-health")["contents"][0]
@@ -126,32 +104,29 @@ def test_a_machine_that_slept_says_that_it_does_not_know_and_the_ledger_tells(de
     assert (soon.ended, soon.unsure, soon.unsure_ms) == (0, 1, kept.kept_ms)
 
 
-def keep_for(desk: LedgerDesk, hours: int, cid: CID) -> None:
+def keep_for(desk: LedgerDesk, hours: int) -> None:
     """So many judged epochs while the home's daemon runs, all holders there."""
 
     async def run() -> None:
         async with started(desk) as renewing:
-            async for _ in epochs(desk, hours):
+            async for _ in desk.judged_epochs(hours):
                 catalog = await renewing.session.catalog()
-                catalog.care.note_looks({cid: HealthRecord(desk.now_ms[0], 3, 2, 3)})
+                catalog.care.note_health(dict.fromkeys(catalog.terms.segments(), 3), desk.now_ms[0])
                 await renewing.rounds.look(desk.now_ms[0])
 
     asyncio.run(run())
 
 
-def test_the_daemon_leaves_to_the_escrow_what_that_renews_and_pays_once_where_it_does_not(
-    desk: LedgerDesk, capsys: Capture
-) -> None:
-    cid = content(desk, "site", a=3)
+def test_the_daemon_leaves_to_the_ledger_what_the_escrow_or_the_budget_renews(desk: LedgerDesk, capsys: Capture) -> None:
     answer(desk, capsys, "renew", "--keep", "site", "--term", "50")
     before, in_escrow = balance(desk), escrow(desk)
-    keep_for(desk, TERM + 5, cid)
+    keep_for(desk, TERM + 5)
     assert balance(desk) == before and escrow(desk) < in_escrow, "the ledger renewed it"
     desk.run("contract", "withdraw", "custom", "all")
     before, end = balance(desk), sponsor(desk, "a").end_epoch
-    keep_for(desk, TERM, cid)
-    assert balance(desk) < before, "the daemon paid"
-    assert sponsor(desk, "a").end_epoch == end + 50
+    keep_for(desk, TERM)
+    assert balance(desk) < before, "the budget paid"
+    assert TERM <= sponsor(desk, "a").end_epoch - end <= TERM * 9 // 8, "the contract's term, and nothing besides"
 
 
 def test_a_contract_says_what_keeps_it_from_renewing_and_what_helps(desk: LedgerDesk, capsys: Capture) -> None:
@@ -212,7 +187,7 @@ def test_the_daemon_tells_what_renews_itself(desk: LedgerDesk, capsys: Capture) 
 
 def test_a_custom_contract_that_is_opened_by_hand_is_the_one_that_puts_pay_from(desk: LedgerDesk, capsys: Capture) -> None:
     opened = answer(desk, capsys, "contract", "open", "custom", "-k", "4", "-m", "2")["contract"]
-    put = open_payment(None, CREATOR, PutOptions(class_name="custom", k=4, m=2), lambda offer: True, EscrowClaims())
+    put = open_payment(None, CREATOR, PutOptions(class_name="custom", k=4, m=2), lambda offer: True, SharedByPuts())
     assert opened == id_text(contract_id(CREATOR.public, put.class_name))
     assert desk.run("endow", "custom", "1", "-y") == exits.BAD_INPUT
     assert "custom-2-1, custom-4-2" in capsys.readouterr().err

@@ -122,13 +122,11 @@ async def test_the_first_put_on_19_nodes_takes_four_exchanges_too(tmp_path, seen
         assert seen.depth == 4
 
 
-@pytest.mark.parametrize(
-    ("rules", "share_bytes", "is_staged"), [(8, 120 * KIB, False), (8, 130 * KIB, True), (7, 70 * KIB, True)]
-)
-async def test_under_rules_8_a_photos_share_goes_with_its_commit(tmp_path, seen, rules, share_bytes, is_staged):
+@pytest.mark.parametrize(("share_bytes", "is_staged"), [(120 * KIB, False), (130 * KIB, True)])
+async def test_a_photos_share_goes_with_its_commit(tmp_path, seen, share_bytes, is_staged):
     photo = tmp_path / "photo.jpg"
     photo.write_bytes(random.Random(1).randbytes(2 * share_bytes))
-    async with paid_network(tmp_path, 4, rules=rules) as paid, open_client(connect(paid, paid.desk.home)) as client:
+    async with paid_network(tmp_path, 4) as paid, open_client(connect(paid, paid.desk.home)) as client:
         stored = await client.put(photo, PutOptions(class_name="custom", k=2, m=2))
         assert sum(path.startswith(("/v1/tickets", "/v1/uploads/")) for path in seen.paths) == (8 if is_staged else 0)
         await client.get(stored.content, tmp_path / "copy")

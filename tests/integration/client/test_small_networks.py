@@ -9,7 +9,6 @@ from random import Random
 
 import pytest
 
-from dds.client.maintenance.tiering import upgrade
 from dds.client.maintenance.tiering.upgrade import Upgrader, UpgradeResult
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
@@ -90,11 +89,11 @@ async def test_only_the_default_is_fitted_and_an_outage_lowers_it_by_a_fifth_at_
 async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with paid_network(tmp_path, 9, rules=9) as paid:
+    async with paid_network(tmp_path, 9) as paid:
         source, site = connect(paid), tmp_path / "site"
         site.mkdir()
         (site / "film").write_bytes(DATA)
-        old, new = (contract_id(CREATOR.public, name) for name in ("small-1-2", "small-3-5"))
+        contract = contract_id(CREATOR.public, "small-1-2")
         async with open_client(paid.desk.home) as client:
             await resize(paid, 2)
             with pytest.raises(LedgerRefused, match=r"(?s)needs 3 storage nodes, but the network has 2.*-k 1 -m 1"):
@@ -103,28 +102,28 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
             puts = [await client.put(each, PutOptions(term="5y")) for each in (site, site / "film")]
             named = await client.put(source, PutOptions(class_name="custom", k=1, m=2))
             (segment,) = {each.segment for put in puts for each in (await client.stat(put.content)).segments}
-            await paid.ledger.submit(CREATOR, TopUp(old, TOKEN))
+            await paid.ledger.submit(CREATOR, TopUp(contract, TOKEN))
             assert not (await client.contents()).notes
             await resize(paid, 9)
             await paid.pass_epochs(2)
             assert "dds tier upgrade" in (await client.contents()).notes[-1]
-            wanted = [(SEGMENTS, segment), (CONTRACTS, old), (CONTRACTS, new), (ACCOUNTS, CREATOR.public)]
-            before, funded, _, account = await paid.ledger.find_many(wanted)
+            wanted = [(SEGMENTS, segment), (CONTRACTS, contract), (ACCOUNTS, CREATOR.public)]
+            before, funded, account = await paid.ledger.find_many(wanted)
 
             async def cut_off(*_: object) -> bool:
                 raise PeerUnreachable("cut off", peer="ledger")
 
             with monkeypatch.context() as patch:
-                patch.setattr(upgrade, "complete_handover", cut_off)
+                patch.setattr(Upgrader, "_note_classes", cut_off)
                 with pytest.raises(PeerUnreachable):
                     await upgraded(paid, client, unasked=True)
             with UpgradeJournal(paid.desk.home.root).locked(), pytest.raises(UnavailableError, match="upgrading now"):
                 await upgraded(paid, client)
             assert not (await upgraded(paid, client)).failed
 
-            after, emptied, target, left = await paid.ledger.find_many(wanted)
+            after, kept, left = await paid.ledger.find_many(wanted)
             assert (after.loss_tolerance, after.sponsors[0].end_epoch) == (5, before.sponsors[0].end_epoch)
-            assert (emptied.escrow, target.escrow, target.term_epochs) == (0, funded.escrow, funded.term_epochs)
+            assert (after.sponsors[0].contract, kept.escrow, kept.term_epochs) == (contract, funded.escrow, funded.term_epochs)
             assert left.balance > account.balance  # fewer bytes are stored
             widths = {row.content: row.fragments for row in (await client.contents()).contents}
             assert widths == {named.content: 3, **{put.content: 8 for put in puts}}

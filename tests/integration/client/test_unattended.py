@@ -124,9 +124,8 @@ async def test_a_merge_at_the_limit_keeps_both_copies_until_its_quote_is_accepte
 
 
 @pytest.mark.parametrize("lacking", ["limit", "balance"])
-@pytest.mark.parametrize("rules", [8, 10])
-async def test_a_release_is_taken_back_without_new_money(tmp_path, rules, lacking):
-    async with two_homes(tmp_path, rules=rules) as (paid, a, _):
+async def test_a_release_is_taken_back_without_new_money(tmp_path, lacking):
+    async with two_homes(tmp_path) as (paid, a, _):
         content = (await a.put(album(tmp_path / "album", 1), LONG)).content
         segment = segment_of(a, content)
         contract = (await a.ledger().find(SEGMENTS, segment)).sponsors[0].contract
@@ -140,24 +139,19 @@ async def test_a_release_is_taken_back_without_new_money(tmp_path, rules, lackin
         before = balance(paid)
         await keep_promises(a.network, a.catalog, a.ledger(), [content])
         assert is_paid(paid, segment) and (balance(paid), spent(a)) == (before, 0)
-        kept = (await days(a))[content]
-        assert kept == 400 if rules == 10 else 370 < kept < 400  # before rules 10, a quote allows for a price rise
-        if lacking == "limit":
-            set_limit(a.home, TOKEN)
-            await keep_promises(a.network, a.catalog, a.ledger(), [content])
-            assert await days(a) == {content: 400}
+        assert await days(a) == {content: 400}
 
 
 async def test_a_release_is_taken_back_even_at_the_limit(tmp_path):
-    async with two_homes(tmp_path, CatalogMode.ON, rules=8) as (_, a, b):
+    async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
         first = (await a.put(album(tmp_path / "first", 1), LONG)).content
         await a.catalog_sync.sync()
         second = (await a.put(album(tmp_path / "second", 1, 2), LONG)).content
+        segment = segment_of(a, first)
         await b.remove([first])
+        await b.ledger().submit(CREATOR, Unsponsor(paid.segment(segment).sponsors[0].contract, [segment]))  # ignores pins
         set_limit(a.home, 0)
         assert "was renewed" in (await a.catalog_sync.sync()).notes[0]
-        set_limit(a.home, TOKEN)
-        await a.catalog_sync.sync()
         assert await days(a) == {second: 400}
 
 
@@ -250,9 +244,8 @@ async def test_an_epoch_that_fills_after_the_lookup_costs_no_more_than_the_limit
         assert (await ledger.find(ACCOUNTS, payee)).balance == 1150 - len(refused)
 
 
-@pytest.mark.parametrize("rules", [9, 10])
-async def test_the_fees_of_a_crowded_epoch_are_limited(tmp_path, rules):
-    async with two_homes(tmp_path, rules=rules, traffic_free_bytes=8000) as (paid, a, b):
+async def test_the_fees_of_a_crowded_epoch_are_limited(tmp_path):
+    async with two_homes(tmp_path, traffic_free_bytes=8000) as (paid, a, b):
         before = balance(paid)
         for _ in range(80):
             await pay(a, 1)

@@ -11,7 +11,6 @@ from dds.client.payment.offers import Offer
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.sites import publish
-from dds.ledger.versions import Rules
 from dds.primitives.cid import CID
 from dds.primitives.units import KIB, MIB
 from dds.wire.ledger import SetAsk
@@ -79,7 +78,7 @@ async def test_on_70_nodes_every_put_has_nine_nines_and_a_large_one_survives_20_
 
 
 async def test_a_put_that_finds_too_few_nodes_is_stored_narrower_and_says_so(tmp_path: Path) -> None:
-    async with paid_network(tmp_path, 25, rules=Rules.V7) as paid:
+    async with paid_network(tmp_path, 25) as paid:
         connect(paid)
 
         async def put(size: int) -> tuple[str, int, bool]:
@@ -100,7 +99,7 @@ async def test_a_put_that_finds_too_few_nodes_is_stored_narrower_and_says_so(tmp
 
         price = paid.desk.replica.params.price_start
         assert await put(MIB) == ("wide", 20, False)
-        await ask(price + 1, 8_766)  # seen beforehand
+        await ask(3 * price + 1, 8_766)  # above the ceiling, which is seen beforehand
         assert await put(MIB + 1) == ("standard", 16, True)
         await ask(price, 1)  # the ledger refuses the reservation
         assert await put(MIB + 2) == ("standard", 16, True)

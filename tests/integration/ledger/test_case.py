@@ -103,7 +103,7 @@ def test_every_kind_of_slash_is_shown_with_what_it_rests_on() -> None:
 def test_a_loss_is_explained_down_to_the_leaf_and_checked_where_no_ledger_is(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    began, file, segment, node = genesis(3), str(tmp_path / "loss.evidence"), sha256(b"one"), id_text(NODES[2].public)
+    began, file, segment, node = genesis(), str(tmp_path / "loss.evidence"), sha256(b"one"), id_text(NODES[2].public)
     second = replace(began.nodes[1], roles=("ssn", "witness"), operator=STRANGER.public)
     operators = (*began.operators, GenesisOperator(STRANGER.public, 200 * TOKEN, ()))
     began = replace(began, operators=operators, nodes=(began.nodes[0], second, began.nodes[2]))

@@ -24,7 +24,6 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.money import TOKEN
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.daemon_records import HealthRecord
 from dds.storage.client_state.term_records import ends_soon
 from dds.storage.homes.home import ClientConfig, Home, NodeConfig, private_directory, write_client_config
 from dds.storage.homes.keyfile import create_key
@@ -58,17 +57,19 @@ def hours(desk: LedgerDesk, count: int, *, live: int = 3) -> None:
 
     async def run() -> None:
         async with started(desk) as renewing:
-            for _ in range(count):
-                desk.pass_epochs(1)
+            async for _ in desk.judged_epochs(count):
                 catalog = await renewing.session.catalog()
-                catalog.care.note_looks({cid: HealthRecord(desk.now_ms[0], live, 2, 3) for cid in catalog.care.kept()})
+                catalog.care.note_health(dict.fromkeys(catalog.terms.segments(), live), desk.now_ms[0])
                 await renewing.rounds.look(desk.now_ms[0])
 
     asyncio.run(run())
 
 
 def keep(desk: LedgerDesk, capsys: Capture, *names: str) -> None:
+    """The ledger does not renew the contract, so the daemon must."""
     answer(desk, capsys, "renew", "--keep", *names, "--term", "50")
+    answer(desk, capsys, "contract", "set", "custom", "--no-renew")
+    desk.pass_epochs(1)
 
 
 def said(caplog: Messages) -> Sequence[str]:
@@ -92,7 +93,7 @@ def test_what_is_to_be_kept_is_renewed_in_the_last_third_of_its_term_and_paid_on
 def test_a_short_term_is_looked_at_several_times_before_it_ends(desk: LedgerDesk, capsys: Capture) -> None:
     desk.run("contract", "set", "custom", "--term", "2")
     store(desk, "a")
-    cid = content(desk, "kept", a=3)
+    content(desk, "kept", a=3)
     answer(desk, capsys, "renew", "--keep", "kept", "--term", "2")
     looked = []
 
@@ -100,7 +101,7 @@ def test_a_short_term_is_looked_at_several_times_before_it_ends(desk: LedgerDesk
         async with started(desk) as renewing:
             for _ in range(24):
                 desk.now_ms[0] += EPOCH_MS // 12
-                (await renewing.session.catalog()).care.note_looks({cid: HealthRecord(desk.now_ms[0], 3, 2, 3)})
+                (await renewing.session.catalog()).care.note_health({segment("a"): 3}, desk.now_ms[0])
                 looked.append(await renewing.rounds.look(desk.now_ms[0]))
 
     asyncio.run(run())
@@ -114,10 +115,11 @@ def test_a_payment_that_a_kill_cut_off_is_not_made_again_before_the_ledger_has_s
     store(desk, "a")
     cid = content(desk, "kept", a=3)
     keep(desk, capsys, "kept")
-    hours(desk, 65)
+    hours(desk, 64)
+    desk.judge(7)  # now it is due
     with Catalog(desk.home.catalog_file) as catalog:
-        catalog.care.note_paying([cid], desk.now_ms[0] + 3 * EPOCH_MS)
-    hours(desk, 3)
+        catalog.care.note_paying([cid], desk.now_ms[0] + EPOCH_MS)
+    hours(desk, 1)
     assert sponsor(desk, "a").end_epoch == 1 + TERM
     desk.send(CREATOR, ExtendSegments(contract_id(CREATOR.public, "custom-2-1"), [segment("a")], 50))
     hours(desk, 3)

@@ -20,16 +20,16 @@ from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adoption
 from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms
-from dds.client.payment.escrowed.claims import EscrowClaims
-from dds.client.payment.escrowed.shares import Share, shares_owed
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
+from dds.client.payment.put_quoting import SharedByPuts
+from dds.client.payment.reusing import plan_reuse
 from dds.client.results import PutOptions
 from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender
 from dds.erasure.geometry import Geometry, stored_bytes, stripe_shapes
 from dds.ledger import rent
-from dds.ledger.records import NODES, SEGMENTS, STANDINGS, Node, Segment, number_key, receipt_contract
+from dds.ledger.records import CHAIN, NODES, SEGMENTS, STANDINGS, Node, Segment, number_key, receipt_contract
 from dds.ledger.tiering import open_lease, total_bytes
 from dds.ledger.turns import repairer
 from dds.node import tiering
@@ -49,7 +49,7 @@ from dds.storage.homes.home import NodeConfig
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.routes import Request, Response
 from dds.wire.api import CommitRequest
-from dds.wire.ledger import AllowMoves, Heartbeat, Sponsor
+from dds.wire.ledger import AllowMoves, Heartbeat
 from dds.wire.segment import ENCODING_TAG, EncodingRecord
 from dds.wire.signed import sign
 from tests.integration.client.test_mend import read
@@ -161,10 +161,10 @@ async def check_late_payers(it: Tiers, old: EncodingRecord) -> None:
     assert any(site.store.manifest_of(it.content, PublisherID(gift.manifest_key)) for site in it.holders())
     adoption = await Adoption(paid.network, catalog, paid.ledger, [found]).beside(HomeTerms([], {}, None))
     assert adoption.needs[it.content][it.segment_id].stripes == 1
-    desk = open_payment(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
+    desk = open_payment(paid.ledger, CREATOR, OPTIONS, accept, SharedByPuts())
     await desk.offer(1)
-    (share,) = await shares_owed(paid.ledger, replace(desk.terms, contract=bytes(32)), [(old, {1})])
-    assert isinstance(share, Share) and share.body == Sponsor(bytes(32), it.segment_id, (1).to_bytes(8, "little"))
+    wish, _ = plan_reuse(desk.terms, await paid.ledger.find(CHAIN), it.entry, (old, {1}))
+    assert wish.stripes == 1
 
 
 async def test_a_segment_of_several_stripes_goes_and_returns_and_its_publisher_keeps_track(tmp_path: Path) -> None:
@@ -303,7 +303,7 @@ async def test_withdrawn_consent_stops_moves_and_the_publisher_moves_the_content
             await it.count_reads(site, 4)
         await it.work()
         assert it.entry.role == "asn"
-        note, desk = catalog.content(it.content), open_payment(paid.ledger, CREATOR, OPTIONS, accept, EscrowClaims())
+        note, desk = catalog.content(it.content), open_payment(paid.ledger, CREATOR, OPTIONS, accept, SharedByPuts())
         assert note is not None
         moved = await Move(paid.network, catalog, tmp_path / "spool", note, Target("custom", WARM), desk).run()
         size = stored_bytes(

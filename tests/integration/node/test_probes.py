@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 from dds.client.results import PutOptions
-from dds.ledger.versions import Rules
 from dds.node.audit import probing
 from dds.primitives.errors import ContentRefused, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID
@@ -75,7 +74,6 @@ async def test_only_a_node_that_fails_three_reads_is_found_refusing(tmp_path: Pa
         site = paid.nodes[0]
         reach = Reach(site)
         prober = probing.Prober(WITNESS, NETWORK, paid.ledger, reach, 1, Registry())
-        prober.rules = Rules.V11
         assert not await prober.probe(site.number)
         for handler, is_found in [(refuses, True), (lies, True), (refuses_once, False), (denies, False)]:
             site.lies[READ] = handler

@@ -18,10 +18,10 @@ from dds.client.maintenance.audit.room import RoomQuestions
 from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
+from dds.client.write.put_source import KeptSource
 from dds.content.anchors import anchor_blocks, anchor_bytes
 from dds.ledger.facts import asked_of
 from dds.ledger.records import Holding, room_of
-from dds.ledger.versions import Rules
 from dds.ledger_client.watch import look_up
 from dds.node.audit.rooms import RoomAudits
 from dds.node.exit.handover import ShareHandover
@@ -37,7 +37,7 @@ from dds.protocol.room_audit import Duty
 from dds.runtime.metrics import Registry
 from dds.storage.node_state.log_store import Offer
 from dds.transport.routes import Request, Response
-from dds.wire.ledger import AcceptRules, Heartbeat, Loss, ReportLoss, SetAsk
+from dds.wire.ledger import Heartbeat, Loss, ReportLoss, SetAsk
 from dds.wire.log import Point, Record, sign_batch
 from dds.wire.room_audit import Replica
 from dds.wire.rooms import ROOMS_PATH, Room
@@ -161,13 +161,17 @@ async def test_a_room_is_listed_as_what_it_is_and_a_stranger_can_renew_and_read_
         )
 
 
-async def test_anchors_of_older_rules_become_rooms_at_the_same_addresses_while_the_writer_goes_on(tmp_path: Path) -> None:
-    async with world(tmp_path, rules=Rules.V7, unbonding_epochs=1, evidence_epochs=1) as here:
+async def test_anchors_with_filler_become_rooms_at_the_same_addresses_while_the_writer_goes_on(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with world(tmp_path) as here:
         client, paid = here.client, here.paid
         key, head = client.logs.key("events", ROOM), client.heads.key("latest")
         anchors = [key.anchor.segment, head.anchor.segment]
-        await client.logs.keep(key, THREE)
-        await client.heads.keep(head, THREE)
+        with monkeypatch.context() as patch:  # upload the filler, as early releases did
+            patch.setattr(KeptSource, "room", property(lambda source: None, lambda source, room: None))
+            await client.logs.keep(key, THREE)
+            await client.heads.keep(head, THREE)
         log, record = await client.logs.open(key), await client.heads.update(head, None, PATH)
         filler_bytes, written = here.stored()[0], list[bytes]()
         assert filler_bytes > anchor_bytes(ROOM)
@@ -180,9 +184,6 @@ async def test_anchors_of_older_rules_become_rooms_at_the_same_addresses_while_t
                 written.append(b"%d" % len(written))
                 await log.append(written[-1])
 
-        await an_epoch()
-        for site in paid.nodes:
-            await paid.ledger.submit(site.key, AcceptRules(Rules.V8))
         assert not any(paid.segment(each).room for each in anchors)
         await an_epoch()
         assert all(paid.segment(each).room for each in anchors)
@@ -283,16 +284,11 @@ async def test_no_writer_and_no_denylist_makes_an_honest_holder_fail(tmp_path: P
                 await questions.show(others[0].node_id, Duty(), Replica())
 
 
-async def test_under_rules_8_a_distant_home_starts_its_log_of_posts_as_early_as_a_near_one(
+async def test_a_distant_home_starts_its_log_of_posts_as_early_as_a_near_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for rules, expected in ((Rules.V7, "small"), (Rules.V8, "log")):
-        async with world(tmp_path / str(rules), rules=rules) as here:
-            monkeypatch.setattr(type(here.client.network.connections), "is_distant", True)
-            (post := tmp_path / "post").write_bytes(b"hello")
-            result = await here.client.put(post, PutOptions(log=None, more_small=1))
-            post.write_bytes(b"again")
-            assert (result.class_name, (await here.client.put(post, PutOptions(log=None, more_small=1))).class_name) == (
-                "small",
-                expected,
-            )
+    async with world(tmp_path) as here:
+        monkeypatch.setattr(type(here.client.network.connections), "is_distant", True)
+        for text, class_name in ((b"hello", "small"), (b"again", "log")):
+            (post := tmp_path / "post").write_bytes(text)
+            assert (await here.client.put(post, PutOptions(log=None, more_small=1))).class_name == class_name

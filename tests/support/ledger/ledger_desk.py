@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,7 +20,7 @@ from dds.apps.cli.main import run
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger import rent
-from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
+from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, hash_of, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import CONTRACTS, RESERVATIONS, contract_id, reservation_id
 from dds.ledger_client.client import open_ledger
@@ -35,6 +35,7 @@ from dds.storage.homes.keyfile import create_key
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
 from dds.wire.ledger import AnyBody, RegisterSegments, Reserve, SegmentEntry, StripeRun, WitnessReport, stripes_hash
 from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
+from dds.wire.seal import seal
 from tests.support.network.discovery_samples import NETWORK as NETWORK
 from tests.support.patience import HANG_S
 
@@ -97,6 +98,25 @@ class LedgerDesk:
         self.send(NODES[0], WitnessReport(self.replica.params.epoch_of(self.now_ms[0]), bitmap, [], b"", b""))
         self.pass_epochs(1)
 
+    async def judged_epochs(self, count: int) -> AsyncIterator[None]:
+        """Yields after each epoch, which all three nodes pass. One connection, because a handshake costs more than an epoch."""
+        async with open_ledger(self.home.client_config().ledger, network=NETWORK) as ledger:
+            for _ in range(count):
+                await ledger.submit(
+                    NODES[0], WitnessReport(self.replica.params.epoch_of(self.now_ms[0]), b"\x07", [], b"", b"")
+                )
+                self.pass_epochs(1)
+                yield
+
+    def judge(self, count: int) -> None:
+        """Only judged epochs advance the rent clock. Epoch 0 has no committee, so it cannot be among them."""
+
+        async def run() -> None:
+            async for _ in self.judged_epochs(count):
+                pass
+
+        asyncio.run(run())
+
     def pass_epochs(self, count: int) -> None:
         """The next block is so much later."""
         self.now_ms[0] += count * EPOCH_MS
@@ -126,6 +146,9 @@ def genesis() -> Genesis:
         (GenesisOperator(OPERATOR.public, 200 * TOKEN, ("region-0",)),),
         nodes,
     )
+
+
+SEALED = seal(NETWORK, hash_of(genesis()))  # what payments on that ledger are signed for
 
 
 @contextmanager
