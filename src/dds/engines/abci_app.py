@@ -42,7 +42,7 @@ from dds.engines.abci_pb2 import (
 from dds.engines.abci_snapshots import Snapshots
 from dds.engines.abci_wire import milliseconds
 from dds.engines.port import FOUNDED, Instance
-from dds.engines.replica import Replica
+from dds.engines.replica import CONVERSION, Replica
 from dds.ledger.genesis import Genesis, hash_of
 from dds.ledger.host_records import Hosting
 from dds.ledger.machine import BlockResult, TxResult
@@ -140,13 +140,17 @@ class Application:
 
     def _prepare_proposal(self, request: RequestPrepareProposal) -> ResponsePrepareProposal:
         """Propose a block without the transactions that would have no effect: malformed ones, and those with a wrong nonce."""
+        if self._replica.needs_conversion:
+            return ResponsePrepareProposal(txs=[CONVERSION])
         txs = _within(request.txs, request.max_tx_bytes)
         return ResponsePrepareProposal(txs=self._replica.fitting(milliseconds(request.time), txs))
 
     def _process_proposal(self, request: RequestProcessProposal) -> ResponseVerdict:
         """Accept a block if every transaction is valid, signed and canonical. This depends only on bytes, so all nodes
-        agree.
+        agree. A ledger that needs conversion accepts only that, and earlier releases reject it as malformed.
         """
+        if self._replica.needs_conversion:
+            return ResponseVerdict(status=ACCEPT if list(request.txs) == [CONVERSION] else REJECT_PROPOSAL)
         problems = self._replica.screen(list(request.txs))
         return ResponseVerdict(status=REJECT_PROPOSAL if any(problems) else ACCEPT)
 

@@ -123,7 +123,9 @@ class AbciServer:
             try:
                 answers += frame(self._application.answer(request))
             except Exception as error:  # without a reply CometBFT would wait forever; with this one it stops and says why
-                _log.error("cannot answer CometBFT's %s", request.WhichOneof("value"), exc_info=not isinstance(error, DDSError))
+                kind, hint = request.WhichOneof("value"), error.hint if isinstance(error, DDSError) else None
+                why = f"{error}: {hint}" if hint else error
+                _log.error("cannot answer CometBFT's %s: %s", kind, why, exc_info=not isinstance(error, DDSError))
                 answers += frame(Response(exception=ResponseException(error=str(error))))
                 return bytes(answers), True
         return bytes(answers), False

@@ -133,7 +133,7 @@ class Loading:
         self._seq = 1  # the number of the last event
         with disk_errors(f"writing the ledger {store.path}"), ExitStack() as opening:
             self._db = opening.enter_context(store.transaction())
-            for table in ("state", "leaves", "blocks", "txs", "events", "past"):
+            for table in ("state", "leaves", "blocks", "txs", "events", "past", "converted"):
                 self._db.execute(f"DELETE FROM {table}")  # noqa: S608 - names from the line above
             self._db.executemany("INSERT INTO leaves VALUES (?, ?)", checkpoint.leaves.items())
             self._open = opening.pop_all()

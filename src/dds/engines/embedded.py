@@ -22,7 +22,7 @@ from typing import Final
 
 from dds.engines.ledger_time import LedgerTime, SteadyClock, passed_ms
 from dds.engines.outcome import Outcome
-from dds.engines.replica import Replica, outcomes
+from dds.engines.replica import CONVERSION, Replica, outcomes
 from dds.primitives.errors import DDSError, FormatError, LimitError, UnavailableError
 from dds.primitives.units import MIB
 from dds.storage.disk.clock import wall_clock_ms
@@ -93,6 +93,7 @@ class EmbeddedEngine:
 
         Raises:
             ConfigError: this machine's clock is far ahead of the last block, and the operator has not confirmed it.
+            StorageError, DiskFullError: the ledger of an earlier release could not be converted, and is unchanged.
         """
         home = self._replica.store.path.parent
         if self.clock is not None and self.clock.is_confirmed:
@@ -104,6 +105,8 @@ class EmbeddedEngine:
             clock_ms=wall_clock_ms if self.clock is None else self.clock.now_ms,
             passed_ms=passed_ms if self.clock is None else self.clock.passed_ms,
         )
+        if self._replica.needs_conversion:
+            self._commit(self._replica.time_ms, [CONVERSION])  # not in a thread: a stop must not close the replica under it
         self._loop = asyncio.get_running_loop()
         self._wake, self._full = asyncio.Event(), asyncio.Event()
         self._worker = ThreadPoolExecutor(1, thread_name_prefix="ledger")

@@ -8,7 +8,8 @@ nothing.
     height = sequence     entry h of the log is block h. An entry that is not a known host's block (bad bytes, a key that is not
                           a present host's, another height, a time far ahead of the log's own) is an empty block, for all hosts
     parent                a block names the root before it; a host that has another root stops, so it never continues with
-                          a log that was rewritten, or with different rules
+                          a log that was rewritten, or with different rules. The conversion's block names a hash of that
+                          root, so a host of an earlier release stops before it, and applies it once it is upgraded
 
 Source: docs/manual/engines.md; docs/spec/ledger.md, "Blocks"; docs/why/ledger.md. The log itself is in nats_log.py.
 """
@@ -26,11 +27,11 @@ from typing import Final
 
 from dds.engines.nats_log import RETRY_S, LogEntry, NatsLog
 from dds.engines.outcome import Outcome
-from dds.engines.replica import Replica, outcomes
+from dds.engines.replica import CONVERSION, Replica, outcomes
 from dds.ledger.machine import TxResult
 from dds.ledger.records import HOSTING
 from dds.primitives.errors import ConfigError, CorruptError, DDSError, FormatError, LimitError, UnavailableError
-from dds.primitives.hashing import sha256
+from dds.primitives.hashing import sha256, tagged_hash
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger_api import BLOCK_TXS_MAX, Head
@@ -200,6 +201,8 @@ class NatsEngine:
 
     async def _sequence(self) -> None:
         """Propose blocks whenever transactions are waiting or an epoch has ended."""
+        while self._replica.needs_conversion:
+            await self._propose_conversion()
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._epoch_left_s()):
@@ -207,6 +210,26 @@ class NatsEngine:
             txs = self._take()
             if txs or self._epoch_left_s() == 0:
                 await self._propose(txs)
+
+    async def _propose_conversion(self) -> None:
+        await self._wait_past(self._log.last - 1, APPLY_S)
+        base = self._settled
+        if base < self._log.last or self._key.public not in self._sequencers:
+            await self._wait_past(base, APPLY_S)
+        elif raw := await asyncio.get_running_loop().run_in_executor(self._worker, self._conversion_after, base):
+            await self._append(base, raw)
+
+    def _conversion_after(self, base: int) -> bytes:
+        """Runs in the thread that applies blocks. A conversion that fails must not enter the log."""
+        replica = self._replica
+        if replica.height != base or not replica.needs_conversion:
+            return b""
+        replica.check_conversion()
+        return sign_block(self._key, replica.network, base + 1, replica.time_ms, self._parent_of([CONVERSION]), [CONVERSION])
+
+    def _parent_of(self, txs: Sequence[bytes]) -> bytes:
+        root = self._replica.root
+        return tagged_hash(CONVERSION, root) if list(txs) == [CONVERSION] else root
 
     def _epoch_left_s(self) -> float:
         """Return the time until the ledger's current epoch ends, at most WAKE_S."""
@@ -305,7 +328,7 @@ class NatsEngine:
         if problem:
             logger.warning("entry %d of the ledger's log counts as an empty block: %s", entry.sequence, problem)
             return None
-        if block.parent != self._replica.root:
+        if block.parent != self._parent_of(block.txs):
             raise CorruptError(
                 f"block {block.height} from host {key.hex()[:16]} follows root {block.parent.hex()[:16]}, but this ledger has "
                 f"{self._replica.root.hex()[:16]}: one of the two is damaged, or they run different rules",

@@ -4,6 +4,8 @@
 transactions and the block's time. Equal blocks give equal roots wherever they are applied; the state depends on transactions
 and their times, not on where one block ends.
 
+A state that an earlier release left takes one block with an effect: that of CONVERSION alone, which converts it.
+
 Reads (`find`, `prove`, `events`, `block`, `outcome_of`) are safe from any thread and never see a block before its commit. Only
 one thread at a time may apply blocks.
 Source: docs/spec/ledger.md, "Blocks".
@@ -14,7 +16,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, cast
 
@@ -24,15 +26,17 @@ from dds.engines.opening import Opened, Opener, SignedOtherwise
 from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.ledger.events import Event
 from dds.ledger.genesis import Genesis, apply_genesis, hash_of
-from dds.ledger.machine import BlockResult, Context, TxResult, apply_tx, begin_block, is_used
+from dds.ledger.machine import OK, BlockResult, Context, TxResult, apply_tx, begin_block, is_used
+from dds.ledger.migrations.conversion import convert
 from dds.ledger.params import Params
-from dds.ledger.records import ACCOUNTS, BY_PREFIX, CHAIN, NOBODY, Chain, Table, V
+from dds.ledger.records import ACCOUNTS, BY_PREFIX, CHAIN, NOBODY, UPGRADE, Chain, Table, V
+from dds.ledger.rules.upgrade import Unconverted, needs_conversion
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree, Staged, bucket_of, leaf_of
 from dds.primitives.errors import ConfigError, CorruptError, FormatError
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
-from dds.storage.ledger_state.ledger_store import BlockRecord, EventEntry, LedgerStore, StoredEvent, StoredHead, TxEntry
+from dds.storage.ledger_state.ledger_store import BlockRecord, EventEntry, Kept, LedgerStore, StoredEvent, StoredHead, TxEntry
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import ENGINE_BODIES, AnyBody, Tx, sign_tx, tx_name
 from dds.wire.ledger_api import BUCKET_COUNT, HEAD_VERSION, MESSAGE_CHARS_MAX, OUTCOME_PRUNED, Head, Proof
@@ -48,6 +52,12 @@ FORGOTTEN: Final = Outcome(
 )
 ENGINE_KEY: Final = SigningKey(bytes(32))  # public: it only gives every host the same bytes for the same transaction
 NOT_YOURS: Final = "only the ledger's engine adds this transaction"
+CONVERSION: Final = b"dds/ledger/convert/v1"  # in place of a transaction; to a converted ledger it is a malformed one
+CONVERSION_NAME: Final = "conversion"  # under which its events are listed
+BEHIND_HINT: Final = (
+    "upgrade all hosts: this one then fetches the state from those that had the last block. If none had it, run the previous "
+    "release on all hosts until 'dds ledger hosts' shows them in sync, and upgrade again"
+)
 _names: dict[type, str] = {}
 _decoders = {prefix: msgspec.msgpack.Decoder(table.kind) for prefix, table in BY_PREFIX.items()}
 
@@ -61,6 +71,7 @@ class _Pending:
     record: BlockRecord | None
     txs: Sequence[TxEntry]
     raws: Sequence[bytes] = ()  # as received; the record has only those that consumed their nonces
+    is_conversion: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,6 +100,7 @@ class Replica:
         self._state, self._scratch = State(self._tree), State(self._tree)
         self._pending: _Pending | None = None
         self.on_durable: Callable[[StoredHead], None] = lambda _: None  # in the committing thread, before the block is visible
+        self.on_converted: Callable[[], None] = lambda: None  # in that thread, once the conversion is visible
 
     @classmethod
     def open(
@@ -189,6 +201,16 @@ class Replica:
         """The store, for pruning and checkpoints. Only this replica commits blocks to it."""
         return self._store
 
+    @property
+    def needs_conversion(self) -> bool:
+        return needs_conversion(self.find(UPGRADE))
+
+    def replayable(self) -> Kept:
+        """The history that others can replay: no block up to the conversion."""
+        kept, height = self._store.kept(), self._store.converted_height()
+        block = self.block(height) if height >= kept.first_height else None
+        return kept if block is None else replace(kept, first_height=height + 1, first_ms=block.time_ms)
+
     def start_over(self) -> None:
         """Reload after the store's state was replaced."""
         self.abandon()
@@ -204,16 +226,25 @@ class Replica:
         engine's `own` transactions follow `txs`.
 
         An applied block that was not committed is forgotten first: it was only proposed.
+
+        Raises:
+            Unconverted: the block needs the rules of an earlier release. CorruptError: the conversion fails its audit.
         """
         assert height == self.height + 1, f"block {height} cannot follow {self.height}"
         self.abandon()
         time_ms = max(time_ms, self.time_ms)
+        is_conversion = self._is_conversion(time_ms, [*txs, *own] if CONVERSION not in txs else txs)
+        entries: list[TxEntry] = []
+        results: list[TxResult] = []
         try:
+            if is_conversion:
+                entries.append(_own_entry(CONVERSION_NAME, convert(self._state, self._store.entries, self.genesis_hash)))
+                results.append(TxResult(OK, ""))
+                txs = ()
             began = begin_block(self._state, Context(height, time_ms, genesis=self.genesis_hash))
             txs = [*txs, *(sign_tx(ENGINE_KEY, self._state.chain.network, height, body) for body in own)] if own else txs
             opened = self._open(self._state, txs)
-            entries = [_epoch_entry(began)] if began else []
-            results: list[TxResult] = []
+            entries += [_own_entry(EPOCH_CHANGE, began)] if began else []
             kept: list[tuple[bytes, TxResult]] = []
             for raw, tx in zip(txs, opened, strict=True):
                 used = isinstance(tx, Tx) and is_used(self._state, tx)
@@ -233,8 +264,18 @@ class Replica:
             tuple(result.code for _, result in kept),
             tuple(result.message[:MESSAGE_CHARS_MAX] for _, result in kept),
         )
-        self._pending = _Pending(StoredHead(height, time_ms, staged.root, self.genesis_hash), staged, record, entries, txs)
+        head = StoredHead(height, time_ms, staged.root, self.genesis_hash)
+        self._pending = _Pending(head, staged, record, entries, txs, is_conversion)
         return BlockResult(tuple(results), began)
+
+    def _is_conversion(self, time_ms: int, contents: Sequence[bytes | AnyBody]) -> bool:
+        """An empty block within an epoch changes nothing under any rules. Raises Unconverted for the other old blocks."""
+        if not self.needs_conversion or (not contents and self.params.epoch_of(time_ms) <= self.epoch):
+            return False
+        if list(contents) != [CONVERSION]:
+            message = f"block {self.height + 1:,} was made by an earlier release, and this one cannot replay it"
+            raise Unconverted(message, hint=BEHIND_HINT, height=self.height)
+        return True
 
     @property
     def root_next(self) -> bytes:
@@ -254,7 +295,10 @@ class Replica:
         """
         pending = self._pending
         assert pending is not None, "no block is applied"
-        self._store.commit(pending.head, pending.staged.changes, pending.staged.leaves(), pending.record, pending.txs)
+        if pending.is_conversion:
+            self._store.copy_to(self._store.path.with_name(f"before-conversion-{self.height}.sqlite"))
+        changes, leaves = pending.staged.changes, pending.staged.leaves()
+        self._store.commit(pending.head, changes, leaves, pending.record, pending.txs, is_conversion=pending.is_conversion)
         self.on_durable(pending.head)
         with self._lock:
             self._tree.keep(pending.staged)
@@ -263,6 +307,8 @@ class Replica:
         self._scratch = State(self._tree)
         self._pending = None
         self._opener.forget(pending.raws)
+        if pending.is_conversion:
+            self.on_converted()
 
     def abandon(self) -> None:
         """Forget the applied block, if there is one."""
@@ -276,6 +322,10 @@ class Replica:
         """What these transactions would do as the next block. Changes nothing."""
         state = self._begun(time_ms)
         return [_apply(state, tx) for tx in self._open(state, txs)]
+
+    def check_conversion(self) -> None:
+        """Raise as the conversion's block would. Changes nothing."""
+        convert(State(self._tree), self._store.entries, self.genesis_hash)
 
     def screen(self, raws: Sequence[bytes]) -> list[FormatError | None]:
         """Return an error for each transaction that is invalid on this network, else None. `apply` skips the valid ones'
@@ -438,8 +488,8 @@ def _name_of(body: AnyBody) -> str:
     return _names.get(kind) or _names.setdefault(kind, tx_name(body))
 
 
-def _epoch_entry(events: Sequence[Event]) -> TxEntry:
-    return TxEntry(b"", EPOCH_CHANGE, -1, False, [_event_entry(event) for event in events])
+def _own_entry(name: str, events: Sequence[Event]) -> TxEntry:
+    return TxEntry(b"", name, -1, False, [_event_entry(event) for event in events])
 
 
 def _tx_entry(position: int, tx: Tx, result: TxResult) -> TxEntry:

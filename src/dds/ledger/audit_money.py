@@ -48,9 +48,8 @@ from dds.ledger.records import (
     Table,
     number_key,
 )
-from dds.ledger.rent import subsidy
+from dds.ledger.rent import UNIT, subsidy
 from dds.ledger.rules.rates import leaving_bytes, rates
-from dds.ledger.rules.settlement import UNIT
 from dds.primitives.money import AMOUNT_MAX
 
 Problems = Iterator[str]

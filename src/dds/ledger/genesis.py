@@ -16,23 +16,28 @@ from dds.ledger.records import (
     NUMBERS,
     OPERATORS,
     PARAMS,
+    UPGRADE,
+    VERDICTS,
     Account,
     Chain,
     Lane,
     Node,
     NumberOf,
     Operator,
+    Upgrade,
+    Verdicts,
     known_params,
     number_key,
     params_fields,
 )
-from dds.ledger.rules.upgrade import NEWEST, begin_with
+from dds.ledger.rules import voters
+from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.state import State
-from dds.ledger.versions import Rules
 from dds.primitives.errors import ConfigError, FormatError, UnsupportedVersion
 from dds.wire.codec import UPGRADE_HINT, Message, check_version, decode, newer, version_of
 from dds.wire.ledger import ID, Amount, Bytes, Epoch, Label
 from dds.wire.ledger_api import genesis_hash
+from dds.wire.seal import seal
 
 GENESIS_VERSION: Final = 2  # the format for a ledger that begins with rules 1
 RULED_GENESIS_VERSION: Final = 3  # the format that names its initial rules
@@ -72,7 +77,7 @@ class Genesis(Message, frozen=True):
     accounts: tuple[GenesisAccount, ...] = ()
     operators: tuple[GenesisOperator, ...] = ()
     nodes: tuple[GenesisNode, ...] = ()
-    rules: int = Rules.V1.value  # in force from epoch 0; version 2 has no such field
+    rules: int = 1  # version 2 has no such field. A ledger that began with earlier rules needs conversion
 
 
 def new_genesis(
@@ -98,7 +103,7 @@ def genesis_bytes(genesis: Genesis) -> bytes:
 
 def _spelled_as(genesis: Genesis) -> int:
     """The rules version whose parameters the encoding includes; format 3 came with rules 2."""
-    return max(Rules.V2, genesis.rules) if genesis.version >= RULED_GENESIS_VERSION else Rules.V1
+    return max(2, genesis.rules) if genesis.version >= RULED_GENESIS_VERSION else 1
 
 
 def hash_of(genesis: Genesis) -> bytes:
@@ -134,11 +139,8 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
     version, rules = genesis.version, genesis.rules
     known = GENESIS_VERSION, RULED_GENESIS_VERSION
     _check(version in known, f"it has version {version}, but this release supports versions {known[0]} and {known[1]}")
-    newest = Rules.V1 if version == GENESIS_VERSION else NEWEST
-    _check(
-        Rules.V1 <= rules <= newest,
-        f"it begins with rules {rules}, but this release supports rules {Rules.V1} to {newest} for this version",
-    )
+    newest = 1 if version == GENESIS_VERSION else NEWEST
+    _check(1 <= rules <= newest, f"it begins with rules {rules}, but this release supports 1 to {newest} for this version")
     supply = 0
     state.put(PARAMS, b"", known_params(genesis.params, _spelled_as(genesis)))
     for entry in genesis.accounts:
@@ -160,9 +162,12 @@ def apply_genesis(state: State, genesis: Genesis) -> None:
         leaves >= window, f"unbonding takes {leaves} epochs, but evidence is valid for {window}, so it could arrive too late"
     )
     lanes = (Lane(price=genesis.params.price_start, reference=genesis.params.price_start),) * len(LANES)
-    chain = Chain(nodes=len(genesis.nodes), genesis_supply=supply, lanes=lanes, network=genesis.network)
+    name = seal(genesis.network, hash_of(genesis))
+    chain = Chain(nodes=len(genesis.nodes), genesis_supply=supply, lanes=lanes, network=name)
     state.put(CHAIN, b"", chain)
-    begin_with(state, rules, hash_of(genesis))
+    state.put(VERDICTS, b"", Verdicts(0))
+    state.put(UPGRADE, b"", Upgrade(rules))
+    voters.count_first(state)
     state.keep()
 
 

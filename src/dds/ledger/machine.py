@@ -323,7 +323,7 @@ def begin_block(state: State, context: Context) -> tuple[Event, ...]:
         for step in EPOCH_STEPS:
             step(state, ending, boundary)
         state.set_chain(epoch=boundary)
-        upgrade.activate(state, boundary, context.genesis)
+        upgrade.activate(state, boundary)
         change = upgrade.next_change(state)
         if state.epoch == present:
             break

@@ -24,7 +24,7 @@ from dds.ledger.replaced_records import Replaced
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
 from dds.ledger.segment_records import Ended, HolderAsk, Notice, Segment, segment_fields
 from dds.placement.roles import ASN, SSN
-from dds.placement.selection import RULES, Bend, described_bends
+from dds.placement.selection import RULES, Bend
 from dds.primitives.hashing import tagged_hash
 from dds.wire.bodies.hosts import HostChange
 from dds.wire.codec import Message
@@ -166,7 +166,7 @@ class Contract(Message, frozen=True):
     widest_m: int = 0  # the most losses that a segment stored under it survives, if that is more than m
     leaving_bytes: int = 0  # of `rent_bytes`, this much is under notice and will not be renewed
     leaving_segments: int = 0  # the same, of `segments`
-    has_own_limit: bool = False  # `price_max` looks like an old default, but was chosen (price_limit.py)
+    has_own_limit: bool = False  # only in an unconverted ledger (migrations/price_limits.py)
 
     @property
     def staying_bytes(self) -> int:
@@ -189,7 +189,7 @@ class Reservation(Message, frozen=True):
     fragment_bytes_max: int
     chosen: tuple[int, ...]  # node numbers by index
     spares: tuple[int, ...]  # in order of preference
-    bends: tuple[str, ...] = ()  # only in a migrated ledger: `relaxed` as sentences
+    bends: tuple[str, ...] = ()  # only in an unconverted ledger: `relaxed` as sentences
     loss_tolerance: int = 0
     earmarked: int = 0  # in the contract's escrow, until used or expired
     asks: tuple[HolderAsk, ...] = ()  # class wide: the selected nodes that ask more than `price`
@@ -197,8 +197,7 @@ class Reservation(Message, frozen=True):
     role: str = ""  # of its nodes. Set by Pay alone, so it also says that the earmark returns to the account
 
     def relaxed_rules(self) -> tuple[Bend, ...]:
-        numbered = (Bend(RULES[rule], limit, worst) for rule, limit, worst in self.relaxed)
-        return (*numbered, *described_bends(self.bends))
+        return tuple(Bend(RULES[rule], limit, worst) for rule, limit, worst in self.relaxed)
 
 
 class Endowment(Message, frozen=True):
@@ -357,7 +356,7 @@ class Upgrade(Message, frozen=True, forbid_unknown_fields=False):
     former_until: int = 0  # stay valid before this epoch
     next_version: int = 0  # 0: nothing is scheduled
     next_epoch: int = 0  # when they take effect
-    former_prices: tuple[tuple[int, ...], ...] = ()  # by lane: the prices that were known when rules 11 replaced earlier ones
+    former_prices: tuple[tuple[int, ...], ...] = ()  # only in an unconverted ledger: by lane, the prices known at its vote
 
 
 def signed_networks(chain: Chain, upgrade: Upgrade | None) -> tuple[str, ...]:

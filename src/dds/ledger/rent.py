@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from math import lcm
 from typing import Final
 
 from dds.ledger.params import RATE_DIVISOR, Params
@@ -16,6 +17,8 @@ from dds.primitives.money import MILLION, mul_div_ceil, mul_div_floor, share_ppm
 from dds.wire.ledger import StripeRun
 from dds.wire.segment import leaf_count_of
 
+SPLIT: Final = lcm(*range(1, 9))  # 840: bytes are counted in 840ths, so that up to eight sponsors share a stripe exactly
+UNIT: Final = SPLIT * RATE_DIVISOR  # numerators in one base unit
 SEALED_RENT_PPM: Final = 250_000  # the surcharge on the rent of a sealed stripe
 
 

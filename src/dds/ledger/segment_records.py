@@ -252,6 +252,10 @@ class Ended(Message, frozen=True):
     is_removed: bool  # its last sponsors ended it on purpose
 
 
+def put_at(assignments: tuple[Assignment, ...], index: int, new: Assignment) -> tuple[Assignment, ...]:
+    return (*assignments[:index], new, *assignments[index + 1 :])
+
+
 def room_of(segment: Segment | None) -> Room | None:
     return None if segment is None or segment.room is None else segment.room.room
 

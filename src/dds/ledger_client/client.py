@@ -33,7 +33,7 @@ from dds.ledger.records import (
     Upgrade,
     signed_networks,
 )
-from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.rules.upgrade import NEWEST, require_writable
 from dds.ledger_client.failover import HostLink
 from dds.ledger_client.fees import Fees
 from dds.ledger_client.following import HostFollower, contacts_in
@@ -189,6 +189,7 @@ class LedgerClient(LedgerReader):
 
     async def _next_nonce(self, account: bytes) -> int:
         _, found = await self._ask_names([(ACCOUNTS, account)])
+        require_writable(self.upgrade)
         return found.nonce if found is not None else 0
 
     async def signed_networks(self) -> tuple[str, ...]:
@@ -204,6 +205,7 @@ class LedgerClient(LedgerReader):
     async def find_before_signing(self, key: SigningKey, wanted: Sequence[Wanted]) -> list[Any]:
         """Return the chain, the key's account and `wanted` as stored, in a request that also fetches what signing needs."""
         chain, account, *others = await self._ask_names([(ACCOUNTS, key.public), *wanted], is_shown=True)
+        require_writable(self.upgrade)
         self._sender_of(key).note_nonce(0 if account is None else account.nonce)
         return [chain, account, *others]
 

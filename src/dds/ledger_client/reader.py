@@ -515,4 +515,7 @@ def _in_epochs(answer: list[Any]) -> list[Any]:
     if chain is None:
         return entries
     clock = (rent or Rent()).clock
-    return [told_in_epochs(each, chain.epoch, clock) if isinstance(each, Segment) else each for each in entries]
+    return [  # a host that has not converted its ledger may have segments that are in epochs already
+        told_in_epochs(each, chain.epoch, clock) if isinstance(each, Segment) and each.charged >= 0 else each
+        for each in entries
+    ]

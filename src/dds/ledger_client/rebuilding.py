@@ -17,6 +17,7 @@ from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis
 from dds.ledger.host_records import Hosting
 from dds.ledger.records import HOSTING
+from dds.ledger.rules.upgrade import Unconverted
 from dds.ledger_client.checkpoints import fetch
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.copies import NodeCopy, find_copies
@@ -57,7 +58,7 @@ async def rebuild(
     remove_store(path)
     raise UnavailableError(
         "no node that answers has a usable copy of the ledger",
-        hint="nodes keep one once the ledger follows rules 8; start more nodes, or see docs/guides/recover.md",
+        hint="start more nodes, or see docs/guides/recover.md",
     )
 
 
@@ -73,6 +74,8 @@ async def _replay(follower: HostFollower, peers: PeerClient, copy: NodeCopy, pat
             fetched.unlink()
             await finished(asyncio.to_thread(begin_with, path, genesis, head, file))
     with closing(await asyncio.to_thread(Replica.open, path, genesis)) as replica:
+        if replica.needs_conversion:
+            raise Unconverted("it is from before the ledger's conversion, so only the previous release of dds can rebuild it")
         while replica.height < copy.head.height:
             raw = await peers.get(copy.node, f"{LOG_PATH}/{replica.height}", max_bytes=LOG_BYTES_MAX, timeout_s=BULK_TIMEOUT_S)
             await finished(asyncio.to_thread(_apply, replica, decode(raw, LogReply, max_bytes=LOG_BYTES_MAX), copy.head.height))

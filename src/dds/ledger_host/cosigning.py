@@ -26,7 +26,7 @@ HEADS_KEPT: Final = 8
 
 
 class Cosigner:
-    """`hosts` gives those whose signatures count; none while clients cannot read them."""
+    """`hosts` gives those whose signatures count."""
 
     def __init__(self, peers: PeerClient, network: str, hosts: Callable[[], Sequence[Member]]) -> None:
         self._peers, self._network, self._hosts = peers, network, hosts
@@ -47,8 +47,6 @@ class Cosigner:
     async def _gather(self, own: bytes) -> tuple[bytes, bool]:
         """Also returns whether they are a quorum."""
         (head, signer), hosts = open_head(own, self._network), self._hosts()
-        if not hosts:
-            return own, True
         others = [member for member in hosts if member.node_id != signer]
         wanted = quorum_of("abci", len(hosts)) - (len(hosts) - len(others))
 

@@ -28,7 +28,7 @@ from dds.engines.port import Engine
 from dds.engines.replica import Replica
 from dds.ledger.genesis import Genesis, genesis_bytes
 from dds.ledger.host_records import Hosting
-from dds.ledger.records import HOSTING, NUMBERS, UPGRADE, Upgrade
+from dds.ledger.records import HOSTING, NUMBERS
 from dds.ledger_host.keeping import Keeper
 from dds.ledger_host.rendezvous import Rendezvous
 from dds.primitives.errors import NotFoundError, UnavailableError
@@ -108,6 +108,8 @@ class LedgerHost:
         self._taking, self._next_take_s = asyncio.Lock(), 0.0
         self.node_id, self.engine, self.metrics = NodeID(key.public), engine, Registry()
         self._key, self._keeper = key, keeper
+        if keeper is not None:
+            engine.replica.on_converted = keeper.take_converted
         self._genesis = genesis_bytes(genesis)
         self._signed: tuple[int, bytes] = (-1, b"")  # the last head that was signed, and its height
         self._started_s = time.monotonic()
@@ -124,7 +126,7 @@ class LedgerHost:
                 ),
                 Route("GET", "/healthz", self._get_health),
                 Route("GET", "/v1/ledger/genesis", self._get_genesis, max_reply_bytes=len(self._genesis)),
-                *checkpoint_routes(lambda: keeper.shelf if keeper else None, genesis.network, engine.replica.store.kept),
+                *checkpoint_routes(lambda: keeper.shelf if keeper else None, genesis.network, engine.replica.replayable),
                 *routes,
             ],
             limits=limits or ServerLimits(bodies_bytes_max=BODIES_BYTES_MAX),
@@ -137,10 +139,6 @@ class LedgerHost:
     @property
     def is_ready(self) -> bool:
         return self._ready
-
-    @property
-    def rules(self) -> int:
-        return (self.replica.find(UPGRADE) or Upgrade()).version
 
     async def start(self, stack: AsyncExitStack, host: str = "127.0.0.1", port: int = 0) -> int:
         """Start the server and the engine, and return the port. Checkpoints are served while the engine waits for others.
@@ -300,6 +298,8 @@ class LedgerHost:
         return message_response(replace(reply, head=await self.cosign(self._sign(head))) if is_whole else reply)
 
     def _log_after(self, after: int, last: int) -> LogReply:
+        if after < last and after < self.replica.store.converted_height():  # a node then takes a checkpoint, as after pruning
+            raise NotFoundError(f"block {after + 1} cannot be replayed: the ledger has been converted since")
         before, blocks, size = self.replica.block(after), list[LoggedBlock](), 0
         parent = root = b"" if before is None else before.root
         while after + len(blocks) < last and len(blocks) < LOG_BLOCKS_MAX and size < LOG_BYTES_AIM:

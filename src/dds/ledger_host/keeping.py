@@ -140,6 +140,12 @@ class Keeper:
         with self._taking:
             self._take_due()
 
+    def take_converted(self) -> None:
+        """Take a checkpoint of the state that was just converted: nodes and replays begin there."""
+        _log.warning("converted the ledger in block %d; its former file is kept beside it", self.replica.height)
+        with suppress(DDSError):  # `run` tries again, and reports it
+            self.take_due()
+
     def take_present(self) -> None:
         """Take a checkpoint of the last block, unless there is one. Raises as `take_due`."""
         with self._taking:
@@ -202,11 +208,12 @@ class Keeper:
         return first
 
     def offers(self) -> list[CheckpointOffer]:
-        """Return the available checkpoints, oldest first."""
-        return self.shelf.offers(self.genesis.network)
+        """Return the available checkpoints, oldest first. None from before the conversion can be continued."""
+        converted = self.replica.store.converted_height()
+        return [each for each in self.shelf.offers(self.genesis.network) if each.height >= converted]
 
     def kept(self) -> KeptReply:
-        kept = self.replica.store.kept()
+        kept = self.replica.replayable()
         return KeptReply(kept.first_height, kept.first_ms, kept.pruned_seq, tuple(self.offers()))
 
 

@@ -20,7 +20,6 @@ from msgspec import structs
 from dds import __version__
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.port import LeftBehind
-from dds.ledger.versions import Rules
 from dds.ledger_host.cosigning import Cosigner
 from dds.ledger_host.engines import open_engine
 from dds.ledger_host.host import STOP_GRACE_S, LedgerHost
@@ -219,8 +218,8 @@ class Lifecycle:
             *(() if sidecar is None else sidecar.routes()),
         ]
         host = LedgerHost(roster.key, engine, genesis, keeper=keeper, routes=routes, rendezvous=self._rendezvous)
-        if sidecar is not None and config.engine == "abci":  # older releases read only a head with one signature
-            cosigner = Cosigner(sidecar.peers, roster.network, lambda: roster.validators if host.rules >= Rules.V8 else ())
+        if sidecar is not None and config.engine == "abci":
+            cosigner = Cosigner(sidecar.peers, roster.network, lambda: roster.validators)
             host.cosign = cosigner
             stack.push_async_callback(cosigner.stop)
         self._announce(stack, await host.start(stack, config.host, config.port), engine.name)

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require
 from dds.ledger.money import credit, debit, refund
-from dds.ledger.price_limit import NO_LIMIT, PRICE_HEADROOM, with_own_limit
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, UPGRADE, Contract, contract_id
+from dds.ledger.price_limit import NO_LIMIT, PRICE_HEADROOM
+from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
 from dds.ledger.rules.endowments import give_back
 from dds.ledger.rules.funding import find_contract, living_contract, own_contract, require_escrow
 from dds.ledger.state import State
@@ -56,15 +56,14 @@ def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
     # Exactly twice the price stands for no limit. A publisher who wants that limit sets it afterwards.
     price = state.chain.lane(storage_role(body.class_name)).price
     limit = NO_LIMIT if body.price_max == PRICE_HEADROOM * price else body.price_max
-    state.put(CONTRACTS, identifier, with_own_limit(opened, limit, state.params, state.find(UPGRADE)))
+    state.put(CONTRACTS, identifier, replace(opened, price_max=limit))
     state.emit("contract-opened", contract=identifier, detail=body.class_name)
 
 
 def set_contract(state: State, tx: Tx, body: SetContract) -> None:
     """The new terms apply to future reservations and extensions, not to time that is already paid."""
     contract = own_contract(state, body.contract, tx.sender)
-    contract = with_own_limit(contract, body.price_max, state.params, state.find(UPGRADE))
-    state.put(CONTRACTS, body.contract, replace(contract, term_epochs=body.term_epochs))
+    state.put(CONTRACTS, body.contract, replace(contract, term_epochs=body.term_epochs, price_max=body.price_max))
     limit = f"price at most {body.price_max} a MiB-epoch" if body.price_max != NO_LIMIT else "no price limit"
     detail = f"term {body.term_epochs} epochs, {limit}"
     state.emit("contract-changed", contract=body.contract, detail=detail)

@@ -14,8 +14,7 @@ from msgspec.structs import replace
 
 from dds.ledger import money
 from dds.ledger.faults import require
-from dds.ledger.price_limit import in_force
-from dds.ledger.records import CONTRACTS, UPGRADE, Contract
+from dds.ledger.records import CONTRACTS, Contract
 from dds.ledger.rent import Quote, fee_burned, quote_rent
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens
@@ -53,12 +52,7 @@ def on_terms(contract: Contract, buyer: Buyer | None) -> Contract:
 
 def find_contract(state: State, contract_id: bytes) -> Contract:
     """Raises Refused if there is no such contract."""
-    return as_limited(state, state.get(CONTRACTS, contract_id, "no-such-contract", "contract"))
-
-
-def as_limited(state: State, contract: Contract) -> Contract:
-    """The contract with the price limit that is in force."""
-    return in_force(contract, state.params, state.find(UPGRADE))
+    return state.get(CONTRACTS, contract_id, "no-such-contract", "contract")
 
 
 def living_contract(state: State, contract_id: bytes) -> Contract:

@@ -25,7 +25,7 @@ from dds.ledger import rent
 from dds.ledger.awaited import members
 from dds.ledger.months import month_epochs
 from dds.ledger.records import HolderAsk, Holding, Segment, SponsorEntry
-from dds.ledger.rules.settlement import SPLIT, UNIT
+from dds.ledger.rent import SPLIT, UNIT
 from dds.ledger.state import State
 from dds.primitives.money import share_ppm
 from dds.wire.ledger import StripeRun

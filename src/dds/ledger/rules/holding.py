@@ -35,13 +35,13 @@ from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored
 from dds.ledger.rules.gaps import return_aid
 from dds.ledger.rules.losses import check_challenges, end_unneeded, remember
-from dds.ledger.rules.rates import charge, charge_open_epochs, due_key, keep, pay_part, rent_of
+from dds.ledger.rules.rates import charge, charge_open_epochs, closed_before, due_key, keep, pay_part, rent_of
 from dds.ledger.rules.renewal import go_on, is_pools_alone
 from dds.ledger.rules.replaced import forget_replaced
-from dds.ledger.rules.settlement import closed_before, put_at
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
 from dds.ledger.seals import following_sponsors
+from dds.ledger.segment_records import put_at
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens, share_ppm
 

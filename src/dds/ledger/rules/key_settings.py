@@ -16,9 +16,8 @@ from dds.ledger.faults import require
 from dds.ledger.key_records import SettingChange, WorkingKey
 from dds.ledger.months import month_epochs
 from dds.ledger.notice import notice_epochs
-from dds.ledger.price_limit import NO_LIMIT, with_own_limit
-from dds.ledger.records import BY_PREFIX, CONTRACTS, MOVE_BUDGETS, NOTICES, RENEWAL_BUDGETS, UPGRADE, WORKING_KEYS, contract_id
-from dds.ledger.rules.funding import as_limited
+from dds.ledger.price_limit import NO_LIMIT
+from dds.ledger.records import BY_PREFIX, CONTRACTS, MOVE_BUDGETS, NOTICES, RENEWAL_BUDGETS, WORKING_KEYS, contract_id
 from dds.ledger.state import State
 from dds.wire import ledger as wire
 
@@ -64,8 +63,6 @@ def _entry(tx: wire.Tx) -> bytes:
 def _settings(state: State, entry: bytes) -> tuple[int, ...]:
     table = BY_PREFIX[entry[:1]]
     found = state.find(table, entry[1:])
-    if found is not None and table is CONTRACTS:
-        found = as_limited(state, found)
     return () if found is None else tuple(getattr(found, name) for name in FIELDS[table])
 
 
@@ -83,10 +80,7 @@ def set_back(state: State, account: bytes, key: WorkingKey, since_ms: int) -> No
         if not before and table is CONTRACTS:
             before = (month_epochs(state.params), NO_LIMIT, True)
         if before:
-            found = replace(found, **dict(zip(FIELDS[table], before, strict=True)))
-            if table is CONTRACTS:
-                found = with_own_limit(found, found.price_max, state.params, state.find(UPGRADE))
-            state.put(table, identifier, found)
+            state.put(table, identifier, replace(found, **dict(zip(FIELDS[table], before, strict=True))))
         else:
             money.credit(state, account, found.pool if table is MOVE_BUDGETS else 0, "move-budget-returned")
             state.delete(table, identifier)

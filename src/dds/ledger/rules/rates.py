@@ -36,9 +36,8 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
-from dds.ledger.rent import sponsored_bytes, subsidy
+from dds.ledger.rent import SPLIT, UNIT, sponsored_bytes, subsidy
 from dds.ledger.rules.gaps import covered, funded, parts, price_for
-from dds.ledger.rules.settlement import SPLIT, UNIT
 from dds.ledger.state import State
 from dds.primitives.money import MILLION
 from dds.wire.ledger import CollectPay, Tx
@@ -46,6 +45,11 @@ from dds.wire.ledger import CollectPay, Tx
 
 def is_rated(segment: Segment) -> bool:
     return segment.charged >= 0
+
+
+def closed_before(state: State) -> int:
+    """The first epoch that is not closed yet: it still accepts reports."""
+    return max(0, state.epoch - 1)
 
 
 def rent_of(state: State) -> Rent:
@@ -82,7 +86,7 @@ def calm_price(state: State, role: str) -> int:
     return -(-_calm(state)[LANES.index(role)] // MILLION)
 
 
-def _move(state: State, amount: int) -> None:
+def move_between(state: State, amount: int) -> None:
     """Add base units to `Rent.between`; `amount` may be negative."""
     found = rent_of(state)
     state.put(RENT, b"", replace(found, between=found.between + amount))
@@ -135,7 +139,7 @@ def charge(state: State, segment: Segment, more: int = 0) -> Segment:
         assert due <= entry.prepaid, "a sponsorship ends when its money does"
         sponsors.append(replace(entry, prepaid=entry.prepaid - due, part=part))
         moved += due
-    _move(state, moved)
+    move_between(state, moved)
     return replace(segment, sponsors=tuple(sponsors), charged=now)
 
 
@@ -148,7 +152,7 @@ def charge_open_epochs(state: State, segment: Segment) -> Segment:
     epochs = max(0, min(2, left))
     charged = charge(state, segment, epochs)
     for node, rate in sorted(rates(segment).items()):
-        _owe(state, node, rate * epochs)
+        owe(state, node, rate * epochs)
     return charged
 
 
@@ -161,7 +165,7 @@ def missing_rent(segment: Segment, entry: SponsorEntry, end: int) -> int:
 
 def pay_part(state: State, entry: SponsorEntry) -> SponsorEntry:
     """Round a leaving sponsor's fractional debt up to one base unit, and charge it."""
-    _move(state, 1)
+    move_between(state, 1)
     found = rent_of(state)
     state.put(RENT, b"", replace(found, rounded=found.rounded + UNIT - entry.part))
     return replace(entry, prepaid=entry.prepaid - 1, part=0)
@@ -217,7 +221,7 @@ def _count_leaving(state: State, before: dict[bytes, int], after: dict[bytes, in
 # -- nodes ------------------------------------------------------------------------------------------------------------------
 
 
-def _owe(state: State, number: int, numerators: int) -> None:
+def owe(state: State, number: int, numerators: int) -> None:
     """Add a one-off amount to a node's earnings."""
     found = _counted(state, number)
     due, part = divmod(found.due_part + numerators, UNIT)
@@ -226,8 +230,8 @@ def _owe(state: State, number: int, numerators: int) -> None:
 
 def grant(state: State, number: int, amount: int) -> None:
     """Add base units that a sponsor has just paid to a node's earnings, to be collected with its rent."""
-    _move(state, amount)
-    _owe(state, number, amount * UNIT)
+    move_between(state, amount)
+    owe(state, number, amount * UNIT)
 
 
 def _counted(state: State, number: int) -> Earning:
@@ -243,7 +247,7 @@ def _counted(state: State, number: int) -> Earning:
     due, due_part = divmod(found.due_part + rate * proven, UNIT)
     missed, missed_part = divmod(found.missed_part + rate * (epochs - proven), UNIT)
     if missed:
-        _move(state, -missed)
+        move_between(state, -missed)
         state.set_chain(repair_reserve=state.chain.repair_reserve + missed)
     return replace(
         found,
@@ -282,7 +286,7 @@ def collect_pay(state: State, tx: Tx, body: CollectPay) -> None:
     epochs, passed = found.clock - found.since_clock, found.passed - found.since_passed
     about = {"node": node.number, "detail": f"{passed} of {epochs} epochs passed"}
     money.credit(state, node.payout, found.due, "pay", **about)
-    _move(state, -found.due)
+    move_between(state, -found.due)
     if found.missed:
         state.emit("withheld", amount=found.missed, **about)
     chain, params = state.chain, state.params

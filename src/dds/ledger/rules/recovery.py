@@ -42,11 +42,11 @@ from dds.ledger.rules.replaced import after_ended, require_owner
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX
 from dds.ledger.rules.rooms import with_room
 from dds.ledger.rules.segments import check_entry, check_receipt, paid_segment, pending_at, receipt_of, require_new
-from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.sponsors import check_stripes, join
 from dds.ledger.rules.standing import is_gone, standing_of
 from dds.ledger.rules.upgrade import operator_of
 from dds.ledger.rules.weights import Wanted, bond_needs, candidate_of, refusal
+from dds.ledger.segment_records import put_at
 from dds.ledger.state import State
 from dds.placement.explain import TEXTS
 from dds.placement.roles import storage_role

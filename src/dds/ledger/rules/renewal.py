@@ -18,7 +18,7 @@ from dds.ledger.heirs import heirs_contract, is_frozen
 from dds.ledger.params import RATE_DIVISOR
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules import renewal_budget
-from dds.ledger.rules.funding import Paid, as_limited, book_rent, cost_of, pay_rent
+from dds.ledger.rules.funding import Paid, book_rent, cost_of, pay_rent
 from dds.ledger.rules.rates import calm_price, pay_part
 from dds.ledger.state import State
 
@@ -47,7 +47,7 @@ def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry
 
 def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract) -> SponsorEntry | None:
     price = state.chain.lane(segment.role).price
-    if not contract.renews or price > as_limited(state, contract).price_max:
+    if not contract.renews or price > contract.price_max:
         return None
     price = rent.price_of(segment, entry, price)
     epochs, amount = _term(segment_id, segment, entry, contract.term_epochs, price)

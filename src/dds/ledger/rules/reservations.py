@@ -34,10 +34,10 @@ from dds.ledger.rules.holding import AWAY, EXCUSED, can_wait, is_absent, is_excu
 from dds.ledger.rules.market import wide_ask_max
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.rates import keep, rent_of
-from dds.ledger.rules.settlement import put_at
 from dds.ledger.rules.skipped_nodes import has_tried_all, skip_offline, with_drawn
 from dds.ledger.rules.standing import is_vetted, standing_of
 from dds.ledger.rules.weights import Wanted
+from dds.ledger.segment_records import put_at
 from dds.ledger.state import State
 from dds.placement.explain import Drawing
 from dds.placement.roles import storage_role

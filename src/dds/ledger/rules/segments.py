@@ -36,8 +36,7 @@ from dds.ledger.rules.rates import keep, rent_of
 from dds.ledger.rules.replaced import after_ended, old_encodings
 from dds.ledger.rules.reservations import close_reservation, find_reservation
 from dds.ledger.rules.rooms import with_room
-from dds.ledger.rules.settlement import put_at
-from dds.ledger.segment_records import Pins
+from dds.ledger.segment_records import Pins, put_at
 from dds.ledger.state import State
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.errors import DDSError

@@ -168,7 +168,7 @@ def _opened(state: State, identifier: bytes, model: Contract, heir: bytes) -> Co
     if (own := state.find(CONTRACTS, identifier)) is None:
         state.emit("contract-opened", account=heir, contract=identifier, detail=model.class_name)
         new = Contract(heir, model.class_name, model.k, model.m, model.term_epochs, model.price_max, opened_epoch=state.epoch)
-        return replace(new, renews=model.renews and model.cancelled_epoch < 0, has_own_limit=model.has_own_limit)
+        return replace(new, renews=model.renews and model.cancelled_epoch < 0)
     return own if own.cancelled_epoch < 0 else replace(sweep(state, identifier, even_open=True), cancelled_epoch=-1)
 
 

@@ -168,6 +168,8 @@ discovery_time = "5s"
         self._last_height = height
         if height != before:
             return False
+        if replica.needs_conversion:
+            return 3 * len(await self.converted_after(height)) > len(self.roster.validators)
         kept = await self.ask_others(self.kept_by)
         is_credible = 3 * sum(member in kept for member in self.roster.validators) > len(self.roster.validators)
         return is_credible and all(reply.first_height > replica.height + 1 for reply in kept.values())

@@ -6,9 +6,10 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, cast
 
 from dds.engines.port import LeftBehind
+from dds.ledger.rules.upgrade import Unconverted
 from dds.ledger_host.cluster.sidecar import CHECK_EVERY_S, Sidecar
 from dds.ledger_host.roster import Roster
 from dds.ledger_host.succession.state import fetch_first_state
@@ -51,9 +52,17 @@ async def run_member(roster: Roster, serving: Serving) -> None:
             except UnavailableError:
                 await sidecar.resynchronize()
 
+        async def serve(config: LedgerConfig) -> None:
+            try:
+                await serving(config, sidecar)
+            except Unconverted as error:  # the program keeps running meanwhile: the others may need it for their majority
+                if await sidecar.converted_after(cast(int, error.fields["height"])):
+                    raise LeftBehind(error.message) from None
+                raise UnavailableError(f"{error.message}: {error.hint}") from None
+
         async def run() -> None:
             async with sidecar.running() as config:
-                await retried(lambda: serving(config, sidecar), "waiting for the other hosts")
+                await retried(lambda: serve(config), "waiting for the other hosts")
 
         if not await asyncio.to_thread(roster.has_state):
             await retried(first_state, "the state cannot be fetched yet")
@@ -61,7 +70,11 @@ async def run_member(roster: Roster, serving: Serving) -> None:
             with suppress(LeftBehind):
                 await retried(run, "waiting for the other hosts")
                 break
-            event(_log, logging.WARNING, "the next block has been pruned; fetching the state from other hosts")
+            event(
+                _log,
+                logging.WARNING,
+                "the next block is pruned or outdated; fetching the state from other hosts",
+            )
             await retried(sidecar.resynchronize, "the state cannot be fetched yet")
         sidecar.forget()
 

@@ -27,8 +27,7 @@ from dds.engines.nats import NatsEngine
 from dds.engines.nats_replicas import REPLICAS_MAX, Replicas, next_step
 from dds.engines.port import Engine, LeftBehind
 from dds.ledger.genesis import hash_of
-from dds.ledger.records import UPGRADE, Upgrade
-from dds.ledger.versions import Rules
+from dds.ledger.rules.upgrade import Unconverted
 from dds.ledger_client.checkpoints import fetch
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.failover import READ_TIMEOUT_S
@@ -88,7 +87,7 @@ class NatsSidecar(Sidecar):
                 await self._replicas.close()
 
     async def _place_replicas(self, engine: Engine) -> None:
-        """The stream's leader does this. Before rules 8 a host may run a release that refuses a stream with more replicas."""
+        """The stream's leader does this."""
         found, hosts = await self._replicas.placement(), {id_text(member.node_id) for member in self.roster.members}
         step, self._unwanted = next_step(found, hosts, self._unwanted), found.servers.keys() - hosts
         if self._routed != self.others and not self._unwanted:  # or it would dial a removed host, and log that, for ever
@@ -96,8 +95,7 @@ class NatsSidecar(Sidecar):
             with suppress(psutil.Error):
                 for server in (await asyncio.to_thread(processes.find, [home])).values():
                     server.send_signal(signal.SIGHUP)
-        is_allowed = (engine.replica.find(UPGRADE) or Upgrade()).version >= Rules.V8 and not engine.sync_problem()
-        if step is not None and is_allowed and found.leader == id_text(self.key.public):
+        if step is not None and not engine.sync_problem() and found.leader == id_text(self.key.public):
             await self._replicas.take(step)
 
     async def is_ready(self) -> bool:
@@ -174,6 +172,8 @@ class NatsSidecar(Sidecar):
             await self._place_replicas(engine)
         except UnavailableError as error:
             _log.debug("the replicas were not checked: %s", error.message)
+        if isinstance(engine, NatsEngine) and isinstance(engine.fault, Unconverted):
+            raise engine.fault
         return isinstance(engine, NatsEngine) and isinstance(engine.fault, LeftBehind)
 
     async def resynchronize(self) -> None:

@@ -102,6 +102,11 @@ class Sidecar(ABC):
         while not await self.is_left_behind(engine):  # noqa: ASYNC110 - other hosts are polled
             await asyncio.sleep(CHECK_EVERY_S)
 
+    async def converted_after(self, height: int) -> list[Member]:
+        """For a host whose unconverted state ends with this block: the members that offer a later, converted one."""
+        kept = await self.ask_others(self.kept_by)
+        return [member for member, reply in kept.items() if reply.first_height > max(1, height) and reply.checkpoints]
+
     async def ask_others(self, ask: Callable[[Member], Awaitable[T]]) -> dict[Member, T]:
         """Return the answers of the members that respond."""
         answers: dict[Member, T] = {}

@@ -18,8 +18,7 @@ from msgspec.structs import replace
 from dds.engines.replica import Replica
 from dds.ledger.genesis import genesis_bytes, hash_of
 from dds.ledger.host_records import Hosting, digest_of, endorsers
-from dds.ledger.records import HOSTING, UPGRADE, Upgrade
-from dds.ledger.versions import Rules
+from dds.ledger.records import HOSTING
 from dds.ledger_client.following import HostFollower
 from dds.ledger_client.rebuilding import Report, rebuild
 from dds.ledger_host.members import Member
@@ -48,7 +47,7 @@ async def nominate(files: LedgerHome, follower: HostFollower, own: Member, now_m
     """Prepare this machine to be appointed. No daemon may be running in `files`.
 
     Raises:
-        UnavailableError: no node has a usable copy. ConfigError: the ledger follows rules without appointments.
+        UnavailableError: no node has a usable copy.
     """
     files.nomination_file.unlink(missing_ok=True)
     path, network = files.root / NOMINATED_NAME, follower.trust.network
@@ -113,11 +112,8 @@ class Nominee:
         network = self._roster.network
         if not endorsers(replace(change, endorsements=(signed,)), network):
             raise IntegrityError("the signature is for another appointment")
-        if signed.key == self._roster.key.public:  # its own operator starts it without a majority
-            if await asyncio.to_thread(self._rules) < Rules.V9:
-                raise InputError("this ledger predates rules 9, so an appointment needs two thirds of the bond")
-            *before, change = self._open().changes
-        elif not (voters := base_of(change, before[-1], network).voters).bond_of(voters.signed_by([signed.key])):
+        is_own = signed.key == self._roster.key.public  # its own operator starts it without a majority
+        if not is_own and not (voters := base_of(change, before[-1], network).voters).bond_of(voters.signed_by([signed.key])):
             raise InputError("only a bonded operator that has a node can appoint a host")
         others = (each for each in change.endorsements if each.key != signed.key)
         nomination = Nomination((*before, replace(change, endorsements=(*others, signed))))
@@ -125,10 +121,6 @@ class Nominee:
         self._nomination = nomination
         self._signed.set()
         return nomination
-
-    def _rules(self) -> int:
-        with closing(Replica.open(self._roster.files.root / NOMINATED_NAME, self._roster.files.genesis())) as replica:
-            return (replica.find(UPGRADE) or Upgrade()).version
 
     def lapse(self) -> None:
         """Give up if the ledger has run on: members would no longer follow."""

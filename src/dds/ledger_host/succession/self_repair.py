@@ -12,6 +12,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
+from dds.engines.checkpoints import remove_store
 from dds.engines.replica import Replica
 from dds.ledger.host_records import Hosting
 from dds.ledger.records import HOSTING, NUMBERS
@@ -40,6 +41,7 @@ OBJECTORS_MAX: Final = 64
 OBJECTION_S: Final = 90.0  # for which one counts; a node repeats it sooner
 COUNT_PAUSE_S: Final = 10.0  # anyone may object, and each count costs a search for the copies
 LAST_COPY_S: Final = 3.0  # that a stopping host waits for the nodes
+REFUSED: Final = "most nodes with a copy refuse this host's blocks"
 NO_COPY_HINT: Final = (
     "the host rebuilds the ledger as soon as a node with a copy answers. To go back to a backup instead, stop it, move "
     "ledger.sqlite* aside and run 'dds ledger restore'"
@@ -99,7 +101,7 @@ class SelfRepair:
             await self._rebuild(later, f"the database ends at block {head.height:,}, but nodes have {later[0].head.height:,}")
         elif self._suspicion:
             with suppress(UnavailableError):  # the database has passed its check
-                await self._rebuild(copies, self._suspicion)
+                await self._rebuild(copies, self._suspicion, is_sound=self._suspicion == REFUSED)
         elif copies and (height := await finished(asyncio.to_thread(damaged_until, self._files.store_file))) is not None:
             with suppress(UnavailableError):  # the state is sound, so no block may be lost for this
                 await self._rebuild(
@@ -121,7 +123,8 @@ class SelfRepair:
             and not is_overruled(each.head, restored_ms, wall_clock_ms())
         ]
 
-    async def _rebuild(self, copies: list[NodeCopy], why: str) -> None:
+    async def _rebuild(self, copies: list[NodeCopy], why: str, *, is_sound: bool = False) -> None:
+        """`is_sound`: the database has shown no damage, so it stays if the copies lead to the same state."""
         self._suspicion = ""
         self._upheld = []
         path = self._files.root / REBUILT_NAME
@@ -130,15 +133,20 @@ class SelfRepair:
         except UnavailableError as error:
             self._tried_root = b""
             raise UnavailableError(f"{why}; {error.message}", hint=NO_COPY_HINT) from None
-        height = await finished(asyncio.to_thread(self._install, path))
+        if (height := await finished(asyncio.to_thread(self._install, path, is_sound))) is None:
+            event(_log, logging.WARNING, "the nodes' copies lead to this host's state, so it keeps its database", why=why)
+            return
         self.damage = None
         event(_log, logging.WARNING, "the ledger was rebuilt from the nodes' copies", why=why, height=height)
 
-    def _install(self, path: Path) -> int:
+    def _install(self, path: Path, is_sound: bool) -> int | None:
         files = self._files
         with closing(Replica.open(path, files.genesis())) as replica:
             if files.store_file.exists():
                 _salvage(files.store_file, replica)
+        if is_sound and self._head is not None and (self._head.height, self._head.root) == (replica.height, replica.root):
+            remove_store(path)  # it lacks the events before the copy's checkpoint
+            return None
         set_store_aside(files)
         with disk_errors(f"writing {files.store_file}"):
             for suffix in ("-wal", "-shm"):  # SQLite would apply the log of a deleted database to the new one
@@ -174,7 +182,7 @@ class SelfRepair:
             self._alarm.clear()
             with suppress(StorageError):
                 await self._count_objections(replica, max(began_s, loop.time() - OBJECTION_S))
-        self._suspicion = replica.store.damage or "most nodes with a copy refuse this host's blocks"
+        self._suspicion = replica.store.damage or REFUSED
 
     async def leave_copies(self, replica: Replica) -> None:
         """Before a clean stop: have the nodes copy the last blocks, in case the database does not come back."""

@@ -16,7 +16,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds.ledger.host_records import Hosting, digest_of
-from dds.ledger.records import HOSTING
+from dds.ledger.records import HOSTING, UPGRADE
+from dds.ledger.rules.upgrade import UNCONVERTED, needs_conversion
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.roots import KEEPERS as KEEPERS
 from dds.ledger_client.roots import RootComparison
@@ -100,6 +101,7 @@ class LedgerKeeper(Part):
         self._shares = shares
         self._is_reader = False  # it keeps a copy for its own lookups, even if it is no keeper
         self._reader = ledger.own_copy = CopyReader(self._catch_up)
+        self._is_unconverted = False  # as of the last poll
         self._refusal = ""  # why the ledger does not continue this node's copy
         self._doubt = ""  # why the last head was not verified otherwise
         self._confirmed: Head | None = None  # by other nodes
@@ -128,7 +130,7 @@ class LedgerKeeper(Part):
         copy = self._copies and self._copies.whole
         said: dict[str, object] = {"ledger_copy_height": copy.height} if copy else {}
         if why := self._refusal or self._doubt:
-            said["ledger_unverified"] = {"why": why, "is_refused": why != UNCONFIRMED}
+            said["ledger_unverified"] = {"why": why, "is_refused": why not in (UNCONFIRMED, UNCONVERTED)}
         return said
 
     async def _poll(self) -> Wait:
@@ -137,7 +139,9 @@ class LedgerKeeper(Part):
         if hosting is not None and hosting.digest != (digest_of(follower.changes[-1]) if follower.changes else b""):
             await follower.look_if_due(is_urgent=True)
         try:
-            if self._is_keeper or self._is_reader:
+            if self._is_unconverted:  # the copy stays as it is
+                self._doubt = UNCONVERTED
+            elif self._is_keeper or self._is_reader:
                 await self._copy()
             else:
                 self._reader.copy = None
@@ -148,8 +152,8 @@ class LedgerKeeper(Part):
         head = await self._ledger.newest_head()
         if self._doubt or is_ahead(head, wall_clock_ms()) or follower.trust.lacks_appointment(hosting or Hosting()):
             await self.is_verified()
-        if hosting is None:  # earlier rules, or no operator yet
-            return Wait(POLL_S_MAX if self._ledger.numbers.count else POLL_S_MIN)
+        if hosting is None:  # no operator yet, or not converted
+            return Wait(POLL_S_MIN)
         known = follower.trust.voters
         if known is None or known.hosting != hosting or abs(head.time_ms - known.head.time_ms) > VOTERS_AGE_MS_MAX:
             _, proof = await self._ledger.proven(PROVEN)
@@ -158,7 +162,9 @@ class LedgerKeeper(Part):
 
     async def _hosting(self) -> Hosting | None:
         """Also decides whether this node keeps a copy. A state that it refuses cannot end that."""
-        hosting = await self._ledger.find(HOSTING)
+        hosting: Hosting | None
+        hosting, upgrade = await self._ledger.find_many([(HOSTING, b""), (UPGRADE, b"")])
+        self._is_unconverted = needs_conversion(upgrade)
         if hosting is None:
             self._is_keeper = self._copies is not None and self._copies.newest is not None
         else:
@@ -181,11 +187,14 @@ class LedgerKeeper(Part):
     async def _doubt_of(self, head: Head) -> str:
         if is_ahead(head, wall_clock_ms()):
             return AHEAD
+        hosting, upgrade = await self._ledger.find_many([(HOSTING, b""), (UPGRADE, b"")])
+        if needs_conversion(upgrade):
+            return UNCONVERTED
         # Its blocks are valid, but a host that appoints itself decides which witnesses count.
-        if self._follower.trust.lacks_appointment(await self._ledger.find(HOSTING) or Hosting()):
+        if self._follower.trust.lacks_appointment(hosting or Hosting()):
             return UNACCEPTED
         if not self._is_keeper and self._follower.trust.voters is None and await self._hosting() is None:
-            return ""  # before rules 8 nobody keeps a copy
+            return ""  # without an operator, nobody keeps a copy
         if root := await self._replayed_root(head.height):
             return "" if root == head.root else OBJECTED
         if self._refusal or head == self._confirmed:

@@ -14,6 +14,8 @@ from dds.engines.checkpoints import remove_store
 from dds.engines.replay import ReplayedState, WrongRoot, create_state
 from dds.ledger.facts import Key
 from dds.ledger.genesis import genesis_bytes, read_genesis
+from dds.ledger.records import UPGRADE
+from dds.ledger.rules.upgrade import needs_conversion
 from dds.ledger_client.checkpoints import fetch
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.failover import is_missing
@@ -23,6 +25,7 @@ from dds.primitives.errors import (
     ConfigError,
     DiskFullError,
     FormatError,
+    NotFoundError,
     PeerRefused,
     StorageError,
     UnavailableError,
@@ -39,7 +42,9 @@ from dds.wire.ledger_hosts import LOG_BYTES_MAX, LogReply
 
 
 class Mismatch(NamedTuple):
-    """Why the ledger does not continue the copy. A gap: there is no copy, or the next blocks are pruned."""
+    """Why the ledger does not continue the copy. A gap: there is no copy, or the next blocks are pruned,
+    or the copy is from before the ledger's conversion.
+    """
 
     kind: Literal["gap", "invalid", "rollback", "replaced"]
     text: str = ""
@@ -53,6 +58,7 @@ class VerifiedCopy:
         self._ledger = ledger
         self._log_bytes_min = log_bytes_min
         self._state: ReplayedState | None = None
+        self._is_unconverted = False  # the copy is kept and served, but this release cannot replay it
         self._using = asyncio.Lock()
         self._opened: tuple[bytes, Head] | None = None
 
@@ -126,7 +132,7 @@ class VerifiedCopy:
         """
         async with self._using:
             with self._dropping_damaged_state():
-                if self._state is None:
+                if self._state is None and not self._is_unconverted:
                     await finished(asyncio.to_thread(self._open))
                 mismatch = await self._catch_up()
                 if mismatch is not None and mismatch.text and self._copies.newest is not None:
@@ -137,12 +143,14 @@ class VerifiedCopy:
     async def _catch_up(self) -> Mismatch | None:
         state = self._state
         copy = self._copies.newest
-        if state is None or copy is None:
+        if copy is None or (state is None and not self._is_unconverted):
             return Mismatch("gap")
         seen = await self._ledger.newest_head()
+        lost = Mismatch("rollback", f"the host no longer has block {copy.height:,}, which this node has verified")
+        if state is None:
+            return await self._after_conversion(seen, lost)
         if seen.genesis_hash != state.head.genesis_hash:
             return Mismatch("replaced")
-        lost = Mismatch("rollback", f"the host no longer has block {copy.height:,}, which this node has verified")
         lineage = compare(own, seen) if copy.head and (own := self.head) else Lineage.AHEAD
         if lineage == Lineage.SAME or (lineage == Lineage.BEHIND and seen.engine != UNREPLICATED):
             return None
@@ -163,6 +171,19 @@ class VerifiedCopy:
         if copy.log_bytes > max(self._log_bytes_min, copy.base_bytes):
             await finished(asyncio.to_thread(self._shorten, state, copy))
         return None
+
+    async def _after_conversion(self, seen: Head, lost: Mismatch) -> Mismatch:
+        """An unconverted copy ends in a gap, unless the host shows that it has lost the copy's last block."""
+        if (own := self.head) is None:
+            return Mismatch("gap")
+        if seen.genesis_hash != own.genesis_hash:
+            return Mismatch("replaced")
+        if compare(own, seen) not in (Lineage.SAME, Lineage.AHEAD):
+            return lost
+        with suppress(NotFoundError):
+            if self._ledger.past_head(await self._ledger.head_at(own.height)).root != own.root:
+                return lost
+        return Mismatch("gap")
 
     async def _extend(self, state: ReplayedState, copy: LedgerCopy) -> bool:
         """Return False if the ledger's blocks follow another block than the copy's last."""
@@ -199,6 +220,7 @@ class VerifiedCopy:
                 if keep_old:
                     copies.set_aside()
                 self._drop_state()
+                self._is_unconverted = False
                 write_atomic(copies.genesis_file, genesis)
                 copies.begin(base)
 
@@ -216,7 +238,7 @@ class VerifiedCopy:
             remove_store(self._copies.state_file)
 
     def _open(self) -> None:
-        """Leaves no state if the copy is missing, or its beginning is damaged."""
+        """Leaves no state if the copy is missing or unconverted, or its beginning is damaged."""
         copies = self._copies
         if (copy := copies.newest) is None or not copies.genesis_file.exists():
             return
@@ -232,8 +254,12 @@ class VerifiedCopy:
             copies.cut(self._state.head.height)
 
     def _replay_copy(self, copy: LedgerCopy) -> bool:
-        """Open the state, and return whether it could be brought to the copy's end."""
+        """Open the state, and return False if the copy does not continue it."""
         state = self._state = ReplayedState(self._copies.state_file)
+        if needs_conversion(state.find(UPGRADE, b"")):
+            self._is_unconverted = True
+            self.close()
+            return True
         try:
             while state.head.height < copy.height and (raw := copy.log_after(state.head.height)) is not None:
                 state.replay(decode(raw, LogReply, max_bytes=LOG_BYTES_MAX))

@@ -7,6 +7,7 @@
     txs      transaction id -> where it is, and its events: only those that used their nonce up
     events   in the order they happened; found by account, node, contract and segment
     kept     one row: the first unpruned block and event (ledger_pruning.py)
+    converted  at most one row: the block that converted the ledger of an earlier release
     past     (bucket, account) -> what pruned events did to its balance, and the nonces that pruned blocks used up
 
 Blocks are committed atomically: after `kill -9`, or a power loss (WAL, synchronous=FULL), height, state and root are
@@ -17,6 +18,7 @@ Source: docs/spec/ledger.md, "State"; https://www.sqlite.org/wal.html.
 from __future__ import annotations
 
 import logging
+import os
 import sqlite3
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -30,7 +32,7 @@ from dds.ledger.records import ACCOUNTS
 from dds.ledger.tree import bucket_of, leaf_of
 from dds.primitives.errors import ConfigError, CorruptError, FormatError
 from dds.primitives.hashing import sha256
-from dds.storage.disk.fileops import FILE_MODE, disk_errors, is_damage
+from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors, is_damage
 from dds.storage.disk.sqlite_file import Durability, connect, promise, reuse_log, version_of
 from dds.wire.codec import UPGRADE_HINT, Message, decode, encode, newer
 
@@ -65,6 +67,7 @@ _PRUNING_SCHEMA: Final = """
 CREATE TABLE IF NOT EXISTS kept(id INTEGER PRIMARY KEY CHECK(id = 0), first_height INT, first_ms INT, pruned_seq INT,
     gap_seq INT);
 CREATE TABLE IF NOT EXISTS past(bucket INT, account BLOB, nonce INT, delta INT, PRIMARY KEY(bucket, account)) WITHOUT ROWID;
+CREATE TABLE IF NOT EXISTS converted(height INT);
 INSERT OR IGNORE INTO kept VALUES (0, 1, 0, 0, 0);
 """  # separate, so that it is added to ledgers of earlier releases
 _KEPT: Final = "SELECT first_height, first_ms, pruned_seq, gap_seq FROM kept"
@@ -240,6 +243,30 @@ class LedgerStore:
         """Like `kept`, on the given connection."""
         return Kept(*db.execute(_KEPT).fetchone())
 
+    def converted_height(self) -> int:
+        """The block that converted this file's state; 0: none did."""
+        return int(self._row("SELECT coalesce(max(height), 0) FROM converted")[0])
+
+    def copy_to(self, path: Path) -> None:
+        """Write the committed ledger to another file, atomically and durably.
+
+        Raises:
+            StorageError, DiskFullError: there is no new file.
+        """
+        unfinished = path.with_name(path.name + ".part")
+        with self.errors(f"copying it to {path}"), closing(_connect(self.path, sqlite3.Connection)) as db:
+            try:
+                unfinished.unlink(missing_ok=True)
+                unfinished.with_name(unfinished.name + "-journal").unlink(missing_ok=True)
+                unfinished.touch(mode=FILE_MODE)
+                db.execute("VACUUM INTO ?", (str(unfinished),))
+                with unfinished.open("r+b") as written:
+                    os.fsync(written.fileno())
+                unfinished.replace(path)
+                FileOps().sync_directory(path.parent)
+            finally:
+                unfinished.unlink(missing_ok=True)
+
     def past(self, account: bytes) -> Past:
         bucket = bucket_of(ACCOUNTS.key(account))
         row = self._row("SELECT nonce, delta FROM past WHERE bucket = ? AND account = ?", bucket, account)
@@ -278,6 +305,7 @@ class LedgerStore:
         txs: Sequence[TxEntry],
         *,
         unlisted_events: int = 0,
+        is_conversion: bool = False,
     ) -> None:
         """Commit a block atomically and durably. `record` is None for the genesis. `unlisted_events` count as pruned.
 
@@ -291,6 +319,8 @@ class LedgerStore:
             db.executemany("INSERT OR REPLACE INTO leaves VALUES (?, ?)", leaves)
             if record is not None:
                 db.execute("INSERT INTO blocks VALUES (?, ?)", (head.height, encode(record)))
+            if is_conversion:
+                db.execute("INSERT INTO converted VALUES (?)", (head.height,))
             if unlisted_events:
                 db.execute("UPDATE kept SET pruned_seq = ?", (seq,))
             events: list[tuple[Any, ...]] = []
@@ -395,7 +425,7 @@ def _prepare(db: sqlite3.Connection, path: Path) -> None:
     db.execute(f"PRAGMA journal_size_limit = {WAL_BYTES_MAX}")
     version = version_of(db)
     if version == FORMAT_VERSION and db.execute("PRAGMA application_id").fetchone()[0] == _APPLICATION_ID:
-        if db.execute("SELECT count(*) FROM sqlite_master WHERE name IN ('kept', 'past')").fetchone()[0] < 2:
+        if db.execute("SELECT count(*) FROM sqlite_master WHERE name IN ('kept', 'past', 'converted')").fetchone()[0] < 3:
             db.executescript(f"BEGIN IMMEDIATE; {_PRUNING_SCHEMA} COMMIT")
         _compact(db)
         return

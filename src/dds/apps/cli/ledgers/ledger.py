@@ -202,7 +202,7 @@ def export(
     if target is not None:
         session.result({"file": str(target), "blocks": last - first + 1, "first": first}, str(target))
         session.say(
-            f"{last - first + 1:,} blocks" + (f", starting at {first:,}; the host has pruned the earlier ones" * (first > 1))
+            f"{last - first + 1:,} blocks" + (f", starting at {first:,}; earlier ones cannot be replayed" * (first > 1))
         )
 
 

@@ -229,7 +229,7 @@ async def _extend(desk: LedgerSession, target: Archive) -> tuple[int, int]:
     if first < kept.first_height:
         raise NotFoundError(
             f"{target.path} ends at block {end.height:,}, but the ledger host only keeps blocks from {kept.first_height:,} on",
-            hint="start a new file, and archive more often than the host prunes its blocks",
+            hint="start a new file. Unless the ledger was just converted, archive more often than the host prunes its blocks",
         )
     events = _by_block(desk.client, end, first, head.height)
     seq, size = end.seq, end.size

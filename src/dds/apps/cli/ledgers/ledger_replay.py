@@ -20,6 +20,7 @@ from dds.ledger.genesis import Genesis, apply_genesis, hash_of
 from dds.ledger.machine import Context, TxResult, apply_tx, begin_block
 from dds.ledger.money import held, owed_to_all
 from dds.ledger.records import BY_PREFIX
+from dds.ledger.rules.upgrade import require_present
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
 from dds.primitives.errors import FormatError
@@ -92,7 +93,12 @@ class Copy:
         return copy
 
     def apply(self, block: BlockReply) -> bool:
-        """Apply the next block. Returns False if its root differs from the host's, after which nothing can be compared."""
+        """Apply the next block. Returns False if its root differs from the host's, after which nothing can be compared.
+
+        Raises:
+            Unconverted: an earlier release made the block.
+        """
+        require_present(self.state)
         if block.height != self.height + 1 or block.time_ms < self.time_ms:
             self.problems.append(f"block {block.height} cannot follow {self.height}: its height or time is out of order")
             return False
@@ -176,6 +182,7 @@ async def replay(
 
 def found_in(copy: Copy) -> Replayed:
     """Summarize a replayed copy, and check that its money adds up."""
+    require_present(copy.state)
     copy.problems += check_state(copy.records())
     return Replayed(
         height=copy.height,
