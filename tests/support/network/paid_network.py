@@ -19,8 +19,9 @@ from typing import Any
 from msgspec.structs import replace
 
 from dds.client.discovery.network import Network
-from dds.client.objects.removal import end_rent, sponsorships
+from dds.client.objects.removal import sponsorships
 from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
 from dds.client.payment.put_quoting import SharedByPuts
@@ -86,7 +87,8 @@ class PaidNetwork:
     async def stop_rent(self, catalog: Catalog, contents: Collection[CID]) -> None:
         """As another home of the creator might, without telling the one that has this catalog."""
         segments = {segment for needs in catalog.terms.needs(contents).values() for segment in needs}
-        await end_rent(self.ledger, CREATOR, sponsorships(await read_books(self.ledger, CREATOR.public, segments), segments))
+        books = await read_books(self.ledger, CREATOR.public, segments)
+        await Executor(self.ledger, CREATOR).unsponsor(sponsorships(books, segments))
 
     async def pass_epochs(self, count: int, *, without: Collection[Site] = ()) -> None:
         """So many, in each of which the witness says that all the others have proven what they hold, or send heartbeats."""
