@@ -12,7 +12,6 @@ from dds.client.stores.catalog import sync
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.undo import daily_check
 from dds.ledger.records import SEGMENTS, Course
-from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.storage.homes.keyfile import load_key
@@ -31,7 +30,7 @@ class Owner:
         self.users = Users(world)
         self.random = Random(1)
         world.network.distance_s = 0.001
-        await world.found(4, NEWEST)
+        await world.found(4)
         self.home = world.new_host("owner")
         world.connect(self.home)
         self.user = await self.users.add("owner", self.home, is_backed_up=is_backed_up)

@@ -1,8 +1,7 @@
-"""A short decade with every event in it: it passes under the present rules, and fails where the product is wrong."""
+"""A short decade with every event in it: it passes with the real product, and fails where the product is wrong."""
 
 from __future__ import annotations
 
-from dataclasses import replace
 from pathlib import Path
 from xml.etree import ElementTree
 
@@ -10,7 +9,7 @@ import pytest
 
 from dds.apps.cli.common import exits
 from harness import decade
-from harness.sim.decade import publishers
+from harness.sim.decade import health, publishers
 from harness.sim.decade.decade import play
 from harness.sim.decade.scenario import EVENTS, Scenario
 
@@ -25,19 +24,14 @@ def test_a_short_decade_loses_nothing_and_is_plotted(tmp_path: Path, capsys: pyt
     assert set(EVENTS) <= set(ElementTree.parse(tmp_path / "plot.svg").getroot().itertext())
 
 
-def test_rules_6_lose_funded_content_in_the_years_that_rules_7_survive() -> None:
-    small = Scenario(years=0.1, operators=12, segments=2)
-    assert "is lost" in play(1, replace(small, rules=6)).broken
-    assert not play(1, replace(small, rules=7)).broken
-
-
 def test_content_ends_at_the_default_price_limit_without_a_budget(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(publishers, "BUDGET_LEVEL", 1)
     assert "the ledger has ended a segment" in play(1, Scenario(years=0.1, operators=12, segments=2)).broken
 
 
-def test_a_segment_close_to_its_limit_fails_the_run() -> None:
-    assert "close to its limit" in play(1, Scenario(years=0.1, operators=5, segments=2, rules=10)).broken
+def test_a_segment_close_to_its_limit_fails_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(health, "MARGIN_SHARES", 19)
+    assert "close to its limit" in play(1, Scenario(years=0.1, operators=5, segments=2)).broken
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ from random import Random
 import pytest
 
 from dds.apps.cli import main as cli
-from dds.ledger.versions import Rules
 from dds.primitives.money import short_tokens
 from harness.sim.tester.world import DAY_S
 from tests.sim import test_small_networks as small
@@ -28,7 +27,7 @@ async def run(v, command, *words, status=0):
     return text
 
 
-async def everyday_commands(world, rules):
+async def everyday_commands(world):
     async def balance():
         return (await v.dds(v.home, "wallet show"))["balance"]
 
@@ -48,7 +47,7 @@ async def everyday_commands(world, rules):
     def file(name, size=100_000):
         return v.users.write({"": Random(name).randbytes(size)}, name)
 
-    v = await small.village(world, 4, with_content=False, rules=rules)
+    v = await small.village(world, 4, with_content=False)
     say = partial(run, v)
     await v.dds(v.home, "catalog off")  # its cost is reported separately
     assert "quote: at most" in await say("put", file("photo"), status=2)
@@ -58,7 +57,7 @@ async def everyday_commands(world, rules):
         address = await store("publish", v.users.write({"index.html": page}, "site"), "--name", "blog")
     before = await balance()
     group = (await world.dds(v.home, "put", *map(file, "abc"), "--yes")).results
-    parts = ["deposited"] if rules < Rules.V10 else ["rent", "fee", "reserve"]
+    parts = ["rent", "fee", "reserve"]
     assert sum(each["payment"][part] for each in group for part in parts) == before - await balance(), group
     await store("put", v.users.write({"": bytes(1_000_000)}, "zeros"))  # costs far less than its quote
     draft = await store("put", file("draft"))
@@ -70,10 +69,10 @@ async def everyday_commands(world, rules):
     await v.dds(v.home, "export", draft, "-o", car := world.root / "draft.car")
     before = await balance()
     removal = await say("rm", draft, "--yes")
-    await world.leap((15 if rules >= Rules.V10 else 3) * DAY_S)  # until the ledger has settled it
+    await world.leap(15 * DAY_S)  # until the ledger has settled it
     await world.pass_epochs(2)
     assert "refund: about" in removal
-    assert ("returns to your account" in removal) == (await balance() > before) == (rules >= Rules.V10), removal
+    assert "returns to your account" in removal and await balance() > before, removal
     await store("import", car, "--term", "1y")
     await dated(photo, await say("tier move", photo, "--to", "custom", "-k", 1, "-m", 1, "--yes"))
     assert DATE.search(await say("put", file("post", 100), "--append-log", "--yes"))
@@ -82,12 +81,11 @@ async def everyday_commands(world, rules):
         await say(command)
     text = await say("put", file("will"), "--term", "5y", "--yes")  # outlasts the catalog's present term
     await dated(text.split()[0], text)
-    if rules >= Rules.V10:
-        await v.dds(v.home, "contract topup", group[0]["payment"]["contract"], "0.00005", "--yes")
-        assert SHORTENS in await say("put", video := file("video"), status=2)
-        assert SHORTENS in await say("put", video, "--explain")
-        assert (await say("put", video, "--yes")).count(SHORTENS) == 1
-        assert SHORTENS in (await v.dds(v.home, "put", file("film"), "--yes"))["payment"]["shortens_others"]
+    await v.dds(v.home, "contract topup", group[0]["payment"]["contract"], "0.00005", "--yes")
+    assert SHORTENS in await say("put", video := file("video"), status=2)
+    assert SHORTENS in await say("put", video, "--explain")
+    assert (await say("put", video, "--yes")).count(SHORTENS) == 1
+    assert SHORTENS in (await v.dds(v.home, "put", file("film"), "--yes"))["payment"]["shortens_others"]
     await say("renew --auto 1")
     text = await say("put", file("kept"), "--yes")
     assert "with renewals at today's price" in text
@@ -95,9 +93,8 @@ async def everyday_commands(world, rules):
     await say("renew --auto off")
 
 
-@pytest.mark.parametrize("rules", [9, 10])
-def test_commands_print_what_left_the_account_and_one_date_in_plain_words(tmp_path, rules):
-    play(everyday_commands, tmp_path, rules)
+def test_commands_print_what_left_the_account_and_one_date_in_plain_words(tmp_path):
+    play(everyday_commands, tmp_path)
 
 
 async def five_nodes_of_two_owners(world):

@@ -68,7 +68,7 @@ LEFT_OUT = {
         "key add": "--out",
         "key restore": "--name --root",
     },
-    "it needs ledger rules 1": {"endow": "--spend"},
+    "it moves nothing": {"endow": "--spend"},
     "it only opens the backup": dict.fromkeys(
         ("site key", "site revoke", "key protect", "key revoke", "key add", "key fund"), "--backup --passphrase-file"
     ),

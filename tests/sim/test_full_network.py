@@ -15,8 +15,6 @@ from dds.client.undo.watch import POLL_S, watching
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.ledger.params import HOUR_MS
 from dds.ledger.records import NODES, SEGMENTS, Course, contract_id, number_key
-from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.money import TOKEN
@@ -52,14 +50,14 @@ class Broken(io.BytesIO):
 class Owner:
     """A home with a shared catalog, on small nodes and with small segments."""
 
-    async def begin(self, world, nodes=4, rules=NEWEST, capacity=CAPACITY, **params):
+    async def begin(self, world, nodes=4, capacity=CAPACITY, **params):
         self.world, self.users, self.noise = world, Users(world), Random(1).randbytes
         self.capacity = capacity
         SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 3
         patch(quote, STRIPES_PER_SEGMENT_MAX=3)
         patch(world_module, CAPACITY_BYTES=capacity)
         world.network.distance_s = 0.001
-        await world.found(nodes, rules, capacity_bytes_min=MB, **params)
+        await world.found(nodes, capacity_bytes_min=MB, **params)
         world.connect(host := world.new_host("owner"))
         self.host, self.user = host, await self.users.add("owner", host)
         self.backup = self.users.backup_options(self.user)
@@ -166,8 +164,8 @@ async def a_repeated_stream_takes_its_drafts_back(world):
     assert {each.sponsors[0].course for each in await it.entries([result.content])} == {Course.PAID}
 
 
-async def a_restored_home_keeps_the_put_that_was_finished_since(world, rules, is_shared):
-    it = await Owner().begin(world, rules=rules)
+async def a_restored_home_keeps_the_put_that_was_finished_since(world, is_shared):
+    it = await Owner().begin(world)
     if not is_shared:
         await it.dds("catalog off")
     put = await it.interrupted(path := it.file("long", 7 * MB))
@@ -337,6 +335,6 @@ def test_story(story, tmp_path):
     play(story, tmp_path)
 
 
-@pytest.mark.parametrize(("rules", "is_shared"), [(Rules.V10, True), (Rules.V11, False)])
-def test_a_restored_home_keeps_the_put_that_was_finished_since(rules, is_shared, tmp_path):
-    play(a_restored_home_keeps_the_put_that_was_finished_since, tmp_path, rules, is_shared)
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_a_restored_home_keeps_the_put_that_was_finished_since(is_shared, tmp_path):
+    play(a_restored_home_keeps_the_put_that_was_finished_since, tmp_path, is_shared)

@@ -23,7 +23,7 @@ DOWN_EPOCHS = 3
 async def friends(world, nodes, witnessing, **params):
     """A village that stores one photo."""
     found = world.found
-    world.found = lambda count, rules: found(count, rules, **params)
+    world.found = lambda count: found(count, **params)
     patch(worlds, WITNESSES=witnessing)
     v = await village(world, nodes, with_content=False)
     v.photo = (await v.dds(v.home, "put", v.users.write({"": PHOTO}, "photo"), "--yes"))["content"]

@@ -8,7 +8,6 @@ from dds.apps.cli.common import exits
 from dds.primitives.ids import id_text, short_id
 from dds.storage.homes.home import load_node_config
 from dds.storage.homes.keyfile import load_key
-from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import say
 from tests.sim.test_own_terms import put
 from tests.sim.test_small_networks import village
@@ -93,16 +92,10 @@ def test_a_namesake_gets_no_money(tmp_path):
     play(a_namesake_gets_no_money, tmp_path)
 
 
-async def a_name_waits_for_the_rules_and_for_the_ledger(world):
-    it = await village(world, 3, with_content=False, rules=10)
+async def a_name_waits_for_the_ledger(world):
+    it = await village(world, 3, with_content=False)
     host = world.nodes[0]
-    assert "upgraded to rules 11" in await say(at(it, host), "node set", "--name", ATTIC)
-    status = await node_status(it, host)
-    assert ATTIC in status and "others do not see the name yet" in status
-    await world.pass_epochs(2)  # the nodes accept the newest rules
-    assert (await names(it, it.home))[0] is None
-    await world.leap(22 * DAY_S)
-    await world.pass_epochs(2)
+    assert "is public" in await say(at(it, host), "node set", "--name", ATTIC)
     assert (await names(it, it.home))[0] == ATTIC
     assert "others do not see" not in await node_status(it, host)
 
@@ -113,8 +106,8 @@ async def a_name_waits_for_the_rules_and_for_the_ledger(world):
     assert (await names(it, it.home))[0] == "cellar"
 
 
-def test_a_name_waits_for_the_rules_and_for_the_ledger(tmp_path):
-    play(a_name_waits_for_the_rules_and_for_the_ledger, tmp_path)
+def test_a_name_waits_for_the_ledger(tmp_path):
+    play(a_name_waits_for_the_ledger, tmp_path)
 
 
 async def a_node_is_named_at_init_and_keeps_it_when_rebuilt(world):

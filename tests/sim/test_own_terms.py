@@ -136,7 +136,7 @@ def test_a_re_encoded_object_keeps_its_prepaid_time_and_its_funding(tmp_path, is
     play(re_encoding, tmp_path, is_upgrade)
 
 
-async def asks_rise_during_a_put(world, rules):
+async def asks_rise_during_a_put(world):
     async def reserve(*args):
         prices.append(prices[-1] * 108 // 100)
         while asked[-1] != prices[-1]:
@@ -145,7 +145,7 @@ async def asks_rise_during_a_put(world, rules):
 
     SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 2  # each play has a process of its own
     world.found = partial(world.found, capacity_bytes_min=1_000_000)
-    it = await village(world, 4, with_content=False, rules=rules)
+    it = await village(world, 4, with_content=False)
     prices = [(await put(it, "first", "--term", "1y"))["payment"]["price"]]
     asked = [*prices]
     reserve_at_once, PutPayment.reserve = PutPayment.reserve, reserve
@@ -158,12 +158,11 @@ async def asks_rise_during_a_put(world, rules):
             await ask(it, price)
             asked.append(price)
     paid = putting.result()["payment"]["price"]
-    assert asked[-1] > 1.15 * prices[0] and (paid > 1.15 * prices[0] if rules == 10 else paid == prices[0])
+    assert asked[-1] > 1.15 * prices[0] and paid == prices[0]
 
 
-@pytest.mark.parametrize("rules", [10, 11])
-def test_a_put_that_fills_the_nodes_finishes_although_their_asks_rise_within_an_epoch(tmp_path, rules):
-    play(asks_rise_during_a_put, tmp_path, rules)
+def test_a_put_that_fills_the_nodes_finishes_although_their_asks_rise_within_an_epoch(tmp_path):
+    play(asks_rise_during_a_put, tmp_path)
 
 
 async def price_above_the_contracts_limit(world):

@@ -6,10 +6,8 @@ from random import Random
 import pytest
 
 from dds.client.lifecycle import Lifecycle
-from dds.client.payment.escrowed.claims import EscrowClaims
 from dds.client.payment.put_payment import PutPayment
-from dds.primitives.errors import InsufficientBalance, UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.errors import InsufficientBalance
 from dds.wire.ledger import SetContract
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.objects import Objects
@@ -95,22 +93,22 @@ def test_an_acknowledged_fast_put_waits_for_money_and_can_be_awaited_or_removed(
     play(money_runs_out_after_a_fast_put, tmp_path, is_removed)
 
 
-async def term_shortened_and_deposit_spent_by_another_put(world):
+async def term_shortened_by_another_put(world):
     async def close(payment, *args):
         if payment.term != "30d":
             return await close_at_once(payment, *args)
         terms = payment.terms
         await payment.ledger.submit(payment.key, SetContract(terms.contract, 24, terms.limit))
-        rent = await close_at_once(payment, *args)
+        await close_at_once(payment, *args)
         states.append("registered")
         while "spent" not in states:
             await asyncio.sleep(1)
-        return rent
+        return None
 
     def putting(seed, term):
         return it.dds(it.home, "put", it.users.write({"": Random(seed).randbytes(300_000)}, f"{seed}"), "--term", term, "--yes")
 
-    it, states, close_at_once = await village(world, 5, with_content=False, rules=9), [], PutPayment._close
+    it, states, close_at_once = await village(world, 5, with_content=False), [], PutPayment._close
     PutPayment._close = close
     slow = asyncio.create_task(putting(0, "30d"))
     while not states:
@@ -120,8 +118,8 @@ async def term_shortened_and_deposit_spent_by_another_put(world):
     assert (await slow)["payment"]["until_ms"] - world.now_ms() > 29 * 86_400_000
 
 
-def test_a_put_replaces_its_deposit_when_another_has_shortened_the_term_and_spent_it(tmp_path):
-    play(term_shortened_and_deposit_spent_by_another_put, tmp_path)
+def test_a_put_keeps_its_term_when_the_contracts_is_shortened_meanwhile(tmp_path):
+    play(term_shortened_by_another_put, tmp_path)
 
 
 async def growth_between_a_post_and_its_packing(world, nodes):
@@ -193,39 +191,6 @@ async def post_put_briefly_by_an_unaware_home(world):
 
 def test_a_post_keeps_its_date_when_another_home_puts_it_for_less(tmp_path):
     play(post_put_briefly_by_an_unaware_home, tmp_path)
-
-
-async def retry_after_a_deposit_was_left_behind(world, is_withdrawn):
-    async def register(payment, *args):
-        if not is_back:
-            contracts.append(id_text(payment.terms.contract))
-            raise UnavailableError("the ledger cannot be reached")
-        return await paid(payment, *args)
-
-    async def balance():
-        return (await it.dds(it.home, "wallet show"))["balance"]
-
-    it, is_back, contracts, paid = await village(world, 5, with_content=False, rules=9), False, [], PutPayment.register
-    await it.dds(it.home, "put", it.users.write({"": b"pays for the catalog"}, "first"), "--term", "3y", "--yes")
-    PutPayment.register, PutPayment._refund = register, lambda *args: asyncio.sleep(0)
-    await Objects(it.users).start_daemon(it.home)
-    before, photo = await balance(), it.users.write({"": Random(0).randbytes(2_000_000)}, "photo")
-    await it.dds(it.home, "put", photo, "--ack", "local", "--term", "2y", "--yes")
-    assert not (await world.dds(it.home, "daemon send")).ok
-    deposit = before - await balance()
-    if is_withdrawn:
-        await it.dds(it.home, "contract withdraw", contracts[0], "all")
-    else:
-        EscrowClaims.of_others = lambda *args: deposit  # another job counts on it, and will not need it
-    is_back = True
-    await it.dds(it.home, "daemon send")
-    assert before - await balance() < 1.2 * deposit
-    assert [row["term"] for row in (await it.dds(it.home, "list"))["contents"]] == ["paid", "paid"]
-
-
-@pytest.mark.parametrize("is_withdrawn", [False, True])
-def test_a_daemons_retry_deposits_again_only_if_the_first_deposit_is_gone(tmp_path, is_withdrawn):
-    play(retry_after_a_deposit_was_left_behind, tmp_path, is_withdrawn)
 
 
 async def post_packed_and_replaced_by_an_unshared_home(world):

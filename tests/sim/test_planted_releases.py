@@ -17,11 +17,9 @@ import pytest
 from dds.client.payment.executor import Executor
 from dds.client.session import open_client
 from dds.client.stores.catalog import sync
-from dds.ledger.rules.upgrade import NEWEST
 from dds.protocol.fingerprints import HOOKED_BYTES_MIN
 from dds.storage.fragments.fragment_store import FragmentStore
-from dds.storage.homes.keyfile import load_key
-from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments
+from dds.wire.ledger import KnownPins, PinSegments, ReleaseSegments
 from dds.wire.pins import PIN_BYTES, PINS_MAX
 from harness.sim.tester import stories as tester_stories
 from harness.sim.tester.buckets import Buckets
@@ -34,6 +32,7 @@ from harness.sim.tester.uploads import Uploads
 from harness.sim.tester.users import LARGE_BYTES, Users, require
 from harness.sim.tester.world import DAY_S
 from tests.mutants import PACKAGE, Workspace, changed_files, of_files, read_list
+from tests.sim.test_old_leftovers import register_without_pins
 from tests.support.virtual_time import play
 
 RELEASING = [each for each in read_list() if each.undo not in ("", "none")]
@@ -81,14 +80,6 @@ class Stories(tester_stories.Stories):
         (user, first, second), files = await self._two_homes(), self._new_tree(HOOKED_BYTES_MIN)
         await self._put(user, first, files, "--term", "2y")
 
-        async def as_operators():
-            async with open_client(first.home) as client:
-                for host in self._world.nodes:
-                    await client.ledger().submit_many(load_key(host.home.node.key_file), [AcceptRules(NEWEST)])
-
-        await self._world.embed(first, "script").call(as_operators())
-        await self._world.leap(60 * DAY_S)
-        await self._world.pass_epochs(1)
         await self._drop(user, second, await self._put(user, second, self._grown(files), "--term", "2y"))
 
     async def trim_partly(self):
@@ -128,7 +119,9 @@ async def released(world, story, is_shared):
     if story.startswith("retire"):  # a restored name gets its own date, and not that of a dropped version
         tester_stories.LONG_TERMS = users.terms
     world.network.distance_s = 0.001
-    await world.found(3, 8 if story.endswith("upgrade") else NEWEST)
+    if story.endswith("upgrade"):
+        register_without_pins()
+    await world.found(3)
     world.connect(home := world.new_host("owner"))
     user = await users.add("owner", home, is_backed_up=is_shared)
     await asyncio.sleep(1)

@@ -3,9 +3,7 @@
 import pytest
 
 from dds.ledger.params import Params
-from dds.ledger.price_limit import NO_LIMIT
-from harness.sim.tester.world import DAY_S
-from tests.sim.test_own_terms import ask, contracts, days, fund, put, row
+from tests.sim.test_own_terms import ask, contracts, days, put, row
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
@@ -50,26 +48,3 @@ async def price_rises(world, limit):
 @pytest.mark.parametrize("limit", [None, 2 * PRICE], ids=["default", "chosen"])
 def test_a_rise_of_the_price_ends_funded_content_only_above_a_chosen_limit_and_the_list_foresees_it(tmp_path, limit):
     play(price_rises, tmp_path, limit)
-
-
-async def upgrade_lifts_the_default(world):
-    it = await village(world, 3, with_content=False, rules=10)
-    photos = await put(it, "photos")
-    await fund(it)
-    assert (await contracts(it))[0]["price_max"] == 2 * PRICE
-    await world.pass_epochs(2)  # the nodes accept the newest rules
-    await world.leap(22 * DAY_S)
-    await world.pass_epochs(1)
-    await ask(it, DEAR)
-    await world.pass_epochs(2)
-    assert await price(it) == DEAR and await days(it, photos) > 365
-    (contract,) = await contracts(it)
-    assert contract["price_max"] == NO_LIMIT
-    await it.dds(it.home, "contract set", contract["contract"], "--term", "60d")
-    await put(it, "more")
-    await it.dds(it.home, "renew", "--keep", "--all")
-    assert (await it.dds(it.home, "list"))["renew_limit"] == NO_LIMIT
-
-
-def test_after_the_upgrade_neither_an_old_contract_nor_a_default_budget_has_a_limit(tmp_path):
-    play(upgrade_lifts_the_default, tmp_path)

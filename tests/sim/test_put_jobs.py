@@ -19,12 +19,10 @@ from dds.client.write.job_keys import JobKeys
 from dds.client.write.private import PrivateSource
 from dds.client.write.put_segments import SEGMENTS_IN_FLIGHT_MAX
 from dds.content.private import Encrypting
-from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.cid import cid_of
 from dds.storage.trees import recording
 from dds.storage.trees.source import compute_cid
 from dds.transport import presence
-from harness.sim.tester import run
 from harness.sim.tester.users import Users, require
 from harness.sim.tester.world import DAY_S, HOUR_S
 from harness.sim.virtual.system import patch
@@ -33,8 +31,7 @@ from tests.support.virtual_time import play
 
 class Owner(Laptop):
     @classmethod
-    async def create(cls, world, photos=20, rules=NEWEST):
-        patch(run, NEWEST=rules)
+    async def create(cls, world, photos=20):
         await (self := cls(world)).begin(photos, nodes=4)
         return self
 
@@ -293,16 +290,6 @@ async def abandoning_or_erasing_ends_a_kept_key(world):
     assert await owner.key() == key and len({key for key, _ in seen}) == 4
 
 
-async def before_rules_10_a_wider_default_stores_a_wider_copy(world):
-    owner = await Owner.create(world, 2, rules=9)
-    first = await owner.put()
-    await owner.add_node()
-    await world.leap(HOUR_S)
-    owner.add_photo(0)
-    segments = (await owner.dds("stat", (await owner.put())["content"]))["segments"]
-    assert min(each["n"] - each["k"] for each in segments) > first["parity"]
-
-
 async def a_long_put_waits_a_day_for_its_link_and_its_ledger(world):
     patch(presence, OUTAGE_S_MAX=10)
     owner = await Owner.create(world)
@@ -333,9 +320,9 @@ async def a_long_put_waits_a_day_for_its_link_and_its_ledger(world):
     assert owner.resent_photos < 5
 
 
-async def slow_put(world, words, rules=NEWEST):
+async def slow_put(world, words):
     """Returns the owner, the command, and the program that uploads."""
-    owner = await Owner.create(world, 14, rules)
+    owner = await Owner.create(world, 14)
     patch(sys, stdin=io.TextIOWrapper(io.BytesIO(Random(0).randbytes(owner.photos * PHOTO_BYTES))))
     if "--ack" in words:
         with_daemon(owner.host.home)
@@ -353,8 +340,8 @@ async def take_hours(owner, put, sender):
         sender.process.resume()
 
 
-async def a_put_extends_its_first_segments(world, words, rules):
-    owner, put, sender = await slow_put(world, words, rules)
+async def a_put_extends_its_first_segments(world, words):
+    owner, put, sender = await slow_put(world, words)
     await take_hours(owner, put, sender)
     result = await owner.result(put)
     await asyncio.sleep(5)  # the daemon's last receipts
@@ -370,9 +357,9 @@ async def a_put_whose_first_segments_have_ended_fails(world):
     assert "first segments ended during the upload" in (await world.finish(put, None)).error
 
 
-@pytest.mark.parametrize(("words", "rules"), [("-", NEWEST), ("--sealed", NEWEST), ("--ack fast", NEWEST), ("--dedup off", 9)])
-def test_every_kind_of_put_outlasts_a_short_term(words, rules, tmp_path):
-    play(a_put_extends_its_first_segments, tmp_path, words.split(), rules)
+@pytest.mark.parametrize("words", ["-", "--sealed", "--ack fast", "--dedup off"])
+def test_every_kind_of_put_outlasts_a_short_term(words, tmp_path):
+    play(a_put_extends_its_first_segments, tmp_path, words.split())
 
 
 @pytest.mark.parametrize(
@@ -392,7 +379,6 @@ def test_every_kind_of_put_outlasts_a_short_term(words, rules, tmp_path):
         the_backup_opens_a_changed_job_and_no_home_uses_its_key_again,
         a_disclosed_key_encrypts_no_changed_file,
         abandoning_or_erasing_ends_a_kept_key,
-        before_rules_10_a_wider_default_stores_a_wider_copy,
         a_long_put_waits_a_day_for_its_link_and_its_ledger,
         a_put_whose_first_segments_have_ended_fails,
     ],

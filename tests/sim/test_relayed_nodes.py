@@ -14,7 +14,7 @@ from dds.primitives.ids import id_text
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
 from dds.wire.dialback import SelfTestRequest
-from harness.sim.tester import run, world
+from harness.sim.tester import world
 from harness.sim.tester.users import require
 from tests.support.virtual_time import play
 
@@ -28,7 +28,7 @@ async def ok(w, host, *words):
 async def village(w, nodes):
     """Every node is a witness. Returns a member's home with tokens."""
     world.WITNESSES = nodes
-    await w.found(nodes, run.NEWEST)
+    await w.found(nodes)
     w.connect(home := w.new_host("owner"))
     await asyncio.sleep(1)
     await ok(w, w.founder, "wallet send", id_text(home.home.identity().public), 10, "--yes")

@@ -3,9 +3,6 @@
 import re
 import shlex
 
-import pytest
-
-from dds.ledger.versions import Rules
 from dds.runtime.dates import date_text
 from harness.sim.tester.objects import Objects
 from harness.sim.tester.world import DAY_S
@@ -37,8 +34,8 @@ async def check(it, words, links, readers=PUBLIC, certainty="about"):
     return text
 
 
-async def every_kind(world, rules):
-    it = await village(world, 4, with_content=False, rules=rules)
+async def every_kind(world):
+    it = await village(world, 4, with_content=False)
     me = Owner(world, it)
     photo = await me.put("photo", data(1))
     declined = await say(it, "rm", "photo", status=2)
@@ -74,9 +71,8 @@ async def every_kind(world, rules):
     assert "stays readable" not in await say(it, "rm", "second", "--erase", "--yes")
 
 
-@pytest.mark.parametrize("rules", [9, int(max(Rules))])  # rules 9 have no notice period
-def test_a_removal_says_that_the_content_stays_readable_and_how_to_erase_it(tmp_path, rules):
-    play(every_kind, tmp_path, rules)
+def test_a_removal_says_that_the_content_stays_readable_and_how_to_erase_it(tmp_path):
+    play(every_kind, tmp_path)
 
 
 async def a_put_that_never_left(world):

@@ -74,10 +74,6 @@ async def money_for_one_photo_is_enough(world, **network):
     await album.read_back()
 
 
-async def money_for_one_photo_is_enough_under_rules_9(world):
-    await money_for_one_photo_is_enough(world, rules=9)
-
-
 async def extensions_and_expired_data_are_quoted(world):
     album = await Album.create(world)
     whole = await album.put()
@@ -169,7 +165,6 @@ async def a_source_that_keeps_changing_is_quoted_in_full(world):
     "story",
     [
         money_for_one_photo_is_enough,
-        money_for_one_photo_is_enough_under_rules_9,
         extensions_and_expired_data_are_quoted,
         an_explained_quote_holds_in_the_next_epoch,
         a_namesake_is_read_once,

@@ -104,8 +104,8 @@ def test_a_new_machine_restores_a_home_on_day_13(tmp_path, options):
     play(a_script_removes_everything, tmp_path, options)
 
 
-async def removals_are_undone_as_printed(world, rules):
-    it = await village(world, 4, with_content=False, rules=rules)
+async def removals_are_undone_as_printed(world):
+    it = await village(world, 4, with_content=False)
     me = Owner(world, it)
     await it.dds(it.home, "catalog off")
     stored = await me.put("it's a photo", data(1), "--term", "2y")
@@ -130,9 +130,8 @@ async def removals_are_undone_as_printed(world, rules):
     assert await days(it, stored) > 700
 
 
-@pytest.mark.parametrize("rules", [9, 10])
-def test_rm_prints_the_command_that_undoes_it(tmp_path, rules):
-    play(removals_are_undone_as_printed, tmp_path, rules)
+def test_rm_prints_the_command_that_undoes_it(tmp_path):
+    play(removals_are_undone_as_printed, tmp_path)
 
 
 async def a_build_overwrites_a_site(world):

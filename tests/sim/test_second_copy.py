@@ -7,7 +7,6 @@ from msgspec import structs
 
 from dds.devnet import ledger
 from dds.primitives.ids import id_text
-from harness.sim.tester import run
 from harness.sim.tester import world as worlds
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.users import Users, require
@@ -28,7 +27,7 @@ async def story(world):
     usual = ledger.ledger_params
     ledger.ledger_params = lambda *args, **kwargs: structs.replace(usual(*args, **kwargs), grace_ms=GRACE_MS)
     worlds.NodeConfig = partial(worlds.NodeConfig, trash_window_s=TRASH_S)
-    await world.found(4, run.NEWEST)
+    await world.found(4)
     users, (first, second) = Users(world), map(world.new_host, ("first", "second"))
     for home in first, second:
         world.connect(home)

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from dds.ledger.danger import needed_shape
 from dds.ledger.records import Holding
-from dds.ledger.rules.upgrade import NEWEST
 from dds.node.keep.admission import Admission
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import PaymentRequired
@@ -35,7 +34,7 @@ from tests.support.virtual_time import play
 PHOTO = Random(1).randbytes(1_200_000)
 
 
-async def village(world, nodes, *, with_content=True, rules=NEWEST, **params):
+async def village(world, nodes, *, with_content=True, **params):
     """A funded owner and, with `with_content`, its photo, site and bucket."""
 
     async def dds(home, *words):
@@ -50,7 +49,7 @@ async def village(world, nodes, *, with_content=True, rules=NEWEST, **params):
         assert out.read_bytes() == PHOTO
 
     world.network.distance_s = 0.001
-    await world.found(nodes, rules, **params)
+    await world.found(nodes, **params)
     users = Users(world)
     world.connect(home := world.new_host("owner"))
     owner = await users.add("owner", home)

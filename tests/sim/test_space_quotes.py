@@ -14,8 +14,6 @@ from dds.client.payment.space import SpaceCheck
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.ledger.records import NODES, number_key
-from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from harness.sim.tester.small_segments import use_small_segments
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -110,21 +108,20 @@ def test_a_put_that_cannot_fit_pays_nothing_and_one_that_takes_the_room_for_repa
     play(a_network_fills_up, tmp_path)
 
 
-async def large_disks(world, rules, geometry):
-    v = await disks(world, [4 * TB] * 10, rules=rules)
+async def large_disks(world):
+    v = await disks(world, [4 * TB] * 10)
     put = await v.dds(v.home, "put", v.photos(2, "first"), "--yes")
-    assert await geometries(v, put) == {geometry}
+    assert await geometries(v, put) == {(3, 9)}
     default = (await v.dds(v.home, "plan"))["default"]
-    assert (default["k"], default["nodes"]) == geometry
+    assert (default["k"], default["nodes"]) == (3, 9)
     await v.dds(v.home, "publish", v.users.write({"index.html": b"Hello"}, "site"), "--name", "blog", "--yes")
     await v.dds(v.home, "renew", put["content"], "--term", "60d", "--yes")
     await v.dds(v.home, "catalog sync")
     await v.dds(world.founder, "get", put["content"], "-o", world.root / "out")
 
 
-@pytest.mark.parametrize(("rules", "geometry"), [(NEWEST, (3, 9)), (Rules.V10, (4, 9))])
-def test_large_disks_get_more_parity_once_all_programs_know_it(tmp_path, rules, geometry):
-    play(large_disks, tmp_path, int(rules), geometry)
+def test_large_disks_get_more_parity(tmp_path):
+    play(large_disks, tmp_path)
 
 
 async def after_a_refused_share(world):

@@ -6,7 +6,6 @@ from random import Random
 
 from dds.apps.cli import main as cli
 from dds.client.checks import machine
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.node_standing import read_standing
 from dds.primitives.ids import id_text
@@ -28,7 +27,7 @@ class Member:
         self.world = world
         self.users = Users(world)
         world.network.distance_s = 0.001
-        await world.found(nodes, NEWEST, **params)
+        await world.found(nodes, **params)
         world.connect(home := world.new_host("owner"))
         self.home = home
         self.user = await self.users.add("owner", home, is_backed_up=is_backed_up)

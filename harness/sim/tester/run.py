@@ -16,7 +16,6 @@ from typing import Final
 
 from dds.apps.cli.common import exits
 from dds.erasure.geometry import STANDARD
-from dds.ledger.rules.upgrade import NEWEST
 from dds.placement.sizing import NODES_MIN, outage_geometries
 from dds.primitives.errors import DDSError
 from dds.primitives.units import MIB
@@ -77,7 +76,7 @@ from harness.sim.virtual import system
 from harness.sim.virtual.network import Network
 from harness.sim.virtual.process import Machine, Process, Scheduler, resolve
 
-__all__ = ["NEWEST", "Options", "Report", "Run", "play", "prelude_of"]
+__all__ = ["Options", "Report", "Run", "play", "prelude_of"]
 
 THEME_STEPS: Final = 3  # that a theme replaces
 COSTLY_FAULTS: Final = ("growth", "expiry", "crowds", "subnets", "hosts", "blackout")  # each takes as long as several runs

@@ -18,6 +18,7 @@ from dds.wire.histories import Retention
 class Payment(origin.Payment, frozen=True):
     """A put's charges, with what a daemon's message has no field for."""
 
+    deposited: None = None  # a documented field of `dds put --json`
     shortens_others: str = ""  # as in its quote
 
     def message(self) -> origin.Payment:

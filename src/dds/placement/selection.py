@@ -85,7 +85,7 @@ class Bend:
 
 
 def described_bends(texts: Iterable[str]) -> list[Bend]:
-    """The inverse of `Bend.describe`, for reservations from before rules 9, which record only that text."""
+    """The inverse of `Bend.describe`, for old reservations, which record only that text."""
     matches = (re.match(r"too few (\w+)s: (\d+) fragments share one \(rule: at most (\d+)", text) for text in texts)
     return [Bend(each[1], int(each[3]), int(each[2])) for each in matches if each]
 

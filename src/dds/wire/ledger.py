@@ -49,7 +49,7 @@ class SaltedTxPayload(Message, frozen=True):
 
 
 class LimitedTxPayload(SaltedTxPayload, frozen=True):
-    """Rules 10: also the highest congestion fee that the sender accepts, in base units per KiB. None is left out."""
+    """Also the highest congestion fee that the sender accepts, in base units per KiB. None is left out."""
 
     fee_rate_max: Annotated[int, Meta(ge=0, le=AMOUNT_MAX)] | None = None
 

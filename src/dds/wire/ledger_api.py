@@ -92,7 +92,7 @@ class Head(Message, frozen=True):
 
 
 class Cosigned(Message, frozen=True):
-    """A signed head, followed on CometBFT by other hosts' signatures over the same payload (rules 8)."""
+    """A signed head, followed on CometBFT by other hosts' signatures over the same payload."""
 
     payload: bytes
     key: bytes

@@ -1,4 +1,4 @@
-"""The signing domain of payments: from rules 2 on it identifies one ledger, not every ledger with the same network name.
+"""The signing domain of payments: it identifies one ledger, not every ledger with the same network name.
 
     sealed name   NETWORK#GENESIS-HASH, 64 hexadecimal digits
 

@@ -158,7 +158,7 @@ class KeepingRecords:
         return self._db.run("looking up pins", look)
 
     def relied_pins(self, segments: Collection[SegmentID]) -> dict[SegmentID, list[bytes]]:
-        """As `pins`. A segment that is needed and has none dates from before rules 9."""
+        """As `pins`. A segment that is needed and has none is older than pins."""
         return {at: [UNRECORDED] for at in self._terms.needed(segments)} | self.pins(segments)
 
     def set_pins(self, pins: Mapping[SegmentID, Sequence[bytes]]) -> None:

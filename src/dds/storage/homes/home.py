@@ -125,14 +125,14 @@ class ClientConfig:
     reading_deposit: BaseUnits = 0  # base units added when the deposit cannot pay for reads; 0: only free reads
     reading_price_max: BaseUnits = 10_000  # base units per KiB; dearer nodes are skipped
     simulated_rtt_ms: RoundTrip = 0  # added to every exchange with a node of another region; a devnet's test aid
-    archive: Literal["auto", "16+16", "6+6"] = "auto"  # of class archive; auto: by the archive nodes, from rules 11 on
+    archive: Literal["auto", "16+16", "6+6"] = "auto"  # of class archive; auto: by the archive nodes
     lan: bool = False  # discover nodes on the local network, without a bootstrap node
     lan_host: LanHost = ""  # the address of the interface to search on; empty: all
     ack: Literal["all", "fast", "local"] = "all"  # the default of `dds put --ack`
     archive_after_days: ArchiveDays = 0  # 'dds tier' archives content that is unread for this long; 0: never
     ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
     ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
-    renew_limit: BaseUnits = 0  # base units that may move from the account into escrow in 30 days, for renewals; 0: none
+    renew_limit: BaseUnits = 0  # base units for renewals in 30 days, if the identity has no budget on the ledger yet; 0: none
     auto_compact: bool = True  # removals and the daemon repack segments where that saves more than it costs
     cache: Literal["gateway", "all", "off"] = "gateway"  # which reads use the disk cache
     cache_bytes_max: Memory = GIB

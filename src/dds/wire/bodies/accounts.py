@@ -90,21 +90,21 @@ class SetAsk(Body, frozen=True, tag=21):
 
 
 class AnnounceAbsence(Body, frozen=True, tag=25):
-    """Rules 9: a node may be offline from now on. Sent by its operator or the node; sending it again changes the end."""
+    """A node may be offline from now on. Sent by its operator or the node; sending it again changes the end."""
 
     node: NodeNumber
     epochs: Epoch  # after the present one; 0: the absence ends now
 
 
 class DeclareRebuild(Body, frozen=True, tag=27):
-    """Rules 10: a node is rebuilding lost shares. Sent by its operator or the node, and repeated while it lasts."""
+    """A node is rebuilding lost shares. Sent by its operator or the node, and repeated while it lasts."""
 
     node: NodeNumber
     is_finished: bool
 
 
 class PauseIntake(Body, frozen=True, tag=26):
-    """Rules 9: stop or resume a node's selection for new shares. Its offer stays. Sent by its operator or the node."""
+    """Stop or resume a node's selection for new shares. Its offer stays. Sent by its operator or the node."""
 
     node: NodeNumber
     is_paused: bool
@@ -130,7 +130,7 @@ class SetRoles(Body, frozen=True, tag=23):
 
 
 class NameNode(Body, frozen=True, tag=28):
-    """Rules 11: set a node's public name, or remove it with an empty one. Sent by its operator or the node."""
+    """Set a node's public name, or remove it with an empty one. Sent by its operator or the node."""
 
     node: NodeNumber
     name: Annotated[str, Meta(max_length=NAME_CHARS_MAX)]

@@ -1,4 +1,4 @@
-"""The operators' votes on the ledger's hosts (rules 8) and on its fund (rules 9), and the records of changes of hosts.
+"""The operators' votes on the ledger's hosts and on its fund, and the records of changes of hosts.
 
 Source: docs/spec/hosts.md.
 """

@@ -1,4 +1,4 @@
-"""Rules 10: what a root does with its working keys. All are safe to repeat. Source: docs/spec/ledger.md, "Working keys"."""
+"""What a root does with its working keys. All are safe to repeat. Source: docs/spec/ledger.md, "Working keys"."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Rules 10: payments from the account that carry their own terms. Source: docs/spec/ledger.md, "Payments"."""
+"""Payments from the account that carry their own terms. Source: docs/spec/ledger.md, "Payments"."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ class Prepay(Message, frozen=True, tag=116):
 
 
 class ReserveUpkeep(Reserve, frozen=True, tag=117):
-    """Rules 11: for what keeps or removes stored content. It may use the nodes' headroom. Only within `Pay`."""
+    """For what keeps or removes stored content. It may use the nodes' headroom. Only within `Pay`."""
 
     is_repack: bool  # may be large, so it gets no more than a repair
 
 
 class RegisterDrafts(RegisterSegments, frozen=True, tag=118):
-    """Rules 11: segments of an unfinished put, whose release has a short notice until PinSegments. Only within `Pay`."""
+    """Segments of an unfinished put, whose release has a short notice until PinSegments. Only within `Pay`."""
 
 
 Purchase = (

@@ -1,4 +1,4 @@
-"""Rules 10: restore points. Source: docs/spec/undo.md, "Restore points"."""
+"""Restore points. Source: docs/spec/undo.md, "Restore points"."""
 
 from __future__ import annotations
 

@@ -83,7 +83,7 @@ class SetRenewing(Body, frozen=True, tag=35):
 
 
 class SetRenewalBudget(Body, frozen=True, tag=36):
-    """Rules 8: the most that renewals may take from the sender's account in any 30 days. 0 turns that off."""
+    """The most that renewals may take from the sender's account in any 30 days. 0 turns that off."""
 
     limit: Amount
 
@@ -160,7 +160,7 @@ class Sponsor(Body, frozen=True, tag=44):
 
 
 class Unsponsor(Body, frozen=True, tag=45):
-    """End the contract's sponsorship of these segments with the present epoch; from rules 10 on, after the notice period."""
+    """End the contract's sponsorship of these segments after the notice period."""
 
     contract: ID
     segments: SegmentList
@@ -174,30 +174,30 @@ class KnownPins(Message, frozen=True):
 
 
 class PinSegments(Body, frozen=True, tag=111):
-    """Rules 9: start to rely on segments that the sender sponsors. `pin` replaces the known pins."""
+    """Start to rely on segments that the sender sponsors. `pin` replaces the known pins."""
 
     pin: Pin
     segments: Annotated[list[KnownPins], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
 class PinDrafts(PinSegments, frozen=True, tag=109):
-    """Rules 11: the same for a put that is not finished either, so that a draft stays one."""
+    """The same for a put that is not finished either, so that a draft stays one."""
 
 
 class ReleaseSegments(Body, frozen=True, tag=112):
-    """Rules 9: remove the known pins. Where the sender has no other, its sponsorships end as by Unsponsor."""
+    """Remove the known pins. Where the sender has no other, its sponsorships end as by Unsponsor."""
 
     segments: Annotated[list[KnownPins], Meta(min_length=1, max_length=BATCH_MAX)]  # strictly ascending
 
 
 class SetNotice(Body, frozen=True, tag=37):
-    """Rules 10: choose how long the sender's releases take. A shorter period begins only after the present one."""
+    """Choose how long the sender's releases take. A shorter period begins only after the present one."""
 
     epochs: Annotated[int, Meta(ge=0, le=EPOCH_MAX)]
 
 
 class EraseSegments(Body, frozen=True, tag=38):
-    """Rules 10: what the sender has released or let expire here is kept for at most the default notice period from now."""
+    """What the sender has released or let expire here is kept for at most the default notice period from now."""
 
     segments: SegmentList
     epochs_max: Epoch = EPOCH_MAX  # less, if a restore has interrupted an erasure's notice
@@ -245,7 +245,7 @@ class Reencode(Body, frozen=True, tag=50):
 
 
 class Rebalance(Body, frozen=True, tag=57):
-    """Rules 9: like `HandOver` by the holder, but only to a node that is much emptier than the network."""
+    """Like `HandOver` by the holder, but only to a node that is much emptier than the network."""
 
     segment_id: ID
     index: Index
@@ -300,7 +300,7 @@ class RegisterHeld(Body, frozen=True, tag=55):
 
 
 class ReviveSegment(Body, frozen=True, tag=110):
-    """Rules 8: pay again for stripes that have ended, with the holders that still have them. Otherwise like RegisterHeld."""
+    """Pay again for stripes that have ended, with the holders that still have them. Otherwise like RegisterHeld."""
 
     contract: ID
     epoch: Epoch
@@ -310,13 +310,13 @@ class ReviveSegment(Body, frozen=True, tag=110):
 
 
 class ConvertAnchor(Body, frozen=True, tag=56):
-    """Rules 8: turn the filler segment of this head or log into a room. Sent by one of its holders."""
+    """Turn the filler segment of this head or log into a room. Sent by one of its holders."""
 
     segment_id: ID
     room: Room
 
 
-# -- tiering (rules 7) ------------------------------------------------------------------------------------------------------
+# -- tiering ------------------------------------------------------------------------------------------------------
 
 
 class SetMoveBudget(Body, frozen=True, tag=100):

@@ -32,7 +32,7 @@ class WitnessReport(Body, frozen=True, tag=80):
     """A witness's one report per epoch: the results of the audits of `epoch`, and its contribution to the beacon."""
 
     epoch: Epoch  # the audited epoch
-    passed: Bitmap  # the nodes that proved every challenged leaf; rules 11: only the bit after the last node abstains
+    passed: Bitmap  # the nodes that proved every challenged leaf; only the bit after the last node abstains
     losses: Annotated[list[LossFound], Meta(max_length=BATCH_MAX)]  # strictly ascending; each was rechecked
     commit: Annotated[bytes, Meta(max_length=32)]  # SHA-256 commitment of the secret for the present epoch's round; or empty
     reveal: Annotated[bytes, Meta(max_length=32)]  # the secret of the last round; or empty
@@ -50,11 +50,11 @@ class SubmitEvidence(Body, frozen=True, tag=81):
 
 
 class Heartbeat(Body, frozen=True, tag=82):
-    """Rules 7: the sender, a node, is running."""
+    """The sender, a node, is running."""
 
 
 class ReportRefusals(Body, frozen=True, tag=83):
-    """Rules 7: the sender, a witness of `epoch`, could not read from these nodes as an ordinary reader."""
+    """The sender, a witness of `epoch`, could not read from these nodes as an ordinary reader."""
 
     epoch: Epoch
     nodes: Annotated[list[NodeNumber], Meta(min_length=1, max_length=REFUSING_MAX)]  # strictly ascending
@@ -67,7 +67,7 @@ class Sighting(Message, frozen=True):
 
 
 class ReportLocations(Body, frozen=True, tag=84):
-    """Rules 8: where the sender, a witness of the present epoch, has reached these nodes."""
+    """Where the sender, a witness of the present epoch, has reached these nodes."""
 
     database: Annotated[bytes, Meta(max_length=32)]  # the SHA-256 of its address database; or empty
     sightings: Annotated[list[Sighting], Meta(max_length=SIGHTINGS_MAX)]  # strictly ascending by node
