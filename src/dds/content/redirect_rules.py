@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final
 
-from dds.primitives.edited import decode_lenient
+from dds.primitives.encoding import decode_list
 from dds.primitives.errors import InputError
 
 RULES_NAME: Final = b"_redirects"
@@ -65,7 +65,7 @@ def parse_rules(data: bytes) -> Rules:
 
 def rule_lines(data: bytes) -> tuple[list[str], list[str]]:
     """The whole lines within RULES_BYTES_MAX, and the problem if there are more."""
-    lines = decode_lenient(data[:RULES_BYTES_MAX]).split("\n")
+    lines = decode_list(data[:RULES_BYTES_MAX]).split("\n")
     if len(data) <= RULES_BYTES_MAX:
         return lines, []
     return lines[:-1], [f"line {len(lines)} and all after it are skipped: the file cannot exceed {RULES_BYTES_MAX} bytes"]

@@ -15,7 +15,7 @@ from urllib.parse import unquote_to_bytes
 
 from libipld import decode_multibase, encode_multibase
 
-from dds.primitives.edited import decode_lenient
+from dds.primitives.encoding import decode_list
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, HASH_SHA2_256, split_cid
 from dds.primitives.hashing import sha256
@@ -57,7 +57,7 @@ class DenyRules:
             FormatError: it is of another version, or too long.
         """
         if b"\0" in text[:4]:  # UTF-16
-            text = decode_lenient(text).encode(errors="replace")
+            text = decode_list(text).encode(errors="replace")
         text, ignored = text.removeprefix(b"\xef\xbb\xbf").replace(b"\r\n", b"\n").replace(b"\r", b"\n"), []
         start = end.end() if (end := _HEADER_END.search(text, 0, HEADER_BYTES_MAX)) else 0
         if (version := _VERSION.search(text, 0, start)) and version[1] != b"1":

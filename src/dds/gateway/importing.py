@@ -18,7 +18,7 @@ from dds.client.uploads.store import PHOTO_PUTS_MAX, Uploads, open_uploads
 from dds.gateway.bodies import PIECE_BYTES_MAX, spooled
 from dds.gateway.owner_lists import read_owner_list
 from dds.gateway.types import UNKNOWN, type_by_name, uploaded_type
-from dds.primitives.edited import decode_lenient
+from dds.primitives.encoding import decode_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted
 from dds.primitives.units import CHUNK_BYTES, MIB, human_bytes
@@ -71,7 +71,7 @@ def survey(folder: Path, owners: Path) -> Found:
                 raise InputError(f"{owners} is larger than {human_bytes(OWNERS_BYTES_MAX)}", hint="import it in parts")
     except OSError as error:
         raise InputError(f"cannot read {error.filename}: {error.strerror}") from None
-    listed = read_owner_list(decode_lenient(raw), files)
+    listed = read_owner_list(decode_text(raw, str(owners)).replace("\r\n", "\n").replace("\r", "\n"), files)
     unmatched = listed.unmatched
     for digest, keys in listed.owners.items():
         files[digest].owners.extend(keys)

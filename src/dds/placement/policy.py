@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from dds.erasure.geometry import ARCHIVE_CLASS, HOT_CLASS, Geometry, class_geometry
 from dds.primitives.amounts import parse_duration_ms, parse_epochs, parse_size
-from dds.primitives.edited import parse_toml
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.text import printable
+from dds.primitives.toml import parse_toml
 from dds.primitives.units import ARCHIVE_AFTER_DAYS_MAX, KIB
 
 AUTO: Final = "auto"  # the class name that means "use the policy"

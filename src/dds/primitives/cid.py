@@ -8,10 +8,10 @@ and what other software's DAGs link to.
 
 from __future__ import annotations
 
-import base64
 import hashlib
-from functools import lru_cache
-from typing import Final, NewType
+from typing import NewType
+
+from libipld import decode_multibase, encode_multibase
 
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import Buffer
@@ -25,7 +25,6 @@ DAG_PB = 0x70
 DAG_CBOR = 0x71
 CODEC_NAMES = {RAW: "raw", DAG_PB: "dag-pb", DAG_CBOR: "dag-cbor"}
 
-_TEXT_CHARS = 59  # 'b' and the base32 of 36 bytes
 _MH_SHA256 = b"\x12\x20"
 _PREFIX = {codec: b"\x01" + bytes((codec,)) + _MH_SHA256 for codec in CODEC_NAMES}
 
@@ -66,14 +65,8 @@ def cid_from_bytes(raw: bytes) -> CID:
 
 
 def cid_text(cid: CID) -> str:
-    return _recent_text(bytes(cid)) if len(cid) == CID_BYTES else _text(cid)
-
-
-def _text(cid: bytes) -> str:
-    return "b" + base64.b32encode(cid).decode().rstrip("=").lower()
-
-
-_recent_text: Final = lru_cache(1024)(_text)  # base32 is pure Python, and a gateway's response spells each CID several times
+    text: str = encode_multibase("b", bytes(cid))
+    return text
 
 
 def parse_cid(text: str) -> CID:
@@ -88,19 +81,15 @@ def parse_cid(text: str) -> CID:
         raise InputError(f"{shown} is a CIDv0; DDS uses CIDv1", hint="convert it: ipfs cid base32 " + shown)
     if not bare.startswith("b"):
         raise InputError(f"not a ContentID: {shown!r}", hint="a ContentID starts with 'baf' and is lower-case base32")
-    body = bare[1:]
     try:
-        raw = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
+        raw = decode_multibase(bare)[1]
     except ValueError:
-        raise InputError(f"not a ContentID: {shown!r} is not base32") from None
-    if len(bare) == _TEXT_CHARS and body != body.lower():
+        raise InputError(f"not a ContentID: {shown!r} is not canonical base32") from None
+    if bare != bare.lower():
         raise InputError(f"not a ContentID: {shown!r} must be lower case")
     try:
-        cid = cid_from_bytes(raw)
+        return cid_from_bytes(raw)
     except FormatError:
         raise InputError(
             f"not a ContentID that DDS supports: {shown}", hint="CIDv1 with codec raw, dag-pb or dag-cbor and sha2-256"
         ) from None
-    if cid_text(cid) != bare:
-        raise InputError(f"not a ContentID: {shown!r} is not in canonical form")
-    return cid

@@ -28,7 +28,7 @@ GATEWAYS_MAX: Final = 8
 CHECKSUM_BYTES: Final = 5
 CONTACTS_MAX: Final = 32
 TEXT_CHARS_MAX: Final = 32_768
-_DECORATION: Final = re.compile(r"[\s<>\"'`.,()=\-\u00ad\u200b\u2018\u2019\u201c\u201d]")
+_DECORATION: Final = re.compile(r"[\s<>\"'`.,()=\-\x1a\u00ad\u200b\u200e\u200f\u2060\ufeff\u2018\u2019\u201c\u201d]")
 
 Bytes32 = Annotated[bytes, Meta(min_length=ID_BYTES, max_length=ID_BYTES)]
 Gateway = Annotated[

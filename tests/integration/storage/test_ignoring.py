@@ -129,10 +129,11 @@ def test_what_is_left_out_is_told_unless_the_command_is_to_be_quiet(tree: Path, 
     assert capsys.readouterr() == (told.out, "")
 
 
-def test_patterns_in_the_code_page_of_windows_leave_out_what_they_name(tmp_path: Path) -> None:
+def test_patterns_in_a_code_page_are_refused_with_their_line(tmp_path: Path) -> None:
     (tmp_path / "löhne").touch()
-    (tmp_path / ".ddsignore").write_bytes("löhne\r\n".encode("cp1252"))
-    assert build_dag(tmp_path, SourceOptions(), lambda block, position: None).files == 0
+    (tmp_path / ".ddsignore").write_bytes("*.tmp\r\nlöhne\r\n".encode("cp1252"))
+    with pytest.raises(InputError, match=r"\.ddsignore: line 2: the byte 0xf6 is not UTF-8"):
+        build_dag(tmp_path, SourceOptions(), lambda block, position: None)
 
 
 @pytest.mark.parametrize(
@@ -233,7 +234,7 @@ def test_an_option_is_checked_like_a_line_even_after_a_wider_exception(tree: Pat
 def test_a_right_file_is_not_mentioned_and_a_mistyped_name_is(tree: Path, capsys: pytest.CaptureFixture[str]) -> None:
     (tree / "löhne").touch()
     (tree / "b\udcfcro").touch()
-    (tree / ".ddsignore").write_text("# keep\n*.tmp\n*.py[cod]\n.git/\nnode_modules/\nlöhne\nbüro\nkeep\n!gone\n", "cp1252")
+    (tree / ".ddsignore").write_text("# keep\n*.tmp\n*.py[cod]\n.git/\nnode_modules/\nlöhne\nb?ro\nkeep\n!gone\n", "utf-8")
     (tree / "build/.ddsignore").write_text("!keep\n/deep/a\n")
     assert check_patterns(tree, SourceOptions(), is_public=True) == []
     (tree / "build/.ddsignore").write_text("kepe\n../a.txt\nKeep Out\n")

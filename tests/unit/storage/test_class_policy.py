@@ -194,7 +194,7 @@ def test_a_rule_file_is_the_same_however_an_editor_saves_it(tmp_path: Path) -> N
         path.write_bytes(raw)
         assert read_policy(path).rules[0].conditions[0].wants == "its name is ü*"
     path.write_text(text.replace('"Hot"', "“hot”"))
-    with pytest.raises(ConfigError, match=r"rules.toml: line 5: “ is not a quotation mark"):
+    with pytest.raises(ConfigError, match=r"rules.toml: line 5: not TOML.*“"):
         read_policy(path)
 
 

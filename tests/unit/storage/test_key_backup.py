@@ -32,7 +32,11 @@ def passphrase(tmp_path: Path) -> list[str]:
 
 
 def made_home(root: Path) -> Home:
-    for words in (["wallet", "new"], ["wallet", "new", "--wallet", "savings"], ["node", "init", "--network", "n"]):
+    for words in (
+        ["wallet", "new"],
+        ["wallet", "new", "--wallet", "savings"],
+        ["node", "init", "--network", "n", "--role", "origin"],
+    ):
         assert run(["--home", str(root), *words]) == exits.OK
     return Home(root)
 
@@ -106,12 +110,13 @@ def test_a_passphrase_is_never_decoded_lossily_and_older_backups_still_open(
     root, russian, french = made_home(tmp_path / "a").root, "правильный пароль", "crème brûlée à deux"
     for words in (russian.encode("cp1251"), french.encode("utf-16-le"), codecs.BOM_UTF16_LE + b"\x00\xd8" * 20):
         status, said = dds("a", "backup", "refused", words)
-        assert status == exits.BAD_INPUT and "is not UTF-8" in said and not (tmp_path / "refused").exists()
+        assert status == exits.BAD_INPUT and "UTF-" in said and not (tmp_path / "refused").exists()
 
     key_backup.back_up_keys(root, tmp_path / "lossy", russian.encode("cp1251").decode(errors="replace"))
-    for words in (russian.encode("cp1251"), russian.encode()):
-        status, said = dds("b", "restore", "lossy", words)
-        assert status == exits.OK and "different words open it too" in said
+    status, said = dds("b", "restore", "lossy", russian.encode())
+    assert status == exits.BAD_INPUT and "save the same words in its encoding" in said
+    status, said = dds("b", "restore", "lossy", russian.encode("cp1251"))
+    assert status == exits.OK and "different words open it too" in said
 
     decomposed = unicodedata.normalize("NFD", french)
     key_backup.back_up_keys(root, tmp_path / "decomposed", decomposed)
@@ -120,3 +125,37 @@ def test_a_passphrase_is_never_decoded_lossily_and_older_backups_still_open(
     for backup, words in (("decomposed", french), ("composed", decomposed)):
         status, said = dds("c", "restore", backup, words.encode())
         assert status == exits.OK and "different words" not in said
+
+
+WORDS = "cre\u0300me brûlée, then tea"
+
+
+@pytest.mark.parametrize(
+    ("raw", "passphrases"),  # as 0.4 read the file, and then the releases before it
+    [
+        (f"{WORDS}\r\n".encode(), ["crème brûlée, then tea", WORDS]),
+        (WORDS.encode("utf-8-sig"), ["crème brûlée, then tea", WORDS, f"\ufeff{WORDS}"]),
+        (b"\xff\xfea\0b\0\r\0\n\0", ["ab", "\ufffd\ufffda\0b\0"]),
+        (b"\xfe\xff\0a\0b", ["ab", "\ufffd\ufffd\0a\0b"]),
+        ("ab".encode("utf-32"), ["ab"]),
+        (b"a\0b\0", ["a\0b\0"]),
+        (b"first line\nS\xfcd\0", ["first line"]),
+        (b"first line\n" + "é".encode() * 3000, ["first line"]),  # cut within a character
+        (b"\xff\xfea\0\n\0\0\xd8b", ["a"]),
+        (b"x" * 5000, ["x" * 4096]),
+        ("brûlée".encode("cp1252"), ["br\ufffdl\ufffde"]),
+        (b"\xef\xbb\xbfbr\xfbl", ["br\ufffdl", "\ufeffbr\ufffdl"]),
+    ],
+    ids=lambda value: ascii(value)[:30],
+)
+def test_a_passphrase_file_opens_what_any_release_encrypted_with_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, raw: bytes, passphrases: list[str]
+) -> None:
+    monkeypatch.setattr("pyrage.passphrase.encrypt", age_file)
+    root, words = made_home(tmp_path / "a").root, tmp_path / "words"
+    words.write_bytes(raw)
+    for number, passphrase in enumerate(passphrases):
+        backup, home = tmp_path / f"{number}.age", tmp_path / f"home-{number}"
+        key_backup.back_up_keys(root, backup, passphrase)
+        assert run(["--home", str(home), "key", "restore", str(backup), "--passphrase-file", str(words)]) == exits.OK
+        assert (home / "identity.key").read_bytes() == (root / "identity.key").read_bytes()

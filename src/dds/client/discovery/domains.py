@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from dds.primitives.edited import decode_lenient
+from dds.primitives.encoding import decode_text
 from dds.primitives.errors import ConfigError, InputError, StorageError, UnavailableError
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import parse_host_port
@@ -44,7 +44,7 @@ def filed_link(directory: Path, name: str) -> Pointer | None:
     """The link in the file of a normalized DNS name, or None if there is none. Raises StorageError."""
     try:
         with (directory / name).open("rb") as file:
-            path = decode_lenient(file.read(FILE_BYTES_MAX)).strip().removeprefix("dnslink=")
+            path = decode_text(file.read(FILE_BYTES_MAX), f"the file of {name}", StorageError).strip().removeprefix("dnslink=")
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:

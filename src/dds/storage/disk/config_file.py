@@ -19,9 +19,10 @@ from typing import Annotated, Any, Final, Literal, TypeVar, cast, get_args, get_
 import msgspec
 
 from dds.primitives.amounts import DIGITS_MAX, parse_duration_ms, parse_limit, parse_monthly, parse_size
-from dds.primitives.edited import decode_text, parse_toml, plain_spaces
+from dds.primitives.encoding import decode_text
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.money import SYMBOL, parse_tokens
+from dds.primitives.toml import parse_toml, plain_spaces
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import write_atomic
 from dds.wire.codec import UPGRADE_HINT, newer
@@ -98,7 +99,7 @@ def read_text(path: Path, bytes_max: int) -> str:
         raise ConfigError(f"cannot read {path}: {error.strerror}") from None
     if len(raw) > bytes_max:
         raise ConfigError(f"{path}: larger than {bytes_max} bytes")
-    return decode_text(raw, str(path))
+    return re.sub(r"\r\n?", "\n", decode_text(raw, str(path), ConfigError))
 
 
 def write_config(path: Path, config: Any, *, before: Any = None, chosen: Collection[str] = ()) -> None:

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from dds import platforms
-from dds.primitives.edited import decode_text
+from dds.primitives.encoding import decode_text
 from dds.primitives.errors import ConfigError
 from dds.primitives.keys import SEED_BYTES, SigningKey
 from dds.storage.disk.fileops import FileOps, disk_errors
@@ -120,7 +120,7 @@ def parse_seed(path: Path, raw: bytes) -> bytes:
         ConfigError: it is not a key; the message names `path`.
     """
     try:
-        seed = bytes.fromhex(decode_text(raw, str(path)).strip())
+        seed = bytes.fromhex(decode_text(raw, str(path), ConfigError).strip())
     except (ConfigError, ValueError):  # neither message may be shown: it could quote the file
         seed = b""
     if len(seed) != SEED_BYTES:

@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Final
 
 from dds.placement.subnet import IP
-from dds.primitives.edited import encoding_of
+from dds.primitives.encoding import detect_encoding
 from dds.primitives.errors import ConfigError
 from dds.primitives.regions import standard_region
 from dds.primitives.units import KIB, MIB
@@ -84,7 +84,7 @@ class AddressDatabase:
 
     def _rows(self) -> Iterator[tuple[int, int, str]]:
         try:
-            with self.path.open("rb") as raw, io.TextIOWrapper(raw, encoding_of(raw.peek()), "replace") as file:
+            with self.path.open("rb") as raw, io.TextIOWrapper(raw, detect_encoding(raw.peek()), "replace") as file:
                 is_first = True
                 for number, marked in enumerate(iter(lambda: file.readline(LINE_CHARS_MAX), ""), start=1):
                     if not _IGNORED.match(line := marked.lstrip("\ufeff")):

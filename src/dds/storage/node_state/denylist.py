@@ -21,7 +21,7 @@ from typing import Final
 
 from dds import platforms
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
-from dds.primitives.edited import decode_lenient
+from dds.primitives.encoding import decode_list
 from dds.primitives.errors import ConfigError, ContentRefused, FormatError, InputError
 from dds.primitives.foreign_cid import is_kept, read_cid
 from dds.primitives.ids import ID_BYTES, ID_TEXT_CHARS, SegmentID, id_text, parse_id
@@ -290,7 +290,7 @@ class DenylistFile:
     def _text(self) -> tuple[str, bool]:
         """The text, and whether it was cut at the size limit."""
         with self.path.open("rb") as file:
-            return decode_lenient(file.read(LIST_BYTES_MAX)), bool(file.read(1))
+            return decode_list(file.read(LIST_BYTES_MAX)), bool(file.read(1))
 
     def _gather(self) -> None:
         found = set(self._list.segments)

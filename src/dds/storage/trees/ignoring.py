@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple
 
 from dds import platforms
-from dds.primitives.edited import unmarked
+from dds.primitives.encoding import decode_text
 from dds.primitives.errors import InputError
 from dds.primitives.units import MIB
 
@@ -96,23 +96,15 @@ def _composed(text: str) -> str:
 
 
 def patterns_text(raw: bytes, where: str) -> str:
-    """Decode a .ddsignore file, however an editor has saved it.
+    """Decode a .ddsignore file.
 
     Raises:
-        InputError: it is too large, or in an undeclared encoding.
+        InputError: it is too large, or not text.
     """
     if len(raw) > IGNORE_FILE_BYTES_MAX:
         raise InputError(f"{where} has more than {IGNORE_FILE_BYTES_MAX} bytes")
-    text = platforms.fsdecode(unmarked(raw))
-    if "\0" in text:
-        raise InputError(f"{where} has zero bytes in it, as UTF-16 has", hint="save all of it as UTF-8")
-    lines = text.split("\n" if "\n" in text else "\r")  # else it may be part of a name: a Mac's "Icon\r"
-    return "\n".join(reading for line in lines for reading in _readings(line))
-
-
-def _readings(line: str) -> list[str]:
-    """Interpret bytes that are not UTF-8 both literally and in the Western Windows code page."""
-    return [line, platforms.fsencode(line).decode("cp1252", "replace")] if re.search("[\udc80-\udcff]", line) else [line]
+    text = platforms.fsdecode(decode_text(raw, where).encode())  # as the names are
+    return text if "\n" in text else text.replace("\r", "\n")  # else it may be part of a name: a Mac's "Icon\r"
 
 
 def parse_rules(lines: Iterable[str]) -> tuple[Rule, ...]:

@@ -12,7 +12,6 @@ import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from itertools import pairwise
 from pathlib import Path
 from typing import Final
 
@@ -159,14 +158,10 @@ class PatternUse:
 
 def _file_misses(file: str, uses: Sequence[_Use], root: str) -> Iterator[Miss]:
     unused = []
-    # A line that could not be decoded is followed by its reading in the code page, which speaks for both.
-    twins = {raw: decoded for raw, decoded in pairwise(uses) if re.search("[\udc80-\udcff]", raw.pattern)}
-    for raw, decoded in twins.items():
-        decoded.has_matched |= raw.has_matched
     for use in uses:
         if use.missed.count:
             yield _near_miss(f"{file}: '{_shown(use.pattern)}'", use, root, "the line !NAME below it")
-        elif not (use.has_matched or use in twins or _PRECAUTION.fullmatch(use.pattern) or unusable_lines(use.pattern)):
+        elif not (use.has_matched or _PRECAUTION.fullmatch(use.pattern) or unusable_lines(use.pattern)):
             unused.append(_shown(use.pattern))
     if unused:
         more = f" and {len(unused) - UNUSED_SHOWN_MAX:,} earlier lines" if len(unused) > UNUSED_SHOWN_MAX else ""

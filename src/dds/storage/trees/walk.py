@@ -341,7 +341,7 @@ class Walk:
                     raw = os.read(fd, IGNORE_FILE_BYTES_MAX + 1)
             finally:
                 os.close(fd)
-        text = patterns_text(raw, self._where(path)) if raw else ""
+        text = patterns_text(raw, os.path.join(self._where(name), IGNORE_FILE.decode())) if raw else ""
         if text:
             self._caveats.add_problems(self._inside(path), unusable_lines(text))
             if self._use is not None:

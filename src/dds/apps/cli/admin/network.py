@@ -258,11 +258,12 @@ def gateways(
 
 
 def _read(words: list[str]) -> Invitation:
-    from dds.primitives.edited import decode_lenient
+    from dds.primitives.encoding import decode_text
     from dds.wire.invitation import TEXT_CHARS_MAX, parse_invitation
 
     if words == ["-"]:
-        return parse_invitation(decode_lenient(sys.stdin.buffer.read(4 * TEXT_CHARS_MAX)))  # up to 4 bytes per character
+        raw = sys.stdin.buffer.read(4 * TEXT_CHARS_MAX)  # up to 4 bytes per character
+        return parse_invitation(decode_text(raw, "the invitation"))
     return parse_invitation("".join(words))
 
 

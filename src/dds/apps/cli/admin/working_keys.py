@@ -18,7 +18,7 @@ from dds.apps.cli.common.ledger_session import YesOption, confirm, with_ledger
 from dds.apps.cli.common.ledger_text import epoch_date, table
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
 from dds.apps.cli.common.session import Session, command_hint, printable, run_async
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ids import account_text
 from dds.primitives.money import parse_tokens, short_tokens
 from dds.primitives.text import counted
@@ -299,13 +299,13 @@ def use(
 ) -> None:
     """Give this home a working key, or the successor of its revoked one."""
     from dds.client.keys.switching import use_key
-    from dds.primitives.edited import decode_text
+    from dds.primitives.encoding import decode_text
     from dds.storage.homes.build_home import SECRET_BYTES_MAX, parse_secret
 
     if str(file).startswith("dds-build-"):
         raise InputError("a key on the command line is visible to others", hint="save it in a file, or pass - and paste it")
     with sys.stdin.buffer if str(file) == "-" else file.open("rb") as source:
-        secret = parse_secret(decode_text(source.read(SECRET_BYTES_MAX), str(file)), str(file))
+        secret = parse_secret(decode_text(source.read(SECRET_BYTES_MAX), str(file), ConfigError), str(file))
     home = session.open_home(create=True)
     run_async(use_key(home, secret), verbose=session.verbose)
     name = secret.site if secret.info is None else secret.info.name

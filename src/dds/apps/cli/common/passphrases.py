@@ -1,7 +1,7 @@
 """Reads the passphrase of a key backup from a file or the terminal.
 
 A new one must be valid Unicode, and is normalized to NFC, so that the same words open the backup on any machine. Earlier
-releases normalized nothing, and replaced every byte that was not UTF-8 by U+FFFD; restoring tries those spellings too.
+releases normalized nothing, and replaced every byte that was not UTF-8 by U+FFFD; restoring reads the file in that way too.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Final
 import typer
 
 from dds.apps.cli.common.session import Session
-from dds.primitives.edited import unmarked
+from dds.primitives.encoding import decode_text, detect_encoding
 from dds.primitives.errors import InputError
 
 PASSPHRASE_CHARS_MIN: Final = 10
@@ -24,7 +24,10 @@ _LEGIBLE: Final = "abcdefghjkmnpqrstuvwxyz23456789"  # none that handwriting con
 _GROUP_CHARS: Final = 4
 _GROUPS: Final = 5  # 99 bits in all
 LOST: Final = "\ufffd"
-_CODE_PAGES: Final = ("cp1252", "cp1251", "cp1250", "cp1253", "cp1254", "cp1255", "cp1256", "cp932", "gbk", "cp949", "cp950")
+OTHER_ENCODING: Final = (
+    "check the passphrase, and that the file is complete. If an earlier release made the backup from a passphrase file that "
+    "was not UTF-8, pass that file, or save the same words in its encoding again"
+)
 WEAK: Final = (
     "this backup's passphrase was not UTF-8, and an earlier release dropped its other characters, so different words open it "
     "too; make a new backup with 'dds key backup', and destroy every copy of this one"
@@ -46,13 +49,14 @@ def generated_passphrase() -> str:
 
 def checked_passphrase(raw: bytes, file: Path | None = None) -> str:
     """A new passphrase from `file` or the terminal. Raises as `new_passphrase`."""
-    text = unicodedata.normalize("NFC", _first_line(unmarked(raw).decode(errors="replace")))
-    if LOST in text or "\0" in text:
-        if file is None:
-            raise InputError("the terminal did not send the passphrase as UTF-8", hint="set it to UTF-8, or use ASCII")
-        raise InputError(f"the passphrase in {file} is not UTF-8", hint="save the file as UTF-8 in your editor")
-    if len(raw) == PASSPHRASE_BYTES_MAX and len(unmarked(raw).splitlines()) == 1:
+    where = "the passphrase from the terminal" if file is None else f"the passphrase in {file}"
+    lines = raw.decode(detect_encoding(raw), "replace").splitlines()  # only the first must be text
+    text = unicodedata.normalize("NFC", "".join(lines[:1]))
+    if len(raw) == PASSPHRASE_BYTES_MAX and len(lines) == 1:
         raise InputError(f"a passphrase must have fewer than {PASSPHRASE_BYTES_MAX} bytes")
+    if LOST in text or "\0" in text:
+        decode_text(raw, where)  # names the cause
+        raise InputError(f"{where} has lost characters, which show as U+FFFD", hint="type it again, in UTF-8")
     if len(text) < PASSPHRASE_CHARS_MIN:
         raise InputError(
             f"a passphrase of {len(text)} characters is too easy to guess",
@@ -68,25 +72,13 @@ def spellings(session: Session, file: Path | None) -> list[str]:
         InputError: there is no terminal to ask.
     """
     raw = _read(session, file, is_new=False)
-    text, with_mark = (_first_line(each.decode(errors="replace")) for each in (unmarked(raw), raw))
-    composed = unicodedata.normalize("NFC", text)
-    found = [composed, text, unicodedata.normalize("NFD", text), with_mark]
-    if not composed.isascii() and LOST not in composed:
-        found += [lossy for page in _CODE_PAGES if (lossy := _as_saved_in(page, composed))]
-    return list(dict.fromkeys(found))
+    text, as_bytes = (_first_line(raw.decode(encoding, "replace")) for encoding in (detect_encoding(raw), "utf-8"))
+    return list(dict.fromkeys([unicodedata.normalize("NFC", text), text, unicodedata.normalize("NFD", text), as_bytes]))
 
 
 def is_weak(spelling: str) -> bool:
     """Return whether decoding lost characters. In UTF-16 the first two are only the byte-order mark."""
     return LOST in (spelling[2:] if "\0" in spelling else spelling)
-
-
-def _as_saved_in(page: str, text: str) -> str:
-    """Return how an earlier release read a file in this encoding; empty if the encoding cannot hold the text."""
-    try:
-        return _first_line(text.encode(page).decode(errors="replace"))
-    except UnicodeError:
-        return ""
 
 
 def _read(session: Session, file: Path | None, *, is_new: bool) -> bytes:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from dds.apps.cli.common.passphrases import WEAK, is_weak, spellings
+from dds.apps.cli.common.passphrases import OTHER_ENCODING, WEAK, is_weak, spellings
 from dds.apps.cli.common.session import Session
 from dds.primitives.errors import InputError
 
@@ -40,7 +40,9 @@ def read_backup(session: Session, file: Path, passphrase_file: Path | None) -> B
             break
         except InputError as error:
             if passphrase_file is not None or attempt == ATTEMPTS_MAX:
-                raise
+                if typed[0].isascii():
+                    raise
+                raise InputError(error.message, hint=OTHER_ENCODING) from None
             replace(session, quiet=False).say(f"{error.message}; try again")
     if is_weak(backup.passphrase):
         replace(session, quiet=False).say(f"warning: {WEAK}")
