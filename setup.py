@@ -13,6 +13,7 @@ DEPENDENCIES = [
     "aiohttp>=3.14",
     "anycrc>=2.1",
     "btclib-secp256k1>=0.8.0.13",
+    "cachetools>=8.0.5",
     "cryptography>=42",
     "dnspython>=2.6.1",
     "fsspec>=2024.12",
@@ -25,6 +26,7 @@ DEPENDENCIES = [
     "nats-py>=2.15,<2.17",  # its private transport is closed
     "numpy>=1.26",
     "opendht>=4.4,<4.5; sys_platform == 'linux'",  # the layout of its C++ objects
+    "prometheus-client>=0.27",
     "protobuf>=7.35.1",
     "psutil>=6",
     "pyeclib>=1.8; sys_platform == 'linux'",

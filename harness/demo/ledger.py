@@ -31,9 +31,9 @@ from dds.ledger_client.watch import EpochClock
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
-from dds.runtime.metrics import read_page
 from dds.storage.fragments.store_identity import accept_next_store
 from dds.wire.ledger_api import BlockReply
+from dds.wire.metrics import read_page
 from dds.wire.origin import Payment
 from harness.demo.stage import PATIENCE_S, Scene, claim, with_client
 

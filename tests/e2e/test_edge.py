@@ -26,6 +26,7 @@ from dds.storage.homes.home import (
     write_node_config,
 )
 from dds.transport.client import PeerClient
+from dds.wire.metrics import read_page
 from dds.wire.retrieval import PopularityReply, PopularityRequest
 from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
 from tests.e2e.node_process import NETWORK, SMALL_NODE
@@ -133,9 +134,9 @@ async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
         await node.edge.keep([(cid, block)])
         assert await client.get(node.node_id, path, max_bytes=MIB, timeout_s=HANG_S) == block
         page = await node.metrics_page()
-        assert re.search(r"^dds_edge_hits_total 1$", page, re.MULTILINE)
-        assert re.search(r"^dds_edge_misses_total 1$", page, re.MULTILINE)
-        assert re.search(rf"^dds_edge_bytes {len(block)}$", page, re.MULTILINE)
+        assert read_page(page)["dds_edge_hits_total"] == 1
+        assert read_page(page)["dds_edge_misses_total"] == 1
+        assert read_page(page)["dds_edge_bytes"] == len(block)
         node.edge.popularity.served(cid, 1000)
         said = await client.call(
             node.node_id,

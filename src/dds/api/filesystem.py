@@ -21,6 +21,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
+from cachetools import FIFOCache
 from fsspec.asyn import AsyncFileSystem, get_loop, sync
 from fsspec.callbacks import DEFAULT_CALLBACK
 from fsspec.spec import AbstractBufferedFile
@@ -59,7 +60,7 @@ class _Session:
         self.loop: asyncio.AbstractEventLoop = get_loop()
         self._client = client
         self._connected: asyncio.Task[Client] | None = None
-        self._files: dict[str, File] = {}  # most recently used last
+        self._files = FIFOCache[str, File](FILES_KNOWN_MAX)  # most recently used last
 
     async def _connect(self) -> Client:
         if self._connected is None:
@@ -93,8 +94,6 @@ class _Session:
     async def lookup(self, path: str) -> File:
         path = await self._resolve(path)
         file = self._files[path] = self._files.pop(path) if path in self._files else await self.open(path)
-        if len(self._files) > FILES_KNOWN_MAX:
-            del self._files[next(iter(self._files))]
         return file
 
     async def ls(self, path: str) -> list[dict[str, Any]]:

@@ -14,6 +14,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 from urllib.parse import quote
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.domains import DomainLinks, filed_link
 from dds.client.links import parse_link
 from dds.client.named_links import find_name
@@ -98,7 +100,7 @@ class LinkLookup:
     def __init__(self, client: ClientSession) -> None:
         self._client = client
         self._domains = Domains(client.home)
-        self._verified: dict[str, CID] = {}  # by SHA-256, oldest first
+        self._verified = FIFOCache[str, CID](DIGESTS_KEPT_MAX)  # by SHA-256, oldest first
 
     async def follow(self, text: str) -> str:
         """As `follow_paying`, for an operation that reads no data. It pays nothing."""
@@ -167,6 +169,4 @@ class LinkLookup:
         finally:
             await cancel_all(searches)
         self._verified[digest] = found
-        if len(self._verified) > DIGESTS_KEPT_MAX:
-            del self._verified[next(iter(self._verified))]
         return found, consent

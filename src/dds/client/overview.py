@@ -29,9 +29,9 @@ from dds.primitives.units import KIB
 from dds.protocol.repair.policy import Urgency, urgency
 from dds.protocol.space_report import Space
 from dds.protocol.verdict import STATES, STORE, Finding, Verdict
-from dds.runtime.metrics import read_page
 from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.homes.home import Home
+from dds.wire.metrics import read_page
 
 PAGE_BYTES_MAX: Final = 256 * KIB
 PAGE_TIMEOUT_S: Final = 3.0

@@ -13,6 +13,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.network import Network
 from dds.client.read.by_digest import digest_of, first_found
 from dds.client.read.labelled import best_value
@@ -46,8 +48,8 @@ class Blobs:
         self, network: Network, contents: Contents, refused: Refused, own: Callable[[str], Blob | None] = lambda digest: None
     ) -> None:
         self._network, self._contents, self._refused, self._own = network, contents, refused, own
-        self._verified: dict[bytes, CID] = {}  # oldest first
-        self._digests: dict[CID, bytes] = {}
+        self._verified = FIFOCache[bytes, CID](VERIFIED_KEPT_MAX)  # oldest first
+        self._digests = FIFOCache[CID, bytes](VERIFIED_KEPT_MAX)
         self._searches: dict[tuple[bytes, bool], asyncio.Task[CID | None]] = {}  # they outlive a request that times out
         self.knows_all: Callable[[], bool] = lambda: False  # `own` has every large blob that is served
         self.keeper: Keeper | None = None  # of the rows that `own` reads
@@ -148,13 +150,9 @@ class Blobs:
                     return content
             if content not in self._digests:  # also of false labels, which would have one large file hashed again and again
                 self._digests[content] = await self._hash(content)
-                if len(self._digests) > VERIFIED_KEPT_MAX:
-                    del self._digests[next(iter(self._digests))]
             if self._digests[content] != digest:
                 raise IntegrityError("it names a file with another SHA-256")
             self._verified[digest] = content
-            if len(self._verified) > VERIFIED_KEPT_MAX:
-                del self._verified[next(iter(self._verified))]
             return content
 
         task = self._searches[digest, is_head] = asyncio.create_task(search())

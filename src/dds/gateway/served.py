@@ -13,6 +13,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, asynccontextmanager
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.client.read.dag_export import Wanted, all_links, walk_dag
 from dds.client.read.handles import ContentHandle
 from dds.client.read.own_parts import OwnParts
@@ -38,7 +40,7 @@ class ServedContents:
 
     def __init__(self, contents: Contents, denylist: DenylistFile, is_indexed: Callable[[CID], Awaitable[bool]]) -> None:
         self._contents, self._denylist, self._is_indexed = contents, denylist, is_indexed
-        self._lookups: dict[CID, tuple[bool, float]] = {}  # with the expiry in event loop time
+        self._lookups = FIFOCache[CID, tuple[bool, float]](LOOKUPS_KEPT_MAX)  # with the expiry in event loop time
         self._own: set[CID] = set()  # denied objects that this home stored
         self._listed: frozenset[CID] = frozenset()
         self._unwalked: dict[CID, float] = {}  # with the next attempt in event loop time
@@ -88,8 +90,6 @@ class ServedContents:
         found = self._lookups.get(cid)
         if found is None or found[1] <= now_s:
             found = self._lookups[cid] = await self._is_indexed(cid), now_s + LOOKUP_KEPT_S
-            if len(self._lookups) > LOOKUPS_KEPT_MAX:
-                del self._lookups[next(iter(self._lookups))]
         return found[0]
 
     async def _walk_each(self, roots: Iterator[CID]) -> None:

@@ -6,10 +6,11 @@ It fetches the others' signed heads of the same block. Source: docs/spec/hosts.m
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
+
+from cachetools import FIFOCache
 
 from dds.ledger.host_records import quorum_of
 from dds.ledger_client.failover import HostLink
@@ -30,15 +31,13 @@ class Cosigner:
 
     def __init__(self, peers: PeerClient, network: str, hosts: Callable[[], Sequence[Member]]) -> None:
         self._peers, self._network, self._hosts = peers, network, hosts
-        self._heads: OrderedDict[bytes, asyncio.Task[tuple[bytes, bool]]] = OrderedDict()
+        self._heads = FIFOCache[bytes, asyncio.Task[tuple[bytes, bool]]](HEADS_KEPT)
 
     async def __call__(self, own: bytes) -> bytes:
         """Return this host's signed head with the others' signatures."""
         task = self._heads.get(own)
         if task is None or (task.done() and not task.result()[1]):
             task = self._heads[own] = asyncio.create_task(self._gather(own))
-            if len(self._heads) > HEADS_KEPT:
-                self._heads.popitem(last=False)
         return (await shielded(task))[0]
 
     async def stop(self) -> None:

@@ -9,9 +9,11 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from prometheus_client import Histogram
+
 from dds.protocol.peers import PeerTable
 from dds.runtime.daemon_metrics import add_process_metrics, add_request_metrics
-from dds.runtime.metrics import Histogram, Registry
+from dds.runtime.metrics import Registry
 from dds.storage.disk.fileops import FileOps
 from dds.storage.fragments.fragment_store import Stats
 from dds.transport.limits import ServerCounters

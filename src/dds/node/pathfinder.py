@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.node.context import NodeContext
 from dds.node.part import Part
 from dds.node.peers.attachment import Attachment
@@ -79,7 +81,7 @@ class Pathfinder(Part):
         self._shunned: list[NodeID] = []  # relays through which no call arrived, the latest last
         self._needed = frozenset[int]()  # families
         self._peer_changes = 0  # of the table, when `_needed` was computed
-        self._doubted: dict[str, None] = {}  # the hosts at which members have seen us
+        self._doubted = FIFOCache[str, None](HOSTS_REMEMBERED_MAX)  # the hosts at which members have seen us
         self._unusable = frozenset[int]()  # families in which no member answered, while some did in the other
         self._is_in_doubt = len(reach.families) > 1  # peers' calls do not show whether both are open
         self._is_offered = False  # a member would relay, once this node has registered
@@ -154,8 +156,6 @@ class Pathfinder(Part):
             return
         if host not in self._doubted:
             self._doubted[host] = None
-            if len(self._doubted) > HOSTS_REMEMBERED_MAX:
-                del self._doubted[next(iter(self._doubted))]
             self.doubt()
 
     def _has_new_peers(self) -> bool:

@@ -11,9 +11,10 @@ Source: docs/spec/wire.md, "Dial-back"; docs/why/identity.md.
 from __future__ import annotations
 
 import ipaddress
-from collections import OrderedDict
 from collections.abc import Iterable, Sequence
 from typing import Final
+
+from cachetools import FIFOCache
 
 from dds.primitives.errors import FormatError, InputError, LimitError
 from dds.primitives.ids import NodeID
@@ -38,7 +39,7 @@ class DialbackGate:
     def __init__(self) -> None:
         self._now_running = 0
         self._total_free_s = 0.0  # when the budget is full again
-        self._peer_free_s: OrderedDict[NodeID, float] = OrderedDict()
+        self._peer_free_s = FIFOCache[NodeID, float](CALLERS_REMEMBERED_MAX)
 
     def enter(self, peer: NodeID, now_s: float) -> None:
         """Take a slot; `leave` releases it.
@@ -55,9 +56,6 @@ class DialbackGate:
         self._now_running += 1
         self._total_free_s = of_all
         self._peer_free_s[peer] = of_peer
-        self._peer_free_s.move_to_end(peer)
-        while len(self._peer_free_s) > CALLERS_REMEMBERED_MAX:
-            self._peer_free_s.popitem(last=False)
 
     def leave(self) -> None:
         self._now_running -= 1

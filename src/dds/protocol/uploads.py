@@ -14,6 +14,7 @@ from itertools import islice, takewhile
 from typing import Final, TypeVar
 
 import msgspec
+from cachetools import FIFOCache
 from msgspec.structs import replace
 
 from dds.primitives.cid import CID, RAW, cid_from_digest
@@ -477,7 +478,7 @@ class Rates:
     def __init__(self, policy: Policy) -> None:
         self._steps_us = MINUTE_US // policy.key_writes_per_minute, MINUTE_US // policy.total_writes_per_minute
         self._all_until_us = 0
-        self._until_us: dict[str, int] = {}  # when a key's writes so far are paid off; longest idle first
+        self._until_us = FIFOCache[str, int](RATED_KEYS_MAX)  # when a key's writes so far are paid off; longest idle first
 
     def take(self, key: str, size: int, now_ms: int) -> None:
         """Count a write of `size` bytes. `now_ms` is of a clock that is never set back. Raises TooFast."""
@@ -495,5 +496,3 @@ class Rates:
         own_us, all_us = max(self._until_us.pop(key, 0), 1000 * now_ms), max(self._all_until_us, 1000 * now_ms)
         own_step_us, all_step_us = self._steps_us
         self._until_us[key], self._all_until_us = own_us + writes * own_step_us, all_us + writes * all_step_us
-        if len(self._until_us) > RATED_KEYS_MAX:
-            del self._until_us[next(iter(self._until_us))]

@@ -10,10 +10,11 @@ Source: docs/spec/retrieval.md, "Warming".
 from __future__ import annotations
 
 import ipaddress
-from collections import OrderedDict
 from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
+
+from cachetools import LRUCache
 
 from dds.primitives.units import KIB, MIB
 
@@ -45,7 +46,7 @@ class WarmingBudget:
 
     def __init__(self) -> None:
         self._all = _Account(BURST_BYTES, REFILL_BYTES_PER_S, BURST_BYTES, 0.0)
-        self._readers: OrderedDict[str, _Account] = OrderedDict()
+        self._readers = LRUCache[str, _Account](READERS_MAX)
 
     @property
     def left_bytes(self) -> int:
@@ -82,9 +83,6 @@ class WarmingBudget:
         if account is None:
             burst = BURST_BYTES // READERS_SHARE
             account = self._readers[reader] = _Account(burst, REFILL_BYTES_PER_S // READERS_SHARE, burst, now_s)
-            if len(self._readers) > READERS_MAX:
-                self._readers.popitem(last=False)
-        self._readers.move_to_end(reader)
         return account
 
 

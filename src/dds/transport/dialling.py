@@ -15,6 +15,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
+from cachetools import FIFOCache
+
 from dds.primitives.errors import InputError
 from dds.primitives.ids import NodeID
 from dds.protocol.addresses import translated_ports
@@ -42,17 +44,14 @@ class AddressBook:
         self._limits = limits
         self.on_unreachable: Callable[[NodeID], None] = lambda node: None  # its addresses may be stale
         self.find: Callable[[NodeID], Awaitable[None]] | None = None  # may `learn` a node without an address
-        self._addresses: dict[NodeID, tuple[Address, ...]] = {}
+        self._addresses = FIFOCache[NodeID, tuple[Address, ...]](self._limits.peers_max)
 
     def learn(self, node_id: NodeID, addresses: Sequence[Address]) -> None:
         """Replace a node's addresses. They are tried in order."""
         for host, port in addresses:
             if not 0 < port < 0x10000 or not 0 < len(host) <= _HOST_CHARS_MAX:
                 raise InputError(f"invalid address: {host[:64]!r} port {port}")
-        self._addresses.pop(node_id, None)
         self._addresses[node_id] = tuple(addresses[: self._limits.addresses_per_peer_max])
-        if len(self._addresses) > self._limits.peers_max:
-            del self._addresses[next(iter(self._addresses))]
 
     async def complete(self, node_id: NodeID) -> None:
         """Look the node up if it has no address."""
@@ -80,7 +79,7 @@ class Dialler:
     ) -> None:
         self._puncher = puncher
         self._context, self._book, self._limits, self._distance = context, book, limits, distance
-        self._backoff: dict[NodeID, int] = {}
+        self._backoff = FIFOCache[NodeID, int](self._limits.peers_max)
 
     async def dial(self, node: NodeID) -> PooledConnection:
         """
@@ -109,8 +108,6 @@ class Dialler:
             self._backoff.pop(node, None)
             if isinstance(error, TimeoutError) and accepted.is_set():
                 self._backoff[node] = min(2 * factor, BACKOFF_FACTOR_MAX)
-                if len(self._backoff) > self._limits.peers_max:
-                    del self._backoff[next(iter(self._backoff))]
             self._book.on_unreachable(node)
             raise
         finally:

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Final
 
+from cachetools import FIFOCache
+
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import ID_TEXT_CHARS, NodeID, id_text, parse_id
 from dds.wire.discovery import ADDRESSES_MAX, format_address
@@ -69,7 +71,7 @@ class Lan:
     def __init__(self, network: str, interface: str, on_found: Found, service: LanService | None = None) -> None:
         self._network, self._on_found, self._service = network, on_found, service
         self._interface = "" if _is_unspecified(interface) else interface
-        self._found: dict[NodeID, LanNode] = {}
+        self._found = FIFOCache[NodeID, LanNode](FINDS_MAX)
         self._turns = asyncio.Semaphore(RESOLVING_MAX)
         self._resolving: dict[str, asyncio.Task[None]] = {}
         self._hosts: list[str] = []  # this machine's addresses when discovery last started
@@ -207,8 +209,6 @@ class Lan:
         find = self._read(info, node)
         if find is not None and self._found.get(node) != find:
             self._found[node] = find
-            if len(self._found) > FINDS_MAX:
-                del self._found[next(iter(self._found))]
             log.info("found on the LAN: %s at %s", id_text(node), [format_address(*each) for each in find.addresses])
             self._on_found(find)
 

@@ -13,6 +13,8 @@ from collections.abc import Awaitable, Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
+from cachetools import FIFOCache
+
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
@@ -89,7 +91,7 @@ class Link:
         self._connecting: dict[NodeID, asyncio.Task[None]] = {}
         self._timer: asyncio.TimerHandle | None = None
         self._silent_ticks = 0
-        self._base_round_trips_s: dict[NodeID, float] = {}  # by peer, the most recent last
+        self._base_round_trips_s = FIFOCache[NodeID, float](MEASURED_PEERS_MAX)  # by peer, the most recent last
 
     async def run(self, transfer: Transfer, attempt: Callable[[Flow], Awaitable[T]]) -> T:
         """Run `attempt`, which makes the request with the given flow, and return its result.
@@ -135,10 +137,7 @@ class Link:
             self.base_round_trip_s += weight * (min(base_s, ROUND_TRIP_S_MAX) - self.base_round_trip_s)
             self.up.bottleneck.base_round_trip_s = self.base_round_trip_s
         if base_s is not None and peer is not None:
-            self._base_round_trips_s.pop(peer, None)
             self._base_round_trips_s[peer] = min(base_s, ROUND_TRIP_S_MAX)
-            if len(self._base_round_trips_s) > MEASURED_PEERS_MAX:
-                del self._base_round_trips_s[next(iter(self._base_round_trips_s))]
             # A nearby peer answers the most requests. If it set the average, healthy distant ones would seem to stall.
             usual_s = sum(self._base_round_trips_s.values()) / len(self._base_round_trips_s)
             self.round_trip_s = max(self.round_trip_s, usual_s)

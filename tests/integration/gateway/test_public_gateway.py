@@ -121,7 +121,7 @@ async def test_only_own_content_is_served_and_one_visitor_is_limited(tmp_path):
             assert [(await at.get("/healthz/writes")).status for at in (own, other)] == [200, 503]
         visits = [("192.0.2.1", "/healthz")] * 3 + [("192.0.2.2", "/healthz"), ("192.0.2.1", paths(picture)[0])]
         assert [(await own.get(path, **{"X-Forwarded-For": who})).status for who, path in visits] == [200, 200, 429, 200, 200]
-        assert 'dds_gateway_responses_total{status="4xx"} 1\n' in (await own.get("/metrics")).text
+        assert 'dds_gateway_responses_total{status="4xx"} 1.0\n' in (await own.get("/metrics")).text
         assert [line["client"] for line in map(json.loads, log.read_text().splitlines()) if line["status"] == 429] == [
             "192.0.2.1"
         ]

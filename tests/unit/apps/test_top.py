@@ -9,7 +9,8 @@ from dds.apps.cli.admin.top_screen import lines_of
 from dds.client.overview import ContentHealth, NodeRow, Pay, Picture
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
-from dds.runtime.metrics import Registry, read_page
+from dds.runtime.metrics import Registry
+from dds.wire.metrics import read_page
 
 ROWS = [
     NodeRow("node-07", "b" * 52, "stopped", "region-1", "operator-1", ("ssn",), pay=Pay(3, TOKEN, 2)),

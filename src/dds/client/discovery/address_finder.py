@@ -11,6 +11,8 @@ from contextlib import suppress
 from math import inf
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.directory import Directory
 from dds.client.discovery.providers import IndexClient, ProviderSearch
 from dds.primitives.ids import NodeID
@@ -28,7 +30,7 @@ class AddressFinder:
     def __init__(self, directory: Directory, index: IndexClient) -> None:
         self._directory, self._index = directory, index
         self._running: dict[NodeID, asyncio.Task[None]] = {}
-        self._failed_s: dict[NodeID, float] = {}
+        self._failed_s = FIFOCache[NodeID, float](REMEMBERED_MAX)
         self._rechecked_s = deque([-inf] * RECHECKS_MAX, RECHECKS_MAX)
 
     async def find(self, node: NodeID) -> None:
@@ -72,5 +74,3 @@ class AddressFinder:
                 await self._search_for(node).keepers(without=node)
         if before is not None or self._directory.latest(node) is None:
             self._failed_s[node] = asyncio.get_running_loop().time()
-            if len(self._failed_s) > REMEMBERED_MAX:
-                del self._failed_s[next(iter(self._failed_s))]

@@ -11,6 +11,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Final
 
+from cachetools import FIFOCache
+
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
@@ -43,14 +45,12 @@ class Connections:
         self._rounds_left = 0
         self._detached: set[asyncio.Task[Any]] = set()
         self._claims: dict[NodeID, asyncio.Task[Any]] = {}  # the latest
-        self._avoided_until_s: dict[NodeID, float] = {}
+        self._avoided_until_s = FIFOCache[NodeID, float](AVOIDED_NODES_MAX)
 
     def avoid(self, nodes: Iterable[NodeID]) -> None:
         """Note that these nodes have failed or stalled."""
         for node in nodes:
             self._avoided_until_s[node] = asyncio.get_running_loop().time() + AVOIDED_S
-            if len(self._avoided_until_s) > AVOIDED_NODES_MAX:
-                del self._avoided_until_s[next(iter(self._avoided_until_s))]
 
     def is_avoided(self, node: NodeID) -> bool:
         return node in self._avoided_until_s and self._avoided_until_s[node] > asyncio.get_running_loop().time()

@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from cachetools import LRUCache
+
 from dds.client.read.dag_host import Fetch
 from dds.content.block import Ref
 from dds.primitives.cid import CID
@@ -21,8 +23,8 @@ MEMORY_CACHE_BYTES_MAX: Final = 64 * MIB
 class MemoryCache:
     def __init__(self, bytes_max: int = MEMORY_CACHE_BYTES_MAX) -> None:
         self.streams = 0  # streams that are reading ahead now
-        self._bytes_max, self._bytes = bytes_max, 0
-        self._blocks: dict[CID, bytes] = {}  # most recently used last
+        self._bytes_max = bytes_max
+        self._blocks = LRUCache[CID, bytes](bytes_max, len)
         self._pinned: dict[CID, tuple[int, bytes]] = {}  # pinned blocks, with their stream counts
         self._in_flight: dict[CID, asyncio.Future[Mapping[CID, bytes]]] = {}
 
@@ -81,17 +83,12 @@ class MemoryCache:
             arrival.set_result(blocks)
 
     def _take(self, cid: CID) -> bytes | None:
-        block = self._blocks.pop(cid, None)
-        if block is not None:
-            self._blocks[cid] = block
-        elif cid in self._pinned:
+        block = self._blocks.get(cid)
+        if block is None and cid in self._pinned:
             block = self._pinned[cid][1]
             self._keep(cid, block)
         return block
 
     def _keep(self, cid: CID, block: bytes) -> None:
-        self._blocks[cid] = block
-        self._bytes += len(block)
-        while self._bytes > self._bytes_max:
-            oldest = next(iter(self._blocks))
-            self._bytes -= len(self._blocks.pop(oldest))
+        if len(block) <= self._bytes_max:
+            self._blocks[cid] = block

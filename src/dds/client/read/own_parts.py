@@ -10,6 +10,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.segments import Segment, open_segment
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref
@@ -27,7 +29,7 @@ class OwnParts:
 
     def __init__(self, catalog: Catalog) -> None:
         self._catalog = catalog
-        self._segments: dict[SegmentID, Segment] = {}  # most recently used last
+        self._segments = FIFOCache[SegmentID, Segment](SEGMENTS_KEPT_MAX)  # most recently used last
 
     def is_part(self, cid: CID) -> bool:
         """Whether the home has stored this block as a part, and not as an object of its own, listed or removed."""
@@ -63,8 +65,6 @@ class OwnParts:
         if segment is None:
             raise _unknown(refs[0].cid)
         self._segments[segment_id] = segment
-        if len(self._segments) > SEGMENTS_KEPT_MAX:
-            del self._segments[next(iter(self._segments))]
         entries = [_entry(segment, ref.cid) for ref in refs]
         if too_long := [ref.cid for ref, entry in zip(refs, entries, strict=True) if entry.raw_bytes > ref.bytes_max]:
             raise LongBlockError(too_long)

@@ -12,6 +12,8 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import aclosing
 from typing import Any, Final
 
+from cachetools import FIFOCache
+
 from dds.client.links import is_plain_name
 from dds.client.read.dag_host import READ_WINDOW, Fetch, drive
 from dds.client.read.early_blocks import Receiver, early_receiver
@@ -192,7 +194,7 @@ class PlainContents:
     """
 
     def __init__(self) -> None:
-        self._open: dict[tuple[CID, bytes], tuple[Table, MemoryCache]] = {}  # most recently opened last
+        self._open = FIFOCache[tuple[CID, bytes], tuple[Table, MemoryCache]](OPEN_MAX)  # most recently opened last
 
     async def of(self, held: ReadableContent, key: Key) -> ReadableContent:
         """Raises as `plain_source`."""
@@ -202,8 +204,6 @@ class PlainContents:
         name = held.root.cid, _key_for(envelope, key)
         known = self._open.pop(name, None) or (await _read_table(envelope, held.fetch, name[1]), MemoryCache(PLAIN_CACHE_BYTES))
         table, cache = self._open[name] = known
-        while len(self._open) > OPEN_MAX:
-            del self._open[next(iter(self._open))]
         return _PlainContent(held, PlainBlocks(table, envelope.file, held.fetch), cache)
 
     async def name_of(self, held: ReadableContent, key: bytes) -> str:

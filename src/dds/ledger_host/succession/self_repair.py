@@ -12,6 +12,8 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.engines.checkpoints import remove_store
 from dds.engines.replica import Replica
 from dds.ledger.host_records import Hosting
@@ -58,7 +60,7 @@ class SelfRepair:
         self._files = roster.files
         self.damage: DDSError | None = None
         self._head: StoredHead | None = None
-        self._objections: dict[bytes, tuple[float, Objection]] = {}  # by node, with the time of each
+        self._objections = FIFOCache[bytes, tuple[float, Objection]](OBJECTORS_MAX)  # by node, with the time of each
         self._alarm = asyncio.Event()
         self._suspicion = ""  # why the host has stopped serving
         self._upheld: list[NodeCopy] = []  # the copies of a majority that objects
@@ -162,10 +164,7 @@ class SelfRepair:
             node = open_record(objection.record, NODE, self._roster.network).node_id
             if node != request.peer:
                 raise InputError("a node may object only with its own record")
-            self._objections.pop(node, None)
             self._objections[node] = asyncio.get_running_loop().time(), objection
-            if len(self._objections) > OBJECTORS_MAX:
-                del self._objections[next(iter(self._objections))]
             self._alarm.set()
             return ObjectionReply(self._files.restored_ms())
 

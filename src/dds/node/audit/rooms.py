@@ -20,6 +20,8 @@ from dataclasses import dataclass
 from enum import Enum, auto
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.client.maintenance.audit.room import RoomQuestions
 from dds.ledger.records import NODES, SEGMENTS, Holding, Segment, number_key, room_of
 from dds.ledger_client.watch import LedgerPort
@@ -69,7 +71,7 @@ class RoomAudits:
     def __init__(self, client: PeerClient, learn: Learn, network: str, ledger: LedgerPort, metrics: Registry) -> None:
         self._client, self._learn, self._network, self._ledger = client, learn, network, ledger
         self._surveys: OrderedDict[tuple[int, bytes], Shown] = OrderedDict()
-        self._shown: OrderedDict[Tenure, list[Duty]] = OrderedDict()
+        self._shown = FIFOCache[Tenure, list[Duty]](ASSIGNMENTS_KEPT_MAX)
         self._turns = asyncio.Semaphore(AUDITS_AT_ONCE)
         self._audited = metrics.counter("dds_audited_rooms_total", "Rooms that this witness has audited.", "outcome")
 
@@ -165,8 +167,6 @@ class RoomAudits:
         if len(kept) > DUTIES_KEPT_MAX:
             del kept[secrets.randbelow(len(kept))]
         self._shown[tenure] = [Duty(sequence, marks, header) for header in kept] or [Duty(sequence, marks)]
-        while len(self._shown) > ASSIGNMENTS_KEPT_MAX:
-            self._shown.popitem(last=False)
 
 
 def _tenure(segment_id: bytes, entry: Segment | None, index: int, number: int) -> Tenure | None:

@@ -17,6 +17,8 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
 from dds.client.read.content_blocks import ContentBlocks
@@ -105,7 +107,7 @@ class Warmer:
         self._network, self._shelf = network, shelf
         self._jobs: dict[CID, _Job] = {}
         self._line: asyncio.Queue[_Job] = asyncio.Queue()
-        self._paused: OrderedDict[CID, float] = OrderedDict()
+        self._paused = FIFOCache[CID, float](PAUSED_MAX)
         self._tasks: list[asyncio.Task[None]] = []
 
     def start(self) -> None:
@@ -230,8 +232,6 @@ class Warmer:
 
     def _pause(self, content: CID) -> None:
         self._paused[content] = asyncio.get_running_loop().time() + PAUSE_S
-        if len(self._paused) > PAUSED_MAX:
-            self._paused.popitem(last=False)
 
     def _is_paused(self, content: CID) -> bool:
         if self._paused.get(content, 0.0) > asyncio.get_running_loop().time():

@@ -18,11 +18,11 @@ Source: docs/spec/wire.md, "Tickets".
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple, Protocol
 
 import msgspec
+from cachetools import FIFOCache
 
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger import rent
@@ -97,9 +97,9 @@ class Admission:
         self._number: int | None = None
         self._rollbacks = 0  # the ledger's rollback count when the node's number was fetched
         self._asking = asyncio.Lock()
-        self._without: OrderedDict[NodeID, int] = OrderedDict()  # keys without a reservation, and when they were checked
-        self._used: OrderedDict[tuple[bytes, bytes, int], bytes] = OrderedDict()  # reservation -> hash of its share
-        self._repairers: OrderedDict[tuple[bytes, int, int], set[NodeID]] = OrderedDict()  # by segment, index and draw
+        self._without = FIFOCache[NodeID, int](KEYS_REMEMBERED_MAX)  # keys without a reservation, and when they were checked
+        self._used = FIFOCache[tuple[bytes, bytes, int], bytes](RESERVATIONS_REMEMBERED_MAX)  # reservation -> hash of its share
+        self._repairers = FIFOCache[tuple[bytes, int, int], set[NodeID]](REPAIRS_REMEMBERED_MAX)  # by segment, index and draw
 
     async def check(self, writer: NodeID, commit: CommitRequest, ticket: bytes) -> Admitted:
         """Admit a commit by `writer` under the reservation that prefixes `commit.contract`, or a repair of this node's share.
@@ -130,8 +130,6 @@ class Admission:
         share = sha256(commit.index.to_bytes(8, "big", signed=True) + commit.encoding)
         if self._used.setdefault((identifier, made, self._ledger.rollbacks), share) != share:
             raise PaymentRequired("the reservation was already used for another share on this node")
-        while len(self._used) > RESERVATIONS_REMEMBERED_MAX:
-            self._used.popitem(last=False)
 
     async def show(self, writer: NodeID, identifier: bytes, ticket: bytes) -> Admitted:
         """Whether `writer` may commit here under a reservation, or repair a segment. Raises as `check` does."""
@@ -225,8 +223,6 @@ class Admission:
         known = self._repairers.setdefault((segment_id, index, own.draw), set())
         if len(known) < REPAIRERS_MAX:
             known.add(writer)
-        while len(self._repairers) > REPAIRS_REMEMBERED_MAX:
-            self._repairers.popitem(last=False)
         return Admitted(bytes_max, writer in known)
 
     async def _own_share(self, head: Head, segment: Segment) -> tuple[int, Assignment]:
@@ -267,8 +263,6 @@ class Admission:
         if any(contract is not None and contract.reserved > 0 for contract in found):
             return True
         self._without[key] = now_ms
-        while len(self._without) > KEYS_REMEMBERED_MAX:
-            self._without.popitem(last=False)
         return False
 
     async def _open(self, identifier: bytes, ticket: bytes, writer: NodeID) -> tuple[Head, Reservation]:

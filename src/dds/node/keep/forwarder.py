@@ -9,12 +9,13 @@ from __future__ import annotations
 import asyncio
 import hmac
 import logging
-from collections import OrderedDict
 from collections.abc import Callable, Sequence
 from concurrent.futures import Executor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
+
+from cachetools import FIFOCache
 
 from dds.erasure.stripes import EncodedStripe, encode_stripe
 from dds.node.keep.admission import TICKET_BYTES_MAX, Admission
@@ -82,7 +83,7 @@ class Forwarder(Part):
         self._quota = quota
         self._learn = learn
         self._can_spare = can_spare
-        self._uploads = OrderedDict[bytes, _Upload]()  # by reservation
+        self._uploads = FIFOCache[bytes, _Upload](UPLOADS_MAX)  # by reservation
         self._memory_bytes = 0
 
     def routes(self) -> Sequence[Route]:
@@ -111,8 +112,6 @@ class Forwarder(Part):
         upload.secret = message.secret
         upload.until_s = asyncio.get_running_loop().time() + wire.JOINED_MS / 1000
         self._uploads[message.reservation] = upload
-        if len(self._uploads) > UPLOADS_MAX:
-            self._uploads.popitem(last=False)
         return wire.JoinReply(self._can_spare(0))
 
     def _joined(self, reservation: bytes) -> _Upload:

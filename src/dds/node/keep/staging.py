@@ -12,9 +12,11 @@ get only part of the space, and uploads with a ticket are never evicted.
 
 from __future__ import annotations
 
-from collections import Counter, OrderedDict
+from collections import Counter
 from collections.abc import Iterable
 from dataclasses import dataclass
+
+from cachetools import FIFOCache
 
 from dds.primitives.errors import LimitError
 from dds.primitives.ids import NodeID, UploadID
@@ -79,7 +81,7 @@ class StagingQuota:
         self._uploads_of: Counter[NodeID] = Counter()
         self.total_bytes = 0
         self._is_paid = False
-        self._payers: OrderedDict[NodeID, None] = OrderedDict()  # most recent last
+        self._payers = FIFOCache[NodeID, None](PAYERS_MAX)  # most recent last
 
     def keep_room_for_payers(self) -> None:
         """From now on, limit peers without a ticket to part of the space."""
@@ -88,9 +90,6 @@ class StagingQuota:
     def paid(self, peer: NodeID) -> None:
         """Note that the peer has shown a valid ticket."""
         self._payers[peer] = None
-        self._payers.move_to_end(peer)
-        if len(self._payers) > PAYERS_MAX:
-            self._payers.popitem(last=False)
 
     def is_payer(self, peer: NodeID) -> bool:
         return peer in self._payers

@@ -6,10 +6,11 @@ Source: docs/spec/discovery.md, "Beyond the peer table".
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import Final
+
+from cachetools import FIFOCache
 
 from dds.client.discovery.address_finder import AddressFinder
 from dds.client.discovery.connections import Connections
@@ -69,7 +70,7 @@ class AddressLookup:
     ) -> None:
         self._key, self._client, self._table, self._requests = key, client, table, requests
         self._bandwidth, self._clock_ms = bandwidth, clock_ms
-        self._results = OrderedDict[NodeID, tuple[int, NodeRecord | None]]()  # each with the time of its lookup
+        self._results = FIFOCache[NodeID, tuple[int, NodeRecord | None]](RESULTS_KEPT_MAX)  # each with the time of its lookup
         self._room = asyncio.Semaphore(LOOKUPS_AT_ONCE)
 
     def learn(self, node: NodeID) -> Awaitable[None] | None:
@@ -90,8 +91,6 @@ class AddressLookup:
             async with self._room:
                 record = await self._search(node)
             self._results[node] = self._clock_ms(), record
-            if len(self._results) > RESULTS_KEPT_MAX:
-                self._results.popitem(last=False)
         if (newer := self.found(node)) is None:
             self._requests.learn(node)
         else:

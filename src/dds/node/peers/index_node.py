@@ -12,13 +12,14 @@ import asyncio
 import logging
 import random
 import zlib
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from itertools import chain, islice
 from pathlib import Path
 from typing import Final
+
+from cachetools import FIFOCache
 
 from dds.node.part import Part
 from dds.node.peers.host import PeerHost
@@ -114,7 +115,7 @@ class IndexNode(Part):
         self._ring, self._ring_as_of = Ring(), (-1, -1)
         self._unwritten: list[ReceivedHint] = []  # oldest first
         self._unwritten_keys = 0
-        self._fresh = OrderedDict[bytes, tuple[int, bytes]]()  # by key: when its latest hint came, and the holders
+        self._fresh = FIFOCache[bytes, tuple[int, bytes]](FRESH_KEYS_MAX)  # by key: when its latest hint came, and the holders
         self._has_unwritten = asyncio.Event()
         self._expired_to = random.SystemRandom().randrange(0, BUCKETS, EXPIRED_AT_ONCE)
 
@@ -241,8 +242,6 @@ class IndexNode(Part):
                 self._unwritten_keys += len(keys)
                 self._has_unwritten.set()
                 self._fresh.update(dict.fromkeys(keys, (self._clock_ms(), hint.holders)))
-        while len(self._fresh) > FRESH_KEYS_MAX:
-            self._fresh.popitem(last=False)
 
     async def _write_hints(self) -> None:
         async with self._writing:

@@ -11,6 +11,8 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
+from cachetools import FIFOCache
+
 from dds.ledger.records import CHAIN, DEPOSITS, KEY_RINGS, PAID, UPGRADE, DepositEntry, Paid, signed_networks
 from dds.ledger.rules.retrieval import direct_key, grant_key
 from dds.ledger_client.heirs import last_heir
@@ -42,7 +44,7 @@ class Backing:
 class Backings:
     def __init__(self, ledger: LedgerPort, node: NodeID, now_ms: Callable[[], int]) -> None:
         self._ledger, self._node, self._now_ms = ledger, node, now_ms
-        self._known: dict[bytes, Backing] = {}
+        self._known = FIFOCache[bytes, Backing](REMEMBERED_MAX)
         self._checks = asyncio.Semaphore(CHECKS_MAX)
         self.networks: tuple[str, ...] = ()  # the names that vouchers may be signed for; empty until the first query
 
@@ -83,10 +85,7 @@ class Backings:
             for at, (_, grant) in enumerate(payers)
         ]
         for (payer, _), backing in zip(payers, backings, strict=True):
-            self._known.pop(payer, None)
             self._known[payer] = backing
-        while len(self._known) > REMEMBERED_MAX:
-            del self._known[next(iter(self._known))]
         return backings
 
     async def _with_moved(self, accounts: Sequence[bytes], deposits: list[DepositEntry | None]) -> list[DepositEntry | None]:

@@ -17,6 +17,8 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Final
 
+from cachetools import FIFOCache
+
 from dds.ledger import rent
 from dds.ledger.read_records import RUNNING, ReadOffer, edge_subject
 from dds.ledger.records import CHAIN, NUMBERS, READ_OFFERS, SEGMENTS, Holding, Segment
@@ -82,7 +84,7 @@ class SponsoredReads:
     ) -> None:
         self._key, self._price, self._ledger = key, price, ledger
         self._store, self._pool, self._now_ms = store, pool, now_ms
-        self._subjects: dict[bytes, _Subject] = {}
+        self._subjects = FIFOCache[bytes, _Subject](SUBJECTS_MAX)
         self._lookups: dict[bytes, asyncio.Task[None]] = {}
         self._outage_until_ms = 0
         self._unclaimed: dict[tuple[bytes, bytes, int], _Slot] = {}
@@ -163,10 +165,7 @@ class SponsoredReads:
             numbers = [(offer, None if own is None else _slot_number(offer, segment, own.number)) for offer in entry.offers]
             slots = tuple(self._carried(_Slot(subject, offer, number)) for offer, number in numbers if number is not None)
             found = _Subject(self._now_ms(), chain.epoch, slots, segment)
-        self._subjects.pop(subject, None)
         self._subjects[subject] = found
-        if len(self._subjects) > SUBJECTS_MAX:
-            del self._subjects[next(iter(self._subjects))]
         return found
 
     def _carried(self, new: _Slot) -> _Slot:

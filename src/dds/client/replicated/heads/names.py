@@ -10,6 +10,8 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Any, Final
 
+from cachetools import FIFOCache
+
 from dds.client.named_links import NamedLink
 from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
@@ -33,7 +35,9 @@ class NameCache:
 
     def __init__(self, resolve: Callable[[str], Coroutine[Any, Any, Record | None]], clock_ms: Callable[[], int]) -> None:
         self._resolve, self._clock_ms = resolve, clock_ms
-        self._cached: dict[str, tuple[Record | None, range]] = {}  # with its validity in milliseconds; oldest first
+        self._cached = FIFOCache[str, tuple[Record | None, range]](
+            CACHED_MAX
+        )  # with its validity in milliseconds; oldest first
         self._lookups: dict[str, asyncio.Task[tuple[Record | None, range]]] = {}
         self._rechecked_ms: dict[str, int] = {}  # only the recent ones
         self.on_change: Callable[[str], None] = lambda name: None  # its cached record has been replaced or withdrawn
@@ -77,8 +81,6 @@ class NameCache:
         if (before := self._cached.pop(name, None)) is not None and before[0] != record:
             self.on_change(name)
         found = self._cached[name] = record, range(began_ms, began_ms + 1000 * ttl_s)
-        if len(self._cached) > CACHED_MAX:
-            del self._cached[next(iter(self._cached))]
         return found
 
     def forget(self, name: str) -> None:

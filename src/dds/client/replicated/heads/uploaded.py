@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
+from cachetools import FIFOCache
+
 from dds.client.discovery.network import Network
 from dds.client.read.labelled import best_value
 from dds.primitives.cid import CID
@@ -27,7 +29,7 @@ class UploadedNames:
 
     def __init__(self, network: Network, head: Callable[[str], Awaitable[Record | None]]) -> None:
         self._network, self._head = network, head
-        self._seen: dict[str, _Seen] = {}  # oldest first
+        self._seen = FIFOCache[str, _Seen](REMEMBERED_MAX)  # oldest first
 
     async def resolve(self, name: str) -> Record | None:
         """Raises as `Heads.resolve`."""
@@ -48,10 +50,7 @@ class UploadedNames:
         if record is None and problem is not None:
             raise problem
         if record is not None:
-            self._seen.pop(name, None)
             self._seen[name] = _Seen(record, headless)
-            if len(self._seen) > REMEMBERED_MAX:
-                del self._seen[next(iter(self._seen))]
         return record
 
     async def _uploaded(self, key: bytes, known: Record | None) -> Record | None:
