@@ -120,8 +120,8 @@ test-fast: $(STAMP) ## unit, property and vector tests only
 mutants: $(STAMP) ## plant bugs: a test or the fault tester must notice each (make mutants ONLY=market)
 	$(BIN)/python -m tests.mutants $(if $(ONLY),--only "$(ONLY)") $(ARGS)
 
-RELEASE_CHECKS := docs wheels dist conda container windows clients fuzz bench-tiny 'lab STORY=upgrade' 'sim SEED=4 RUNS=7' \
-	'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' test-conda test-full mutants
+RELEASE_CHECKS := docs wheels dist conda container windows clients fuzz bench-tiny 'lab STORY=upgrade' 'lab STORY=conversion' \
+	'sim SEED=4 RUNS=7' 'sim RUNS=2 ARGS="--sampled --nodes 38 --feature objects --feature posts"' test-conda test-full mutants
 
 release-check: export PATH := $(PATH):/usr/sbin:/sbin
 release-check: ## the checks that .ci/run leaves out; installs missing programs with apt-get

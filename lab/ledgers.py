@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from dds.engines.programs import require_program
 from lab.network import Host, Lab, in_parallel, wait_for
+from lab.upgrading import install_present, install_release
 
 PORT: Final = 4100
 SUPPLY_TOKENS: Final = 1_000_000
@@ -59,8 +60,10 @@ def wait_in_sync(observer: Host) -> None:
 class Payer:
     """A client on its own host that counts its payments, to show that none is lost or made twice."""
 
-    def __init__(self, lab: Lab, founder: Host) -> None:
+    def __init__(self, lab: Lab, founder: Host, source: str = "") -> None:
+        """`source`: that of an earlier release, for the payer to run."""
         self.host, self.payments = lab.host("payer"), 0
+        self.host.env |= {"PYTHONPATH": source} if source else {}
         account = self.host.dds("wallet", "new")
         self.host.dds("wallet", "new", "--wallet", "savings")
         shutil.copy(founder.home / "config.toml", self.host.home)
@@ -108,6 +111,43 @@ def failures(lab: Lab, engine: str, count: int) -> None:
     payer.pay()
     payer.check()
     lab.say(f"after a power failure everywhere, each of {payer.payments} payments was made once")
+
+
+def conversion(lab: Lab, engine: str, count: int, release: str) -> None:
+    """The first host misses a block that only the earlier release can apply, so it must fetch the converted state."""
+    first, *others = hosts = [lab.host(f"ledger{number}") for number in range(count)]
+    install_release(lab, release)
+    replicated(hosts, "village", engine)
+    payer = Payer(lab, first, first.env["PYTHONPATH"])
+    lab.say(f"{count} hosts of {release} on {engine} are in sync")
+
+    def upgrade(host: Host) -> None:
+        host.power_on()
+        install_present(host)
+        host.start("dds", "ledger", "run", log="upgraded.log")
+
+    first.kill()
+    payer.pay()
+    upgrade(first)
+    wait_for("the first host to say why it waits", lambda: "made by an earlier release" in _log_of(first), SYNC_TIMEOUT_S)
+    payer.pay()
+    lab.say("the first host cannot follow the old ones, and says so")
+    for host in others:
+        host.dds("service", "stop")
+        upgrade(host)
+    install_present(payer.host)
+    wait_for("the conversion", lambda: status(payer.host).get("first_height", 0) > 1, SYNC_TIMEOUT_S)
+    wait_for("the first host to fetch the state", (first.home / "ledger/replaced.sqlite").exists, SYNC_TIMEOUT_S)
+    payer.pay()
+    wait_in_sync(payer.host)
+    others[0].power_off()
+    payer.pay()
+    payer.check()
+    lab.say(f"the quorum includes the first host again; each of {payer.payments} payments was made once")
+
+
+def _log_of(host: Host) -> str:
+    return "".join(path.read_text() for path in (host.directory / "upgraded.log", host.home / "ledger/ledger.log"))
 
 
 def pruning(lab: Lab, engine: str, count: int) -> None:

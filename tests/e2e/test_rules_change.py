@@ -1,4 +1,4 @@
-"""A home of the last release with filler (tests/homes/README.md) through the change to rules 8, while its S3 server writes."""
+"""A home of the last release with filler (tests/homes/README.md) becomes one with rooms, while its S3 server writes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import os
 import shutil
 import time
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from io import BytesIO
 from itertools import count
 from pathlib import Path
@@ -20,12 +20,11 @@ from dds.client.session import ClientSession, open_client
 from dds.client.sites.sites import show_site
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
-from dds.ledger.records import UPGRADE
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import UnavailableError
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
-from dds.storage.homes.home import Home, load_node_config, write_node_config
+from dds.storage.homes.home import Home
 from harness.soak.s3_client import Bucket, served
 from tests.e2e.test_stored_homes import SERVED, unpack
 from tests.homes import filler
@@ -37,7 +36,6 @@ pytestmark = pytest.mark.e2e
 
 WRITE_EVERY_S = 1.0
 POLL_S = 1.0
-RESTARTED_AT_ONCE = 3
 ANCHORS = {"default.buckets.log", "posts.log", "site.site.head"}
 
 
@@ -78,11 +76,6 @@ class Story:
             assert {row.name for row in (await client.contents(health=False)).contents} >= files.keys()
 
 
-def accept_rules(devnet: Devnet, node: str, newest: int) -> None:
-    file = devnet.node_home(node).config_file
-    write_node_config(file, replace(load_node_config(file), rules_max=newest))
-
-
 def set_clock_back(directory: Path, seconds: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of this process, and of those that it starts."""
     directory.mkdir()
@@ -92,23 +85,9 @@ def set_clock_back(directory: Path, seconds: int, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(time, "time", lambda: time.time_ns() / 10**9)
 
 
-async def change_rules(story: Story, devnet: Devnet, bucket: Bucket, fragments: list[Path]) -> None:
+async def convert_anchors(story: Story, bucket: Bucket, fragments: list[Path]) -> None:
     async with open_client(story.home) as client:
-        ledger = client.network.configured_ledger()
         await story.check(bucket)
-        upgrade = await ledger.find(UPGRADE, b"")
-        assert (upgrade.version, upgrade.next_version) == (7, 0)
-
-        names = [member.name for member in devnet.members()]
-        for at in range(0, len(names), RESTARTED_AT_ONCE):
-            for name in (batch := names[at : at + RESTARTED_AT_ONCE]):
-                accept_rules(devnet, name, 8)
-            await asyncio.to_thread(devnet.stop, batch)
-            await asyncio.to_thread(devnet.start, batch)
-        while (await ledger.find(UPGRADE, b"")).version < 8:
-            await asyncio.sleep(POLL_S)
-        await story.check(bucket)
-
         while any(path.exists() for path in fragments) or not await are_rooms(client):
             await asyncio.sleep(POLL_S)
         await story.check(bucket)
@@ -118,22 +97,20 @@ async def are_rooms(client: ClientSession) -> bool:
     return {row.name for row in (await client.contents(health=False)).contents if row.room} >= ANCHORS
 
 
-async def test_a_home_of_rules_7_opens_whole_before_during_and_after_the_change_to_rules_8(
+async def test_a_home_with_filler_opens_whole_before_and_after_its_holders_convert_the_anchors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     home, key_only, console = Home.open(unpack(SERVED, tmp_path)), Home.open(tmp_path / "key-only"), tmp_path / "console.log"
     story, devnet = Story(home, json.loads((home.root / "contents.json").read_text())), Devnet(home)
     fragments = filler.restore(home.root)
     set_clock_back(tmp_path / "clock", int(time.time() - story.put["stopped_s"]), monkeypatch)
-    for member in devnet.members():
-        accept_rules(devnet, member.name, 7)
     with guard(home.root):
         async with asyncio.timeout(HANG_S):
             await asyncio.to_thread(devnet.up)
             async with served(home.root, console, print) as bucket:
                 writing = asyncio.create_task(story.write(bucket))
                 try:
-                    await change_rules(story, devnet, bucket, fragments)
+                    await convert_anchors(story, bucket, fragments)
                 finally:
                     await cancel_all([writing])
 

@@ -21,7 +21,7 @@ SERVED = Path(__file__).parents[1] / "homes" / "fd212e7.tar.xz"  # needs an earl
 SHARED = SERVED.with_name("decc4303.tar.xz")  # likewise: test_shared_home.py
 ERASING = SERVED.with_name("8901c386.tar.xz")  # likewise: test_upgraded_home.py
 REPLACED = SERVED.with_name("b24e41f2.tar.xz")  # likewise: test_working_key_home.py
-ARCHIVES = sorted(set(SERVED.parent.glob("*.tar.xz")) - {SERVED, SHARED, ERASING, REPLACED})
+ARCHIVES = [SERVED.with_name("9c54906.tar.xz"), SERVED.with_name("d2eb0d7.tar.xz")]
 PORT = re.compile(r"(?<=127\.0\.0\.1:)\d+|(?<=port = )[1-9]\d*")
 
 
@@ -29,7 +29,7 @@ def unpack(archive: Path, directory: Path) -> Path:
     """The home with ports that are free on this machine, as its owner would write them into its files."""
     extract(archive, directory)
     home = directory / "home"
-    files = {path: path.read_text() for kind in ("*.toml", "*.json") for path in home.rglob(kind)}
+    files = {path: path.read_text() for kind in ("*.toml", "*.json", "*.conf") for path in home.rglob(kind)}
     old = sorted({port for text in files.values() for port in PORT.findall(text)})
     ports = dict(zip(old, free_ports(len(old)), strict=True))
     for path, text in files.items():

@@ -1,4 +1,4 @@
-"""A home of rules 9 (tests/homes/README.md) loses nothing when it is opened, nor with the change to the newest rules."""
+"""A home of rules 9 (tests/homes/README.md) loses nothing when its ledger is converted."""
 
 from __future__ import annotations
 
@@ -19,8 +19,6 @@ from dds import Client
 from dds.client.session import open_client
 from dds.devnet.devnet import Devnet
 from dds.devnet.guard import guard
-from dds.ledger.records import PARAMS, UPGRADE
-from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import NotFoundError
 from dds.storage.fragments.fsck import fsck
@@ -100,23 +98,6 @@ async def running_at(home: Path, time_s: float, hang_s: float = HANG_S) -> Async
             await dds(home, "devnet", "down")
 
 
-async def wait_for_vote(home: Path, rules: int = 9) -> float:
-    """Returns the seconds until the newest rules hold at the latest."""
-    async with open_client(Home.open(home)) as client:
-        ledger = client.network.configured_ledger()
-        assert (await ledger.find(UPGRADE, b"")).version == rules
-        while NEWEST not in ((upgrade := await ledger.find(UPGRADE, b"")).version, upgrade.next_version):
-            await asyncio.sleep(POLL_S)
-        params = await ledger.find(PARAMS, b"")
-    return params.unbonding_epochs * params.epoch_ms / 1000
-
-
-async def wait_for_newest_rules(home: Path) -> None:
-    async with open_client(Home.open(home)) as client:
-        while (await client.network.configured_ledger().find(UPGRADE, b"")).version < NEWEST:
-            await asyncio.sleep(POLL_S)
-
-
 @pytest.fixture
 def home(tmp_path: Path) -> Iterator[Path]:
     home = unpack(ERASING, tmp_path)
@@ -132,10 +113,9 @@ async def test_a_home_of_rules_9_keeps_its_dates_escrows_disk_erasure_and_build_
     async with running_at(home, stored.stopped_s):
         await stored.check_dates_and_escrows(home)
         await stored.check(home, new_home(home, "before"))
-        changes_s = await wait_for_vote(home) + time.time()
+        stopped_s = time.time()
 
-    async with running_at(home, changes_s):
-        await wait_for_newest_rules(home)
+    async with running_at(home, stopped_s):
         await stored.check_dates_and_escrows(home)
         await stored.finish_erasure(home)
         page = write(tmp_path / "version-4", {"index.html": b"4"})
@@ -150,7 +130,7 @@ async def test_a_home_of_rules_9_keeps_its_dates_escrows_disk_erasure_and_build_
 
 
 STEPS = (
-    *(f"payment._executor.Executor.{each}" for each in ("add_key", "revoke_key", "move_segments")),
+    *(f"payment.executor.Executor.{each}" for each in ("add_key", "revoke_key", "move_segments")),
     *(f"keys.{each}" for each in ("objects.inherit_catalog", "sites.prepare_sites", "posts.inherit_posts")),
     *(f"keys.{each}" for each in ("sites.hand_over", "stores.PlannedStores.run")),
     *(f"keys.objects.{each}" for each in ("inherit_unlisted", "release_obsolete")),
@@ -164,11 +144,7 @@ async def test_a_home_of_rules_9_moves_to_a_working_key_although_killed_after_ea
     stored = Recorded(**json.loads((home / "contents.json").read_text()))
     root = Home.open(home).identity()
     passphrase = "--passphrase-file", write(tmp_path / "passphrase", {"": b"correct horse battery"})
-    async with running_at(home, stored.stopped_s):
-        changes_s = await wait_for_vote(home) + time.time()
-
-    async with running_at(home, changes_s, len(STEPS) * HANG_S):
-        await wait_for_newest_rules(home)
+    async with running_at(home, stored.stopped_s, len(STEPS) * HANG_S):
         await dds(home, "key", "backup", tmp_path / "keys.age", *passphrase)
         words = "key", "protect", "--backup", tmp_path / "keys.age", *passphrase, "--yes", "--home", home
         wrong = "--passphrase-file", write(tmp_path / "wrong", {"": b"another passphrase"})

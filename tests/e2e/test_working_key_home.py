@@ -1,4 +1,4 @@
-"""A home of rules 10 with a replaced working key (tests/homes/README.md) goes on working under the newest rules."""
+"""A home of rules 10 with a replaced working key (tests/homes/README.md) goes on working after its ledger's conversion."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import sqlite3
-import time
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +19,7 @@ from dds.storage.client_state.put_jobs import job_id
 from dds.storage.homes.home import Home
 from tests.e2e.test_shared_home import check_servers, new_home
 from tests.e2e.test_stored_homes import REPLACED, files_of, unpack
-from tests.e2e.test_upgraded_home import Recorded, running_at, wait_for_newest_rules, wait_for_vote
+from tests.e2e.test_upgraded_home import Recorded, running_at
 from tests.homes.make import write
 from tests.homes.make_erasing import DISK_LINK, relink
 from tests.homes.make_replaced import ALBUM, BACKUP, INHERITED, MANY, PASSPHRASE, PUT, REMOVED
@@ -99,15 +98,10 @@ async def test_a_home_of_rules_10_keeps_its_job_kept_key_removal_and_what_earlie
     backup = "--backup", shutil.move(home / BACKUP, tmp_path), "--passphrase-file", write(tmp_path / "words", {"": PASSPHRASE})
 
     with guard(home):
-        async with running_at(home, stored.stopped_s):
+        async with running_at(home, stored.stopped_s, 2 * HANG_S):
             await stored.check_dates_and_escrows(home)
             await stored.check_unfinished(home)
             await stored.read_inherited(home)
-            changes_s = await wait_for_vote(home, 10) + time.time()
-
-        async with running_at(home, changes_s, 2 * HANG_S):
-            await wait_for_newest_rules(home)
-            await stored.check_dates_and_escrows(home)
             await stored.finish_erasure(home)
             await stored.check_unfinished(home)
             await stored.restore_removal(home)
