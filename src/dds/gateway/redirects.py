@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
 from urllib.parse import quote, unquote_to_bytes
 
@@ -16,22 +15,6 @@ from dds.content.redirect_rules import Rule
 SPLAT: Final = "splat"
 _PLACEHOLDER: Final = re.compile(r"(/?):([A-Za-z][A-Za-z0-9_]*)")
 _SAFE: Final = "!$&'()*+,;=:@/?#%-._~[]"
-
-
-@dataclass(frozen=True, slots=True)
-class RedirectTarget:
-    """A redirect target. `to` is a percent-encoded URL or path."""
-
-    to: str
-    status: int
-
-
-def find_redirect(
-    rules: Sequence[Rule], names: Sequence[bytes], query: str, *, has_slash: bool = False
-) -> RedirectTarget | None:
-    """The target of the first rule that matches."""
-    found = find_rule(rules, names, query, has_slash=has_slash)
-    return None if found is None else RedirectTarget(found[1], found[0].status)
 
 
 def find_rule(rules: Sequence[Rule], names: Sequence[bytes], query: str, *, has_slash: bool) -> tuple[Rule, str] | None:

@@ -76,9 +76,6 @@ class ResponseCache:
             self._entries.move_to_end(request)
         return entry
 
-    def get(self, request: Request) -> Answer | None:  # released name
-        return entry.answer if (entry := self.find(request)) and entry.checksum is None else None
-
     def keep(self, request: Request, answer: Answer, terms: Terms = Terms()) -> None:  # noqa: B008 - immutable
         """Cache it if it qualifies."""
         if (

@@ -102,8 +102,6 @@ class NodeTiering(Part):
                 self._heard[segment_id] = entry
                 self._has_heard.set()
 
-    heard = on_entries  # released name
-
     # -- voting -----------------------------------------------------------------------------------------------------------
 
     async def look(self) -> None:

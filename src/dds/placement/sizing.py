@@ -168,10 +168,3 @@ def widening_steps(loss_tolerance: int, data_bytes: int, *, held_bytes: int = 0)
 def _improves(geometry: Geometry, loss_tolerance: int, data_bytes: int) -> bool:
     """A move does not split a segment, so it must fit."""
     return geometry.m > loss_tolerance and data_bytes <= geometry.segment_bytes
-
-
-def nodes_to_widen(holders: int, width: int, loss_tolerance: int, data_bytes: int) -> int:
-    """Released name. The number of lightly loaded nodes for such a step: a new put would be as wide and as safe."""
-    defaults = ((count, each.geometry) for count in OPTIONS if (each := default_class(count, data_bytes)))
-    usual = next((count for count, each in defaults if each.m >= loss_tolerance and each.n >= width), max(OPTIONS))
-    return max(usual, holders + width)

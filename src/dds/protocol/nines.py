@@ -13,7 +13,7 @@ from typing import Final
 
 from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
-from dds.placement.selection import Bend, described_bends
+from dds.placement.selection import Bend
 from dds.primitives.units import GIB
 from dds.protocol.deaths import LINK_BYTES_PER_S, Conditions, loss_before_repair, losses_per_year
 from dds.protocol.deaths import NODE_LIFE_YEARS as NODE_LIFE_YEARS
@@ -67,10 +67,6 @@ def bent_subnets(bends: Iterable[Bend], width: int) -> Counter[str]:
     """A put's fragments by subnet, from the rules that it relaxed. It assumes that all subnets are as full as the worst."""
     worst = max((each.worst for each in bends if each.rule == "subnet"), default=0)
     return Counter(str(index // worst) for index in range(width)) if worst else Counter()
-
-
-def relaxed_subnets(notes: Iterable[str], width: int) -> Counter[str]:  # released name
-    return bent_subnets(described_bends(notes), width)
 
 
 def nines_text(nines: float, measured_bytes_per_s: int | None = None) -> str:

@@ -20,7 +20,6 @@ from dds.client.objects.home_terms import HomeTerms, Term
 from dds.client.objects.listing import list_rows
 from dds.client.objects.stored_until import until_text
 from dds.client.session import open_client
-from dds.client.sites.site_parts import is_of_buckets
 from dds.gateway.hosting import Settings, hosting
 from dds.gateway.page.token import make_token
 from dds.ledger.records import ACCOUNTS
@@ -28,6 +27,7 @@ from dds.primitives.cid import cid_of
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import MIB
+from dds.protocol.references import reference_of
 from dds.runtime.dates import about_date, date_text
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord
@@ -85,7 +85,7 @@ def same_everywhere(world: World, home: Home, port: int, token: str) -> list[dic
     for command in (("list",), ("history", "blog")):
         assert f"stored until {words[site]}" in world.said(home, "site", *command)
 
-    bucket = next(row["content"] for row in rows if is_of_buckets(row["name"]))
+    bucket = next(row["content"] for row in rows if reference_of(row["name"]).role.is_of_buckets)
     assert re.search(rf"S3 buckets .*  {words[bucket]}  ", table), table
     assert world.dds(home, "s3", "list")["stored_until_ms"] == dates[bucket]
     assert f"the buckets are stored until {words[bucket]}" in world.said(home, "s3", "list")
@@ -121,7 +121,7 @@ def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(
         world.dds(home, "renew", "--auto", "off")
         assert "automatic renewal is off" in renewal_warning(home)
         renewed = world.dds(home, "renew", "S3 buckets", "--term", "1h", "--yes")["contents"]
-        assert renewed and all(is_of_buckets(row["name"]) for row in renewed)
+        assert renewed and all(reference_of(row["name"]).role.is_of_buckets for row in renewed)
 
         world.dds(home, "renew", "--auto", "1")
         with SyncClient(home.root) as python:

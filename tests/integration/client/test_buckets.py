@@ -20,7 +20,7 @@ from dds.client.replicated.log.logs import Logs
 from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
-from dds.client.sites.site_parts import removal_harm
+from dds.client.sites.site_parts import harm_to_buckets
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Consent
 from dds.ledger.price_limit import NO_LIMIT
@@ -235,7 +235,7 @@ async def test_what_is_rewritten_stays_prepaid_and_a_lack_of_money_is_told_ahead
             ends = {row.content: row.paid_until_ms for row in (await client.contents(health=False)).contents}
             assert before not in ends and len(ends) >= 4 and min(ends.values()) > BEGAN_MS + 299 * DAY_MS
             assert store.status().warnings == []
-            assert len(await removal_harm(client, list(ends))) == len(ends)
+            assert len(harm_to_buckets(client, list(ends))) == len(ends)
             for content in ends:
                 with pytest.raises(InputError, match="holds data of your buckets"):
                     await actions.remove(client, content, Consent(None, lambda progress: None))

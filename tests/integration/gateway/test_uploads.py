@@ -22,7 +22,7 @@ from dds.client import removing
 from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
-from dds.client.uploads.removal import harm_to_uploads
+from dds.client.uploads.removal import record_uploads
 from dds.client.uploads.store import OPTIONS, Uploads, _Labelled
 from dds.gateway import bodies
 from dds.gateway.hosting import Hosted, Settings, host_gateway
@@ -144,8 +144,10 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             assert [each.role for each in shared.references] == ["put", "upload"]
             assert replace(shared, put_ms=note.put_ms, several=()) == note, "the operator's file keeps its name and class"
             private = (await first.client.put(io.BytesIO(b"only the operator's"), PutOptions("custom", 1, 2))).content
-            harm = await harm_to_uploads(first.client, [cid_of(page), cid_of(photo), cid_of(own), private])
-            assert [each.split()[0] for each in harm] == [cid_text(cid_of(each)) for each in (page, photo, own)]
+            stored = [cid_of(page), cid_of(photo), cid_of(own), private]
+            assert not await record_uploads(first.client, stored)
+            roles = [{each.role for each in first.client.catalog.references(cid)} for cid in stored]
+            assert ["upload" in each for each in roles] == [True, True, True, False]
             listing = describe(await first.client.contents(health=False))
             assert "gateway uploads" in listing and "own.txt" in listing and "S3" not in listing and "upload." not in listing
             by_content = f"/ipfs/{json.loads(answers[2].body)['cid']}"

@@ -15,7 +15,7 @@ from dds.client.session import ClientSession, open_client
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import CHAIN, SEGMENTS
 from dds.node.tiering import NodeTiering
-from dds.placement.sizing import nodes_to_widen, upgrade_class
+from dds.placement.sizing import upgrade_class
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -56,9 +56,6 @@ def geometry(paid: PaidNetwork, segment_id: SegmentID) -> str:
 
 
 def test_the_sizes_at_which_content_widens() -> None:
-    assert [nodes_to_widen(holders, 16, 6, GIB) for holders in (3, 10)] == [19, 26]
-    assert [nodes_to_widen(holders, 50, 20, GIB) for holders in (12, 16, 20, 30, 40)] == [63, 66, 70, 80, 90]
-    assert nodes_to_widen(7, 11, 10, 1000) == 25, "not before a new put would have as many copies"
     found = [upgrade_class(nodes, 16, 6, 2 * MIB, more_spares=True) for nodes in (30, 70)]
     assert found == [None, ("wide", (30, 20))]
 

@@ -10,7 +10,7 @@ from dds.gateway.errors import Refusal
 from dds.gateway.formats import CarWanted, Form, read_car, read_form, span_of
 from dds.gateway.headers import disposition, lists_etag
 from dds.gateway.ranges import RangeNotSatisfiable, read_range
-from dds.gateway.redirects import RedirectTarget, find_redirect
+from dds.gateway.redirects import find_rule
 from dds.gateway.types import type_by_name, type_by_start, with_charset
 from dds.primitives.cid import parse_cid
 
@@ -180,21 +180,22 @@ RULES = """# moved
 @pytest.mark.parametrize(
     ("path", "query", "turn"),
     [
-        ("one", "", RedirectTarget("/two", 301)),
-        ("one", "a=%20b", RedirectTarget("/two?a=%20b", 301)),
-        ("wiki/example.org", "", RedirectTarget("/example.org#top", 301)),
-        ("wikis/a", "flag", RedirectTarget("/s/a?flag#top", 301)),
-        ("café", "", RedirectTarget("/cafe", 302)),
-        ("posts/2022/a&b ü", "page=7", RedirectTarget("/articles/a%26b%20%C3%BC?year=2022&page=7", 302)),
-        ("help/a/b", "", RedirectTarget("https://example.org/a/b", 308)),
-        ("help", "", RedirectTarget("https://example.org/", 308)),
-        ("gone/x/y", "", RedirectTarget("/410.html", 410)),
-        ("one/more", "", RedirectTarget("/index.html", 200)),
+        ("one", "", ("/two", 301)),
+        ("one", "a=%20b", ("/two?a=%20b", 301)),
+        ("wiki/example.org", "", ("/example.org#top", 301)),
+        ("wikis/a", "flag", ("/s/a?flag#top", 301)),
+        ("café", "", ("/cafe", 302)),
+        ("posts/2022/a&b ü", "page=7", ("/articles/a%26b%20%C3%BC?year=2022&page=7", 302)),
+        ("help/a/b", "", ("https://example.org/a/b", 308)),
+        ("help", "", ("https://example.org/", 308)),
+        ("gone/x/y", "", ("/410.html", 410)),
+        ("one/more", "", ("/index.html", 200)),
     ],
 )
-def test_the_first_rule_of_a_site_that_fits_holds(path: str, query: str, turn: RedirectTarget) -> None:
+def test_the_first_rule_of_a_site_that_fits_holds(path: str, query: str, turn: tuple[str, int]) -> None:
     for encoding in ("utf-8", "utf-8-sig", "utf-16"):
-        assert find_redirect(parse_rules(RULES.encode(encoding)).rules, path.encode().split(b"/"), query) == turn
+        found = find_rule(parse_rules(RULES.encode(encoding)).rules, path.encode().split(b"/"), query, has_slash=False)
+        assert (found and (found[1], found[0].status)) == turn
 
 
 @pytest.mark.parametrize(

@@ -6,11 +6,11 @@ from dds.erasure.geometry import Geometry
 from dds.ledger.location_records import LocationVote
 from dds.ledger.locations import Located, with_vote
 from dds.ledger.records import Standing
-from dds.placement.selection import Bend
+from dds.placement.selection import Bend, described_bends
 from dds.placement.subnet import UNOBSERVED
 from dds.protocol.addresses import telling_first
 from dds.protocol.locating import EXTRA_MAX, PERIOD_EPOCHS, Schedule, is_news
-from dds.protocol.nines import relaxed_subnets, stated_nines
+from dds.protocol.nines import bent_subnets, stated_nines
 
 COMMITTEE, HOME = (0, 1, 2), Located("home", "r", ())
 
@@ -46,7 +46,7 @@ def test_every_node_has_its_turn_and_unobserved_ones_cannot_starve_each_other() 
 
 def test_the_nines_count_the_loss_of_a_subnet_once_for_all_its_segments() -> None:
     def nines(fullest: int, segments: int = 1) -> float | None:
-        subnets = relaxed_subnets(["a note", Bend("subnet", 1, fullest).describe(6)], 16)
+        subnets = bent_subnets(described_bends(["a note", Bend("subnet", 1, fullest).describe(6)]), 16)
         return stated_nines([(Geometry(10, 6), 16)] * segments, None, 20, [subnets] * segments)
 
     assert [nines(1), nines(16), nines(16, 20)] == [8.3, 1.9, 1.9]

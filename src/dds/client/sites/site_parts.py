@@ -13,7 +13,7 @@ from dds.client.sites.site_head import site_address
 from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, RemoteError, UnavailableError
-from dds.protocol.references import Role, reference_of
+from dds.protocol.references import Role
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,12 +56,6 @@ def _listed_parts(client: ClientSession, name: str) -> list[SitePart]:
     return addresses + [SitePart(note.cid, name, "unknown") for note in client.catalog.referred(Role.VERSION, name)]
 
 
-async def removal_harm(client: ClientSession, contents: Sequence[CID]) -> list[str]:
-    """Describe how removing these objects would harm sites and buckets, in one sentence each."""
-    parts = [part for part in await site_parts(client) if part.content in contents]
-    return await asyncio.to_thread(harm_to_buckets, client, contents) + harm_to_sites(parts)
-
-
 def harm_to_sites(parts: Sequence[SitePart]) -> list[str]:
     effects = {
         "address": "{content} is the address of the site {site}: without it the address stops working",
@@ -77,7 +71,3 @@ def harm_to_buckets(client: ClientSession, contents: Sequence[CID]) -> list[str]
         for note in filter(None, map(client.catalog.content, contents))
         if note.role.is_of_buckets
     ]
-
-
-def is_of_buckets(name: str) -> bool:  # released name
-    return reference_of(name).role.is_of_buckets

@@ -128,8 +128,8 @@ async def site_names(client: ClientSession) -> list[str]:
     return sorted(name for name in names if not name.startswith(ADDRESS_PREFIX))
 
 
-async def promised_until(client: ClientSession, head: SiteHead, *, is_replacing: bool = True) -> int:
-    """Until when a site is prepaid, or 0. `is_replacing` is a released argument without effect."""
+async def promised_until(client: ClientSession, head: SiteHead) -> int:
+    """Until when a site is prepaid, or 0."""
     return (await _dates(client, head))[0]
 
 

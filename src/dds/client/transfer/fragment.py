@@ -31,9 +31,7 @@ class Downloader:
 
     network: Network
     operation: Operation = field(default_factory=Operation)
-    journal: object = None  # released argument; unused
     for_repair: bool = False  # nodes serve these reads free of charge, after other readers
-    resumed_bytes: int = 0  # released argument; unused
     asked_singly: set[NodeID] = field(default_factory=set)  # nodes that refused or garbled a multi-fragment request
 
     def is_bulk(self) -> bool:

@@ -55,8 +55,3 @@ async def record_uploads(client: ClientSession, contents: Sequence[CID]) -> list
 def harm_to_owners(uploads: Sequence[CID]) -> list[str]:
     effect = "was uploaded by a user of your gateway, who loses it (see 'dds gateway block' and 'refuse' instead)"
     return [f"{cid_text(each)} {effect}" for each in uploads]
-
-
-async def harm_to_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:  # released name
-    doubts, references = await record_uploads(client, contents), client.catalog.references
-    return harm_to_owners([cid for cid in contents if any(each.role == Role.UPLOAD for each in references(cid))]) + doubts

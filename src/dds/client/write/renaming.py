@@ -20,7 +20,3 @@ def renaming_notes(catalog: Catalog, content: CID, name: str, *, is_held: bool =
         return []
     when = "after the upload" if is_held else "now"
     return [f"{RENAMED} {and_more(before[0], len(before))}, and {when} as {name} too; it stays until each name is removed"]
-
-
-def name_to_list(catalog: Catalog, content: CID, name: str, version_name: str) -> str:
-    return version_name or name  # released name

@@ -66,8 +66,6 @@ class Sealer(Part):
                 self._held[segment_id] = since, entry.segment_root, stripes
                 self._news.set()
 
-    heard = on_entries  # released name
-
     async def seal_heard(self) -> None:
         """
         Raises:

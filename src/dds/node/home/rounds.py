@@ -44,8 +44,6 @@ class ScheduledJob(Worker):
             with self.idle((self._due_ms - wall_clock_ms()) / 1000):
                 await asyncio.sleep(LOOK_S)
 
-    run = __call__  # released name
-
     async def look(self, now_ms: int) -> bool:
         """Run the job if it is due. Returns whether it ran and succeeded."""
         catalog = await self.session.catalog()

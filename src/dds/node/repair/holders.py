@@ -33,8 +33,6 @@ class HolderIndex:
         self._pending.append((after, last, rows))
         self._has_pending.set()
 
-    heard = on_entries  # released name
-
     def heard_of(self, segment_id: SegmentID, entry: Segment | None) -> None:
         self.on_entries(just_before(segment_id), segment_id, {segment_id: entry})
 

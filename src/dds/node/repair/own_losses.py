@@ -87,8 +87,6 @@ class OwnLosses(Part):
                 if lost.node == self._number and is_free and not lost.is_barred:
                     self._given_up[segment_id, lost.index] = None
 
-    heard = on_entries  # released name
-
     def damaged(self, shares: Iterable[Share]) -> None:
         """Report damaged shares. A quick rebuild finishes before a witness checks twice."""
         if new := set(shares) - self._damaged:

@@ -111,8 +111,6 @@ class NodeRepair(Part):
         """Receive the ledger's entries of the segments held here with after < id <= last."""
         self.holders.on_entries(after, last, entries)
 
-    heard = on_entries  # released name
-
     # -- checking ---------------------------------------------------------------------------------------------------------
 
     @cached_property

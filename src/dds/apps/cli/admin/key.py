@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.admin import working_keys
-from dds.apps.cli.common import passphrases
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.link_scope import tell_scope
@@ -204,6 +203,3 @@ def _restore_addresses(session: Session, home: Home, root: SigningKey) -> None:
 
 def _warn(session: Session, text: str) -> None:
     dataclasses.replace(session, json=False).say(f"warning: {text}")
-
-
-PASSPHRASE_CHARS_MIN, PASSPHRASE_BYTES_MAX = passphrases.PASSPHRASE_CHARS_MIN, passphrases.PASSPHRASE_BYTES_MAX  # released
