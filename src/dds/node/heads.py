@@ -111,15 +111,15 @@ class HeadKeeper(AnchorKeeper):
         encodings = self._store.segment(anchor)
         if encodings and not any(self._may_be_anchor(own_encoding(raw)) for raw, _ in encodings):  # such as a log's anchor
             standing = Standing(is_sure=True)
-        fields = (
+        return FullHeadReply(
             max((own_encoding(raw).width for raw, _ in encodings), default=1),
             b"" if standing.is_retired else bytes(self._store.holding([anchor])[0]),
             stored.replica.joined,
             stored.key,
             stored.replica.promise.raw,
             stored.replica.record.raw,
+            standing,
         )
-        return FullHeadReply(*fields, standing) if query.standing else HeadReply(*fields)
 
     def _merge(self, anchor: SegmentID, asked: HeadRequest) -> Stored:
         if anchor_of(asked.key).segment != anchor:

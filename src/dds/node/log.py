@@ -15,9 +15,6 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from msgspec.structs import astuple
-from msgspec.structs import replace as replace_fields
-
 from dds.client.replicated.log.holders import Answers, Holders
 from dds.node.anchored import FIRST_SYNC_MS, AnchorKeeper, Comparison
 from dds.node.keep.labels import label_route
@@ -26,7 +23,6 @@ from dds.node.repair.own_client import OwnClient
 from dds.primitives.cid import CID, cid_from_bytes, parse_cid
 from dds.primitives.errors import (
     ContentRefused,
-    DDSError,
     FormatError,
     InputError,
     LimitError,
@@ -35,7 +31,7 @@ from dds.primitives.errors import (
     NotFoundError,
 )
 from dds.primitives.ids import NodeID, SegmentID
-from dds.protocol.group import FIRST, Group, is_handed_over
+from dds.protocol.group import Group, is_handed_over
 from dds.protocol.log import Marks, Progress, Replica, highest_fence, marks_of, may_join, outvoted, survey_quorum
 from dds.protocol.log_anchor import anchor_of, room_of
 from dds.protocol.log_compression import expanded
@@ -122,12 +118,12 @@ class LogKeeper(AnchorKeeper):
 
     def routes(self) -> Sequence[Route]:
         async def exchange(request: Request, asked: LogRequest) -> LogReply:
+            if not any(asked.anchor):  # release 0.4 asks so, without a query, whether a node keeps logs
+                return LogReply()
             anchor, query = SegmentID(asked.anchor), parse_query(request.query())
             if query.seal:
                 await self._seal(anchor, asked, request.peer)
-            elif not query.standing and asked.report == Report.LISTING:
-                await self._seal_for_older_release(anchor, request.peer)
-            await self._prepare(anchor, query, request.peer, is_read=bool(asked.report))
+            await self._prepare(anchor, query, request.peer, is_read=True)
             async with self._disk:
                 reply, posts = await finished(asyncio.to_thread(self._exchange, asked, query))
             for content in posts:
@@ -207,16 +203,6 @@ class LogKeeper(AnchorKeeper):
             self._sealed_ms[anchor, peer] = now_ms
             await asyncio.to_thread(self._logs.seal, anchor, epoch)
 
-    async def _seal_for_older_release(self, anchor: SegmentID, peer: NodeID | None) -> None:
-        """An older node copies without sealing, so if the log has moved, seal the epoch that this node knows."""
-        if peer not in (await self._client.network()).storing_nodes() or not await asyncio.to_thread(self._holds, anchor):
-            return
-        with suppress(DDSError):  # it is only a reader
-            group, held = await self._meet_successor(anchor, peer), await asyncio.to_thread(self._logs.held, anchor)
-            own = None if group is None else group.place_of(self._service.node_id)
-            if group is not None and (own is None or own.assignment not in (FIRST, held.joined)):
-                await asyncio.to_thread(self._logs.seal, anchor, held.fence.value.epoch)
-
     # -- answering --------------------------------------------------------------------------------------------------------
 
     def _exchange(self, asked: LogRequest, query: Query) -> tuple[LogReply, list[CID]]:
@@ -231,8 +217,6 @@ class LogKeeper(AnchorKeeper):
             try:
                 held, posts = self._take(anchor, shape, held, asked, query)
             except (LogSealed, LogBehind) as error:
-                if not query.standing:
-                    raise
                 held, is_behind = self._logs.held(anchor), isinstance(error, LogBehind)
                 held = (
                     held
@@ -241,7 +225,7 @@ class LogKeeper(AnchorKeeper):
                 )
         has_tail = bool(asked.report) or is_behind
         variants = self._logs.variants(anchor) if asked.report == Report.LISTING else {}
-        reply = LogReply(
+        reply = FullLogReply(
             1 if shape is None else shape.copies,
             held.joined,
             held.key if asked.report else b"",
@@ -250,12 +234,11 @@ class LogKeeper(AnchorKeeper):
             self._logs.tail(anchor) if has_tail else b"",
             pack_ids(variants),
             tuple(self._fetch(anchor, held, unpack_ids(asked.fetch))) if asked.fetch and not asked.report else (),
+            standing,
+            held.sealed,
+            is_behind,
+            b"".join(variants.values()),
         )
-        if query.standing:
-            ends = b"".join(variants.values())
-            reply = replace_fields(
-                FullLogReply(*astuple(reply)), standing=standing, sealed=held.sealed, is_behind=is_behind, variants=ends
-            )
         return reply, posts
 
     def _take(
@@ -270,7 +253,7 @@ class LogKeeper(AnchorKeeper):
             is_recovery = any(
                 each.header.epoch < epoch for each in offer.batches
             )  # by a writer that has heard from all holders
-            offer = offer._replace(writer=_progress(offer, held, asked, query.end), overrides=is_recovery and query.standing)
+            offer = offer._replace(writer=_progress(offer, held, asked, query.end), overrides=is_recovery)
         held = self._logs.merge(anchor, offer, shape.capacity_bytes, self._clock_ms() + FIRST_SYNC_MS)
         return held, posts if held.fence.raw == asked.fence else []
 
@@ -428,7 +411,7 @@ class LogKeeper(AnchorKeeper):
 
 
 def _progress(offer: Offer, held: LogState, asked: LogRequest, end: int | None) -> Progress:
-    """Return the writer's view of the log. An older writer reveals the log's end only through what it writes."""
+    """Return the writer's view of the log. Without `end`, only what it writes shows the log's end."""
     epoch = offer.fence.value.epoch
     marks = Marks().merge([*offer.marks, *(each for each in held.marks if each.raw in asked.marks)])
     mark = marks.newest.value if asked.marks else None

@@ -27,11 +27,7 @@ class Voice(Protocol):
     def joined(self) -> bytes: ...
 
     @property
-    def standing(self) -> Standing | None:
-        """None if the holder runs an older release."""
-
-    @property
-    def is_written(self) -> bool: ...
+    def standing(self) -> Standing: ...
 
 
 V = TypeVar("V", bound=Voice)
@@ -79,20 +75,16 @@ class Group(NamedTuple):
         """Count the shares with a yes vote. A holder in doubt counts only if all answer, since it then has nothing to learn."""
         voters = self.voters(answers)
         is_complete = self.encoding is not None and len(voters) == self.width
-        return len({share for share, answer in voters if (is_complete or is_sure(answer)) and is_yes(answer)})
+        return len({share for share, answer in voters if (is_complete or answer.standing.is_sure) and is_yes(answer)})
 
     def should_compare(self, node: NodeID, answer: Voice) -> bool:
         """Whether comparing with the others may give this holder the vote that it lacks."""
         place = self.place_of(node)
-        return place is not None and answer.standing is not None and not (may_vote(place, answer) and is_sure(answer))
-
-
-def is_sure(answer: Voice) -> bool:
-    return answer.standing is None or answer.standing.is_sure
+        return place is not None and not (may_vote(place, answer) and answer.standing.is_sure)
 
 
 def may_vote(holder: Holder, answer: Voice) -> bool:
-    return holder.assignment in (FIRST, answer.joined) and not (answer.standing and answer.standing.is_retired)
+    return holder.assignment in (FIRST, answer.joined) and not answer.standing.is_retired
 
 
 def is_heard(copies: int, silent: int) -> bool:
@@ -110,8 +102,8 @@ def has_caught_up(
     """
 
     def suffices(voices: Iterable[tuple[object, Voice]], width: int, needed: int) -> bool:
-        kept = [(share, answer) for share, answer in voices if _seat(answer) is not None or is_sure(answer)]
-        sure = {share for share, answer in kept if is_sure(answer)}
+        kept = [(share, answer) for share, answer in voices if answer.standing.seat is not None or answer.standing.is_sure]
+        sure = {share for share, answer in kept if answer.standing.is_sure}
         return len(sure) >= needed or _has_margin(len({share for share, _ in kept}), width, needed, is_overdue)
 
     voters = group.voters(answers)
@@ -126,12 +118,12 @@ def has_caught_up(
     if not group.former_width:
         return False
     formers = [*_seated(group.former, answers), *_unseated_formers(group, answers)]
-    stayed = [(-1 - share, answer) for share, answer in voters if group.former and group.former.root in _roots(answer)]
+    stayed = [(-1 - share, answer) for share, answer in voters if group.former and group.former.root in answer.standing.roots]
     formers += [each for each in stayed if all(each[1] is not other for _, other in formers)]  # their former seats are replaced
     if suffices(formers, group.former_width, former_quorum):
         return True
     # The anchor moved again before a quorum of the former holders had caught up.
-    stored = sum(group.former is not None and group.former.root in _roots(answer) for answer in answers.values())
+    stored = sum(group.former is not None and group.former.root in answer.standing.roots for answer in answers.values())
     if not _has_margin(stored, group.former_width, former_quorum, is_overdue):
         return False
     earlier = _earlier_seat(group, answers.values())
@@ -150,27 +142,19 @@ def _has_margin(heard: int, width: int, needed: int, is_overdue: bool) -> bool:
     return heard >= (needed if is_overdue else min(needed + 1, width))
 
 
-def _seat(answer: Voice) -> Seat | None:
-    return None if answer.standing is None else answer.standing.seat
-
-
-def _roots(answer: Voice) -> tuple[bytes, ...]:
-    return () if answer.standing is None else answer.standing.roots
-
-
 def _seated(encoding: Encoding | None, answers: Mapping[NodeID, Voice]) -> list[tuple[object, Voice]]:
-    seats = ((_seat(answer), answer) for answer in answers.values())
+    seats = ((answer.standing.seat, answer) for answer in answers.values())
     return [(seat.share, answer) for seat, answer in seats if seat and encoding and encoding.has(seat)]
 
 
 def _unseated_formers(group: Group, answers: Mapping[NodeID, Voice]) -> list[tuple[object, Voice]]:
-    """Former holders whose replicas were written by an older release, which recorded no seat."""
+    """Former holders whose replicas were stored without a seat."""
 
     def is_former(node: NodeID, answer: Voice) -> bool:
         is_outside = group.place_of(node) is None
-        if answer.standing is None:
-            return is_outside or answer.is_written
-        return _seat(answer) == Seat() and (is_outside or (group.former is not None and group.former.root in _roots(answer)))
+        return answer.standing.seat == Seat() and (
+            is_outside or (group.former is not None and group.former.root in answer.standing.roots)
+        )
 
     return [(node, answer) for node, answer in answers.items() if is_former(node, answer)]
 
@@ -178,7 +162,11 @@ def _unseated_formers(group: Group, answers: Mapping[NodeID, Voice]) -> list[tup
 def _earlier_seat(group: Group, answers: Iterable[Voice]) -> Seat | None:
     """The latest encoding before the former one, as most of its holders report it: the ledger no longer has it."""
     known = [each for each in (group.encoding, group.former) if each is not None]
-    seats = [seat for seat in map(_seat, answers) if seat and seat.root and not any(each.has(seat) for each in known)]
+    seats = [
+        seat
+        for seat in (answer.standing.seat for answer in answers)
+        if seat and seat.root and not any(each.has(seat) for each in known)
+    ]
     said = Counter(Seat(seat.root, seat.epoch, 0, seat.width, seat.quorum) for seat in seats)
     return max(said, key=lambda seat: (seat.epoch, said[seat]), default=None)
 

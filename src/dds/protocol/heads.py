@@ -30,16 +30,12 @@ class Replica(NamedTuple):
     promise: Numbered = NOTHING
     record: Numbered = NOTHING
     joined: bytes = FIRST  # the latest assignment for which it has caught up
-    standing: Standing | None = None  # set only in answers
+    standing: Standing = Standing(is_sure=True)  # set only in answers
 
     def merge(self, promise: Numbered, record: Numbered) -> Replica:
         """A record below the promise is kept too, but does not count as accepted."""
         newer = promise if promise.sequence > self.promise.sequence else self.promise
         return Replica(newer, max(self.record, record), self.joined, self.standing)
-
-    @property
-    def is_written(self) -> bool:
-        return self.record != NOTHING
 
     @property
     def sequence(self) -> int:

@@ -53,14 +53,10 @@ class Replica(NamedTuple):
     tail: Header | None = None  # of its batch with the highest id
     listing: frozenset[BatchID] = frozenset()  # unverified
     joined: bytes = FIRST
-    standing: Standing | None = None
+    standing: Standing = Standing(is_sure=True)
     sealed: int = 0  # it refuses writes of this epoch or a lower one
     variants: Mapping[BatchID, bytes] = {}  # of the listed batches; see `outvoted`
     is_behind: bool = False  # it refused the write because the writer is behind
-
-    @property
-    def is_written(self) -> bool:
-        return self.marks != Marks()
 
 
 class Progress(NamedTuple):

@@ -79,7 +79,7 @@ class HeadReply(Message, frozen=True):
 
 
 class FullHeadReply(HeadReply, frozen=True):
-    """The reply if the query asks for the standing. A HeadReply decodes as one without it."""
+    """A holder's reply. That of any other node is a HeadReply, which decodes as one without the standing."""
 
     standing: Standing | None = None
 

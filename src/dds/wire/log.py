@@ -144,7 +144,7 @@ class LogReply(Message, frozen=True):
 
 
 class FullLogReply(LogReply, frozen=True):
-    """The reply if the query asks for the standing. A LogReply decodes as one without it."""
+    """A holder's reply. That of any other node is a LogReply, which decodes as one without the standing."""
 
     standing: Standing | None = None
     sealed: Number = 0  # the holder refuses writes of this epoch or a lower one

@@ -1,8 +1,4 @@
-"""Backward-compatible extensions to head and log requests: a query, and the holder's standing in the reply.
-
-Messages are positional and strict, so an older node would refuse a longer request and an older client a longer reply. An older
-node ignores the query, and a holder adds its standing only if the query asks for it. Source: docs/spec/heads.md, "Who counts".
-"""
+"""The query of head and log requests, and the holder's standing in the reply. Source: docs/spec/heads.md, "Who counts"."""
 
 from __future__ import annotations
 
@@ -11,10 +7,10 @@ from typing import Annotated, Final, NamedTuple
 
 from msgspec import Meta
 
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, UnsupportedVersion
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.units import N_MAX
-from dds.wire.codec import Message
+from dds.wire.codec import UPGRADE_HINT, Message
 
 UNDATED: Final = -1
 ROOTS_MAX: Final = 4
@@ -25,7 +21,7 @@ Count = Annotated[int, Meta(ge=0, le=N_MAX)]
 
 
 class Seat(Message, frozen=True):
-    """The encoding in which a node last had a vote. Blank without a ledger, or if an older release wrote the replica."""
+    """The encoding in which a node last had a vote. Blank without a ledger, or if the replica was stored without one."""
 
     root: Root = b""  # of the anchor's encoding
     epoch: int = UNDATED  # when the ledger registered that encoding; an original holder learns it later
@@ -42,23 +38,28 @@ class Standing(Message, frozen=True):
 
 
 class Query(NamedTuple):
-    standing: bool = True  # False: the sender runs an older release
     compare: bool = False  # the holder must compare with the others before it answers
     seal: bool = False  # the sender is a new holder, and is about to copy
     end: int | None = None  # where the log's writer believes that the log ends
 
     @property
+    def standing(self) -> bool:
+        return True
+
+    @property
     def text(self) -> str:
-        flags = [name for name in ("standing", "compare", "seal") if getattr(self, name)]
+        flags = ["standing", *(name for name in ("compare", "seal") if getattr(self, name))]
         return "?" + "&".join([*flags, *([] if self.end is None else [f"end={self.end}"])])
 
 
 def parse_query(fields: Mapping[str, str]) -> Query:
     """
     Raises:
-        InputError
+        InputError. UnsupportedVersion: the sender would not read the standing, and so would count a holder that has no vote.
     """
+    if "standing" not in fields:
+        raise UnsupportedVersion("this node serves heads and logs only to a newer dds", hint=UPGRADE_HINT)
     end = fields.get("end")
     if end is not None and not (end.isascii() and end.isdigit() and len(end) <= END_DIGITS_MAX):
         raise InputError("the end of a log must be a position")
-    return Query("standing" in fields, "compare" in fields, "seal" in fields, None if end is None else int(end))
+    return Query("compare" in fields, "seal" in fields, None if end is None else int(end))

@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ from dds.storage.node_state.log_store import LogStore
 from dds.transport.routes import Request, Response
 from dds.wire.codec import decode, encode
 from dds.wire.heads import HEADS_PATH, HeadRequest
-from dds.wire.log import LOG_PATH, MESSAGE_BYTES_MAX, LogReply, LogRequest, Record, Report, sign_batch
+from dds.wire.log import LOG_PATH, MESSAGE_BYTES_MAX, FullLogReply, LogReply, LogRequest, Record, Report, sign_batch
 from dds.wire.standing import Query, Seat
 from tests.integration.client.test_log import ROOM, data_of, lacks_the_route
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK
@@ -55,10 +56,9 @@ class World:
     async def records(self) -> list[bytes]:
         return await data_of(await self.client.logs.open(self.key))
 
-    async def ask(self, site: Site, request: LogRequest, query: str = "") -> LogReply:
-        """Without a query, as the first release does."""
-        call = self.client.network.client.call
-        return await call(site.node_id, LOG_PATH + query, request, LogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=HANG_S)
+    async def ask(self, site: Site, request: LogRequest, **query: bool) -> FullLogReply:
+        call, path = self.client.network.client.call, LOG_PATH + Query(**query).text
+        return await call(site.node_id, path, request, FullLogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=HANG_S)
 
     def next_write(self, log: Log, data: bytes) -> LogRequest:
         batch = sign_batch(self.key.signer, NETWORK, log._fence.value.epoch, log._tail.parent, log._tail.end, [Record(data)])
@@ -123,8 +123,7 @@ async def test_a_writer_goes_on_through_moves_and_former_holders_acknowledge_not
         await log.append(b"moved")
         assert (await here.client.logs.read(here.key)) is not None
         for site in before:
-            with pytest.raises(PeerRefused, match=r"new holders|no longer holds"):
-                await here.ask(site, here.next_write(log, b"of the first release"))
+            assert (await here.ask(site, here.next_write(log, b"late"))).sealed
         await log.append(b"copied")
         with silent([site for site in before if site not in await here.holders()]):
             assert await here.records() == [b"before", b"moved", b"copied"]
@@ -178,8 +177,8 @@ async def test_the_nearest_holder_that_has_lost_state_shortens_neither_a_log_nor
                 with silent(others):
                     with pytest.raises(NotEnoughNodes):
                         await fresh.logs.read(here.key)
-                    with pytest.raises(PeerRefused, match="yet to compare"):
-                        await here.ask(near, LogRequest(here.key.anchor.segment, report=Report.TAIL))
+                    reply = await here.ask(near, LogRequest(here.key.anchor.segment, report=Report.TAIL), compare=True)
+                    assert not reply.standing.is_sure
                 with silent(others[1:]), pytest.raises(UnavailableError):
                     await fresh.heads.resolve(head.name)
             with silent(others), pytest.raises(NotEnoughNodes):
@@ -197,7 +196,8 @@ async def test_holders_that_all_restart_while_one_stays_down_vote_again_by_thems
         for site in others:
             site.logs.close()
         with silent([down]):
-            assert (await here.ask(others[0], LogRequest(here.key.anchor.segment, report=Report.TAIL))).tail
+            reply = await here.ask(others[0], LogRequest(here.key.anchor.segment, report=Report.TAIL), compare=True)
+            assert reply.tail and reply.standing.is_sure
             assert await here.records() == [b"kept"]
 
 
@@ -243,8 +243,7 @@ async def test_a_writer_that_was_put_back_is_refused_and_the_log_keeps_what_it_w
             await log.truncate(log.start, b"a note")
         log = await resumed(b"c")
         await here.ask(beside, here.next_write(log, b"x"))
-        with pytest.raises(PeerRefused, match="later writes"):
-            await here.ask(here.paid.nodes[1], here.next_write(log, b"x"))
+        assert (await here.ask(here.paid.nodes[1], here.next_write(log, b"x"))).is_behind
         with pytest.raises(LogBehind):
             await log.append(b"x")
         assert await here.records() == [b"a", b"b", b"c"]
@@ -253,15 +252,22 @@ async def test_a_writer_that_was_put_back_is_refused_and_the_log_keeps_what_it_w
             assert replay is not None and [record.data for record in replay.records] == [b"a", b"b", b"c"]
 
 
-async def test_only_a_new_holder_may_seal_a_log_and_replies_without_a_query_have_the_first_fields(tmp_path: Path) -> None:
+async def test_only_a_new_holder_may_seal_a_log(tmp_path: Path) -> None:
     async with world(tmp_path, 3, 1, 2) as here:
         log = await here.client.logs.open(here.key)
         with pytest.raises(PeerRefused, match="does not name the sender"):
-            await here.ask(here.paid.nodes[0], here.next_write(log, b""), Query(seal=True).text)
-        anchor, post = here.key.anchor.segment, here.client.network.client.post
-        for path, request, count in [(LOG_PATH, LogRequest(anchor), 8), (HEADS_PATH, HeadRequest(anchor), 6)]:
-            raw = await post(here.paid.nodes[0].node_id, path, encode(request), max_bytes=MESSAGE_BYTES_MAX, timeout_s=HANG_S)
-            assert len(decode(raw, list)) == count
+            await here.ask(here.paid.nodes[0], here.next_write(log, b""), seal=True)
+
+
+async def test_a_program_that_would_ignore_the_standing_is_told_to_upgrade(tmp_path: Path) -> None:
+    async with world(tmp_path, 3, 1, 2) as here:
+        anchor, post = here.key.anchor.segment, partial(here.client.network.client.post, here.paid.nodes[0].node_id)
+        for path, request in [(LOG_PATH, LogRequest(anchor)), (HEADS_PATH, HeadRequest(anchor))]:
+            with pytest.raises(PeerRefused) as refusal:
+                await post(path, encode(request), max_bytes=MESSAGE_BYTES_MAX, timeout_s=HANG_S)
+            assert (refusal.value.remote_code, refusal.value.hint) == ("unsupported-version", "upgrade dds")
+        probe = encode(LogRequest(bytes(32)))  # release 0.4 starts no log of posts unless this is answered
+        assert decode(await post(LOG_PATH, probe, max_bytes=MESSAGE_BYTES_MAX, timeout_s=HANG_S), LogReply) == LogReply()
 
 
 def test_a_file_of_the_first_release_keeps_its_votes_and_a_salvaged_one_does_not(tmp_path: Path) -> None:

@@ -21,9 +21,10 @@ from dds.primitives.errors import HeadConflict, NotEnoughNodes, NotFoundError, U
 from dds.protocol.heads import Replica
 from dds.storage.node_state.head_store import Stored
 from dds.transport.routes import Request, Response, message_response
-from dds.wire.heads import HEADS_PATH, HeadReply, Numbered
+from dds.wire.heads import HEADS_PATH, FullHeadReply, Numbered
 from dds.wire.ipns import sign_record
 from dds.wire.ledger import PauseIntake, Settle
+from dds.wire.standing import Standing
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK, STRANGER
 from tests.support.network.node_sites import Site, home_of, sites
 from tests.support.network.paid_network import paid_network
@@ -146,9 +147,10 @@ async def test_silence_and_lies_give_neither_an_older_record_nor_an_absence(tmp_
         new = await client.heads.update(key, old, "/ipfs/new")
         nodes[0].lies.clear()
 
-        def says(site: Site, record: bytes) -> None:
+        def says(site: Site, record: bytes, *, is_valid: bool = True) -> None:
             async def lie(_request: Request) -> Response:
-                return message_response(HeadReply(3, bytes(site.store.holding([key.anchor.segment])[0]), record=record))
+                shares, standing = bytes(site.store.holding([key.anchor.segment])[0]), Standing(True) if is_valid else None
+                return message_response(FullHeadReply(3, shares, record=record, standing=standing))
 
             site.lies[ROUTE] = lie
 
@@ -169,6 +171,11 @@ async def test_silence_and_lies_give_neither_an_older_record_nor_an_absence(tmp_
                 await stranger.heads.resolve(key.name)
             with pytest.raises(UnavailableError, match="too few"):
                 await stranger.heads.resolve(client.heads.key("unknown").name, allow_stale=True)
+        for node in nodes:
+            says(node, b"", is_valid=False)
+        async with open_client(home_of(tmp_path / "another", nodes, None)) as stranger:
+            with pytest.raises(UnavailableError, match="too few"):
+                await stranger.heads.resolve(key.name)
 
 
 async def test_a_node_keeps_only_what_the_key_of_a_held_anchor_has_signed_and_only_while_it_holds_it(tmp_path: Path) -> None:

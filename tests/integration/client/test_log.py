@@ -19,13 +19,25 @@ from dds.client.session import open_client
 from dds.ledger_client.client import LedgerClient
 from dds.node.anchored import SYNC_EVERY_MS
 from dds.node.keep.service import own_encoding
-from dds.primitives.errors import FormatError, LogFenced, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, PeerRefused
+from dds.primitives.errors import LogFenced, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, PeerRefused
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.protocol.log_anchor import anchor_bytes
 from dds.transport.routes import Request, Response, message_response
-from dds.wire.codec import decode
-from dds.wire.log import LOG_PATH, BatchID, Fence, LogReply, LogRequest, Point, Record, pack_ids, records_in, sign_batch, signed
+from dds.wire.log import (
+    LOG_PATH,
+    BatchID,
+    Fence,
+    FullLogReply,
+    LogReply,
+    LogRequest,
+    Point,
+    Record,
+    pack_ids,
+    sign_batch,
+    signed,
+)
+from dds.wire.standing import Query
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.node_sites import Site, home_of, sites
@@ -225,30 +237,19 @@ async def test_a_log_follows_its_anchor_to_another_class_and_outlives_all_its_ho
             assert await data_of(await client.logs.open(key)) == [b"a", b"b", b"c"]
 
 
-async def test_batches_travel_compressed_except_to_a_holder_of_an_older_release(tmp_path: Path) -> None:
+async def test_batches_travel_compressed(tmp_path: Path) -> None:
     async with sites(tmp_path, 2) as nodes, open_client(home_of(tmp_path / "home", nodes)) as client:
-        key, (older, newer), refused = client.logs.key("events", ROOM), nodes, []
+        key = client.logs.key("events", ROOM)
         await client.logs.keep(key, PutOptions(class_name="custom", k=1, m=1))
-        log, handle = await client.logs.open(key), older.keepers[1].routes()[0].handler
-
-        async def parses_plain_bodies(request: Request) -> Response:
-            try:
-                if batch := decode(request.body, LogRequest).batch:
-                    records_in(batch.body)
-            except FormatError:
-                refused.append(batch)
-                raise
-            return await handle(request)
-
-        older.lies[ROUTE] = parses_plain_bodies
+        log = await client.logs.open(key)
         traffic, records = (
-            client.network.client.counters[newer.node_id],
+            client.network.client.counters[nodes[0].node_id],
             [random.Random(at).randbytes(KIB * 8) * 2 for at in range(3)],
         )
         before = traffic.sent_bytes
         for record in records:
             await log.append(record)
-        assert len(refused) == 1 and traffic.sent_bytes - before < 0.6 * sum(map(len, records))
+        assert traffic.sent_bytes - before < 0.6 * sum(map(len, records))
         stored = [[node.logs.batch(key.anchor.segment, at) for at in node.logs.listing(key.anchor.segment)] for node in nodes]
         assert stored[0] == stored[1] and await data_of(log) == records
 
@@ -263,7 +264,8 @@ async def test_a_node_keeps_only_what_the_key_of_a_held_anchor_has_signed_and_th
             batch = sign_batch(signer.signer, NETWORK, 1, 1, Point(position), [Record(bytes(700 * KIB))]).raw
             fence = signed(named.signer, NETWORK, Fence(1)).raw
             request = LogRequest(to.anchor.segment, named.signer.public, fence, batch=batch)
-            return await client.network.client.call(site.node_id, LOG_PATH, request, LogReply, max_bytes=KIB, timeout_s=60)
+            call = client.network.client.call
+            return await call(site.node_id, LOG_PATH + Query().text, request, FullLogReply, max_bytes=KIB, timeout_s=60)
 
         assert not (await offer(other, other, other)).copies
         for named in (other, key):

@@ -216,11 +216,6 @@ async def test_a_put_stores_a_segment_where_the_log_cannot_take_it_and_the_daemo
         assert (
             await here.client.put(tmp_path / "cheap", LOGGED, confirm=lambda offer: offer.quote.stored_bytes < KIB * KIB)
         ).segments
-        for node in here.paid.nodes:
-            node.lies["POST", LOG_PATH] = lacks_the_route
-        assert (await here.put("a")).segments and "posts.log" not in await classes(here.client)
-        for node in here.paid.nodes:
-            node.lies.clear()
         assert not (await here.put("b")).segments
         for node in here.paid.nodes[1:]:
             node.lies["POST", LOG_PATH] = lacks_the_route

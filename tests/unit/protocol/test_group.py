@@ -16,13 +16,13 @@ MOVED = Group(4, tuple(Holder(*each, b"moved") for each in enumerate(NODES[:4]))
 
 
 def answers(*states: tuple[Encoding, str]) -> dict[NodeID, Replica]:
-    """Of the present holders, the former ones and those before. Each is sure (s), in doubt (d), without a seat (n), of an older
-    release (o) or silent (-)."""
+    """Of the present holders, the former ones and those before. Each is sure (s), in doubt (d), without a seat (n), stored
+    without one (o) or silent (-)."""
     found = {}
     for encoding, letters in states:
         for share, letter in enumerate(letters):
             seat = Seat(encoding.root, encoding.epoch, share, 4, 2) if letter in "sd" else None
-            standing = None if letter == "o" else Standing(letter == "s", False, seat, (encoding.root,))
+            standing = Standing(letter in "so", False, Seat() if letter == "o" else seat, (encoding.root,))
             if letter != "-":
                 found[NODES[4 * (2 - encoding.epoch) + share]] = Replica(joined=b"moved" if seat else b"", standing=standing)
     return found

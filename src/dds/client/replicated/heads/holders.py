@@ -15,9 +15,9 @@ from typing import TYPE_CHECKING, Any, Final
 from dds.client.discovery.holders import NODES_ASKED_MAX, find_addresses, referred_holders
 from dds.client.discovery.network import Network
 from dds.ledger.records import ENDED, SEGMENTS, Holding
-from dds.primitives.errors import DDSError, IntegrityError
+from dds.primitives.errors import DDSError, FormatError, IntegrityError
 from dds.primitives.ids import NodeID, SegmentID, id_text
-from dds.protocol.group import Group, claimed_group, is_heard, is_sure, registered_group
+from dds.protocol.group import Group, claimed_group, is_heard, registered_group
 from dds.protocol.heads import EMPTY, Replica, is_read, merged, write_quorum
 from dds.protocol.lookup import Lookup
 from dds.runtime.tasks import gather_all
@@ -165,7 +165,9 @@ class Poll:
     def _ask_to_compare(self, node: NodeID) -> None:
         answer, group = self.answers[node], self._group
         lacks_vote = (
-            (not is_sure(answer) and bool(self._claims[node][1])) if group is None else group.should_compare(node, answer)
+            (not answer.standing.is_sure and bool(self._claims[node][1]))
+            if group is None
+            else group.should_compare(node, answer)
         )
         if lacks_vote and not self._is_holder and node not in self._asked_to_compare:
             self._asked_to_compare.add(node)
@@ -212,6 +214,8 @@ class Poll:
             self._waited_for.discard(node)
 
     def _verified(self, reply: FullHeadReply) -> Replica:
+        if reply.standing is None:
+            raise FormatError("the reply lacks the holder's standing")
         if reply.key and not self.key:
             if anchor_of(reply.key).segment != self._anchor:
                 raise IntegrityError("the key does not belong to this anchor")

@@ -116,7 +116,7 @@ class Update:
             votes, needed = self._group.votes(answers), write_quorum(self._group.width)
             raise NotEnoughNodes(
                 f"{votes} of the {self._group.width} holders of {self._key.label} can take an update, and {needed} are needed",
-                hint="try again when more nodes are online; nodes of older releases cannot keep names until they are upgraded",
+                hint="try again when more nodes are online",
                 needed=needed,
                 known=votes,
             )

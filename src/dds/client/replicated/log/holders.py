@@ -11,7 +11,6 @@ import logging
 import random
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -32,15 +31,13 @@ from dds.primitives.errors import (
     NotEnoughNodes,
     PeerRefused,
 )
-from dds.primitives.ids import ID_BYTES, NodeID, SegmentID, id_text
-from dds.primitives.units import KIB
+from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.protocol.group import Group, is_heard
 from dds.protocol.heads import Replica as HeadReplica
 from dds.protocol.heads import write_quorum
 from dds.protocol.log import NO_FENCE, Marks, Progress, Replica, copies_on, is_behind, is_renewal, survey_quorum, votes
 from dds.protocol.log_anchor import anchor_of
 from dds.protocol.log_compression import compressed
-from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import gather_all
 from dds.wire.api import FOR_UPKEEP
 from dds.wire.log import (
@@ -53,7 +50,6 @@ from dds.wire.log import (
     Fence,
     FullLogReply,
     Header,
-    LogReply,
     LogRequest,
     Mark,
     Report,
@@ -73,34 +69,9 @@ log = logging.getLogger(__name__)
 
 HEDGE_S: Final = 1.0  # how long a write waits for the preferred holders before it goes to all
 VERIFIED_MAX: Final = 64  # most holders send the same few signed bytes
-SAMPLED_MAX: Final = 24  # nodes
-OLD_PART_MAX: Final = 4  # a log tolerates 6 of 16 holders that do not answer, and some will be offline
-SHORT_HINT: Final = "try again when more nodes are online; nodes of older releases cannot keep logs until they are upgraded"
+SHORT_HINT: Final = "try again when more nodes are online"
 
 Answers = dict[NodeID, Replica]
-
-
-async def has_log_nodes(network: Network) -> bool:
-    """Whether the network can keep a log: in a sample of nodes, few run a release without logs."""
-    request, is_old = LogRequest(bytes(ID_BYTES)), list[bool]()
-
-    async def ask(node: NodeID) -> None:
-        try:
-            await network.client.call(node, LOG_PATH, request, LogReply, max_bytes=KIB, timeout_s=TIMEOUT_S)
-        except DDSError as error:
-            is_old.extend([True] if after_failure(error) is Presence.ABSENT else [])
-        else:
-            is_old.append(False)
-
-    pending = {asyncio.create_task(ask(node)) for node in network.storing_nodes()[:SAMPLED_MAX]}
-    needed = len(pending) / 2
-    for task in pending:
-        network.connections.detach(task)
-    while pending and len(is_old) <= needed:
-        _, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
-    if pending:
-        await asyncio.wait(pending, timeout=network.connections.wait_s(LINGER_S))
-    return sum(is_old) * OLD_PART_MAX < len(is_old)
 
 
 async def count_denials(network: Network, nodes: Iterable[NodeID], content: CID) -> int:
@@ -166,7 +137,6 @@ class Holders:
         self._marked: dict[NodeID, Marks] = {}
         self._verified = lru_cache(VERIFIED_MAX)(verified)
         self._compressed = lru_cache(1)(compressed)
-        self._plain_only: set[NodeID] = set()  # these have refused a compressed batch, as older releases do
 
     @property
     def preferred(self) -> list[NodeID]:
@@ -288,17 +258,9 @@ class Holders:
         self._late.clear()
 
     async def seal(self, fence: Verified[Fence], answers: Answers) -> Answers:
-        """Make the nodes that gave these answers refuse further writes of that epoch, and return their listings. A node of an
-        older release cannot seal, so a writer that it has acknowledged checks the ledger.
-        """
-
-        async def seal(node: NodeID) -> Replica | None:
-            signed = b"" if answers[node].standing is None else fence.raw
-            return await self._replica(
-                node, LogRequest(self._anchor, self.key, signed, report=Report.LISTING), Query(seal=True)
-            )
-
-        sealed = await gather_all([seal(node) for node in answers])
+        """Make the nodes that gave these answers refuse further writes of that epoch, and return their listings."""
+        request = LogRequest(self._anchor, self.key, fence.raw, report=Report.LISTING)
+        sealed = await gather_all([self._replica(node, request, Query(seal=True)) for node in answers])
         return {node: replica for node, replica in zip(answers, sealed, strict=True) if replica is not None}
 
     async def fetch(self, *listings: Mapping[NodeID, Iterable[BatchID]]) -> AsyncIterator[list[VerifiedBatch]]:
@@ -350,10 +312,6 @@ class Holders:
             LogRequest(self._anchor, self.key, fence.raw, batch=batch), marks, writer, Query(end=writer.end), {}, set()
         )
         await self._write(write, to_all=False)
-        if self._ledger is not None and any(each.standing is None for each in write.acked.values()):
-            with suppress(DDSError, TimeoutError):  # older nodes accept writes even after new holders have copied the log
-                async with asyncio.timeout(self._network.connections.wait_s(HEDGE_S)):
-                    await self.find()
         if self._missing(write) and not write.sealed and await self.find(thorough=True):  # holders may have been replaced
             await self._write(write, to_all=True)
         if self._missing(write):
@@ -424,6 +382,8 @@ class Holders:
         return replica
 
     def _verify(self, reply: FullLogReply) -> Replica:
+        if reply.standing is None:
+            raise FormatError("the reply lacks the holder's standing")
         key, network, listing = self.key, self._network.name, unpack_ids(reply.listing)
         ends = (reply.variants[at : at + VARIANT_BYTES] for at in range(0, len(reply.variants), VARIANT_BYTES))
         return Replica(
@@ -440,15 +400,12 @@ class Holders:
 
     async def _call(self, node: NodeID, request: LogRequest, query: Query) -> FullLogReply | None:
         timeout_s = self._network.connections.wait_s(TIMEOUT_S)
-        smaller = None if request.batch is None or node in self._plain_only else self._compressed(request.batch)
+        smaller = None if request.batch is None else self._compressed(request.batch)
         sent = request if smaller is None else replace(request, batch=smaller)
         try:
             return await self._network.client.call(
                 node, LOG_PATH + query.text, sent, FullLogReply, max_bytes=MESSAGE_BYTES_MAX, timeout_s=timeout_s
             )
         except DDSError as error:
-            if smaller is not None and isinstance(error, PeerRefused) and error.remote_code == FormatError.code:
-                self._plain_only.add(node)
-                return await self._call(node, request, query)
             log.debug("node %s does not serve a log: %s", id_text(node), error.message)
             return None

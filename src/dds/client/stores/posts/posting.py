@@ -25,7 +25,6 @@ from dds.client.payment.offers import Confirm, Declined, Offer, accept
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.put_terms import PutTerms
 from dds.client.payment.quoter import Prices, Quoter
-from dds.client.replicated.log.holders import has_log_nodes
 from dds.client.replicated.log.writer import Log
 from dds.client.results import Payment, Progress, PutOptions, PutResult
 from dds.client.stores.catalog.points import are_posts_due
@@ -337,8 +336,6 @@ class Posting:
 
     async def _quote_with_anchor(self, prices: Prices, size: int) -> Offer | None:
         """None if the network or the account cannot have a log."""
-        if not await has_log_nodes(self._network):
-            return None
         try:
             # On a small network a post may fit class standard, where the anchor gets a geometry with more overhead.
             options = await self._storing.in_default_class(anchor_bytes(ROOM_BYTES), PutOptions())
