@@ -57,7 +57,7 @@ async def fresh_health(files: NodeHome, network: str, patience_s: float | None =
         timeout_s = patience_s or HEALTH_TIMEOUT_S
         try:
             raw = await client.get(node, VERDICT_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=timeout_s)
-        except (PeerRefused, PeerTimeout) as error:  # an older release refuses
+        except (PeerRefused, PeerTimeout) as error:  # the check may take too long
             if isinstance(error, PeerTimeout) and patience_s is None:
                 raise
             raw = await client.get(node, READY_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=timeout_s)
@@ -70,22 +70,17 @@ def verdict_of(health: Json | None, start: str = "") -> Verdict:
         return Verdict((replace(STOPPED, todo=f"start it: {start}") if start else STOPPED,))
     found = msgspec.convert([*health.get("problems", ()), *health.get("warnings", ())], list[Finding])
     if not any(each.code == "old-release" for each in found):  # it may run from another installation
-        found += release_findings(health["version"] if "verdict" in health else "an older release", __version__)
+        found += release_findings(health["version"], __version__)
     return Verdict.of(found)
 
 
 async def disk_uses(files: NodeHome, network: str) -> list[DiskUse] | None:
-    """As the running node measures them. None if it is stopped, or too old. Raises DDSError if it does not answer."""
+    """As the running node measures them. None if it is stopped. Raises DDSError if it does not answer."""
     if (state := files.read_state()) is None:
         return None
     async with PeerClient(key := load_key(files.key_file), network=network) as client:
         client.learn(node := NodeID(key.public), [parse_host_port(state.address)])
-        try:
-            raw = await client.get(node, DISKS_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=DISKS_TIMEOUT_S)
-        except PeerRefused as error:
-            if error.status != 404:
-                raise
-            return None
+        raw = await client.get(node, DISKS_PATH, max_bytes=HEALTH_BYTES_MAX, timeout_s=DISKS_TIMEOUT_S)
     return msgspec.json.decode(raw, type=list[DiskUse])
 
 

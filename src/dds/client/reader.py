@@ -352,8 +352,7 @@ class Reader:
     def _reading(
         self, content: CID, progress: Callable[[Progress], None], size_max: int | None = None, key: Key = b""
     ) -> Reading:
-        journals, own = self._home.downloads_dir, self._contents.own
-        return Reading(self.network, content, self._holders(content), progress, size_max, key, journals, own)
+        return Reading(self.network, content, self._holders(content), progress, size_max, key, self._contents.own)
 
     def _holders(self, content: CID) -> Sequence[NodeID]:
         """Return the manifest's holders as this home recorded them."""

@@ -329,7 +329,6 @@ class ContentWriter(Reader):
         from dds.client.write.continuing import begin_version, kept_key, record_version
         from dds.client.write.job import Job
         from dds.client.write.preserving import note_preserved
-        from dds.storage.client_state.sources import source_of
 
         catalog = self._catalog
         found = None
@@ -346,7 +345,6 @@ class ContentWriter(Reader):
         result = await job.run(self.keys, confirm, attempt)
 
         def record() -> PutResult:
-            catalog.histories.note_put_again(source_of(path))
             if found is None:
                 return result
             now_ms = self.network.now_ms()

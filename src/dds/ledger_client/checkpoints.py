@@ -92,7 +92,7 @@ async def _chosen(client: LedgerClient, height: int | None) -> Offered:
     if not offers:
         raise NotFoundError(
             "the ledger host has no checkpoint",
-            hint="a host takes its first checkpoint at the ledger's first block; older releases take none",
+            hint="a host takes its first checkpoint at the ledger's first block",
         )
     return await offered(client, offers[-1].height)
 

@@ -1,6 +1,6 @@
 """Ledger entries that are requested together with a transaction, as they are after it. This saves a round trip.
 
-The ledger's client verifies them like any others. An older host sends none; the caller then asks separately.
+The ledger's client verifies them like any others. If the host sends none, the caller then asks separately.
 """
 
 from __future__ import annotations

@@ -380,26 +380,17 @@ class LedgerReader:
 
     async def kept(self) -> KeptReply:
         """Return the host's first retained block and event, and its checkpoints."""
-        try:
-            raw = await self._get("/v1/ledger/kept", KEPT_BYTES_MAX, READ_TIMEOUT_S)
-        except PeerRefused as error:
-            if error.status != NOT_FOUND:
-                raise
-            return KeptReply(1, 0, 0, ())  # a host of an earlier release: it keeps everything
+        raw = await self._get("/v1/ledger/kept", KEPT_BYTES_MAX, READ_TIMEOUT_S)
         return self._parse(raw, KeptReply, KEPT_BYTES_MAX)
 
     async def take_checkpoint(self) -> None:
-        """Have the host take a checkpoint of the present state. Older releases take none."""
+        """Have the host take a checkpoint of the present state."""
 
         async def take(link: HostLink) -> None:
             await self._require_current(link)
             await link.peers.post(link.host, "/v1/ledger/checkpoints", b"", max_bytes=KEPT_BYTES_MAX, timeout_s=TAKE_TIMEOUT_S)
 
-        try:
-            await self._ask(take, TAKE_TIMEOUT_S)
-        except PeerRefused as error:
-            if error.status != NOT_FOUND:
-                raise
+        await self._ask(take, TAKE_TIMEOUT_S)
 
     async def log_after(self, height: int) -> LogReply:
         """Return the next blocks. They are proven only by a replay that reaches the reply's head, which is verified.
@@ -422,7 +413,7 @@ class LedgerReader:
         return await self._ask(read, BULK_HEDGE_S)
 
     async def send_objection(self, objection: Objection) -> ObjectionReply:
-        """Tell the host that this node refuses its blocks. Older releases answer 404."""
+        """Tell the host that this node refuses its blocks."""
         return await self._peers.call(
             self.host, OBJECTION_PATH, objection, ObjectionReply, max_bytes=KIB, timeout_s=READ_TIMEOUT_S
         )
@@ -447,8 +438,7 @@ class LedgerReader:
         except PeerRefused as error:
             if error.status != NOT_FOUND:
                 raise
-            hint = "it has pruned the block, or runs an older release"
-            raise NotFoundError(f"the ledger host has no head for block {height:,}", hint=hint) from None
+            raise NotFoundError(f"the ledger host has no head for block {height:,}", hint="it has pruned the block") from None
         if self.past_head(raw).height != height:
             raise broken(self.host, f"the wrong head for block {height}")
         return raw

@@ -22,7 +22,7 @@ from dds.protocol.bottleneck import Bottleneck
 
 SMALL_BYTES_MAX: Final = 32 * KIB  # such requests never queue
 BURST_BYTES: Final = MIB  # may be in flight whatever the throughput, so that a page or photo costs no extra round trip
-FLOW_BYTES_PER_S: Final = 32 * KIB  # twice the rate below which nodes of earlier releases abort a transfer
+FLOW_BYTES_PER_S: Final = 32 * KIB
 FLOWS_MIN: Final = 2  # one fills the link while the other waits for its reply
 FLOWS_MAX: Final = 64
 FLOWS_PER_NODE_MAX: Final = 4

@@ -50,7 +50,7 @@ class Finding:
     code: str
     found: str
     todo: str
-    aspect: str = REACH  # the only one that older releases report; empty: all
+    aspect: str = REACH  # empty: all
     is_problem: bool = True  # otherwise a warning
     until_ms: int | None = None  # when it ends by itself
 

@@ -28,8 +28,8 @@ from dds import platforms
 from dds.engines.nats_net import CONFIG_NAME as NATS_CONFIG_NAME
 from dds.runtime.ready import READY_BYTE, READY_FD
 
-# The modules of nodes and ledger hosts. Some, such as `dds.runtime.`, are started only by older releases.
-NODE_MODULES: Final = ("dds.node.", "dds.devnet.", "dds.ledger_host.", "dds.runtime.")
+# The modules of nodes and ledger hosts.
+NODE_MODULES: Final = ("dds.node.", "dds.devnet.", "dds.ledger_host.")
 CONSOLE_TAIL_BYTES_MAX: Final = 2048
 POLL_S: Final = 0.02  # the system notifies a process only of its children's exit
 PAUSE_WAIT_S_MAX: Final = 30.0  # a process stops only once it gets a core, or has finished a write

@@ -233,7 +233,7 @@ def _inherited(fd: int) -> socket.socket:
 
 
 def _from_systemd() -> SharedPort:
-    """The sockets of socket activation, if any. Earlier releases pass theirs on in the same way."""
+    """The sockets of socket activation, if any."""
     count = os.environ.pop("LISTEN_FDS", "")
     is_ours = os.environ.pop("LISTEN_PID", "") == str(os.getpid())
     return SharedPort([_inherited(FIRST_FD + at) for at in range(int(count) if is_ours and count.isdecimal() else 0)])

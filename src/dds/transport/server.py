@@ -236,7 +236,7 @@ class PeerServer:
             raise _Refusal(
                 refusal(405, "method", f"{head.method} is not allowed for this path", headers={"Allow": ", ".join(allowed)})
             )
-        raise _Refusal(refusal(404, "not-found", "nothing is served under this path"))
+        raise _Refusal(refusal(404, "not-found", "nothing is served under this path", hint="if this persists, upgrade dds"))
 
     def _check(self, head: RequestHead, route: Route, peer: NodeID | None) -> int:
         """Validate the request's headers, and return the maximum size of its body."""

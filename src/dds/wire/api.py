@@ -142,14 +142,10 @@ class CommitReply(Message, frozen=True):
 
 
 class CommitAnswer(Message, frozen=True):
-    """The reply to a commit with the query FULL_ANSWER.
-
-    It is opt-in because older clients refuse unknown fields. An older node ignores the query and sends a CommitReply, which
-    decodes as this type.
-    """
+    """The reply to a commit with the query FULL_ANSWER."""
 
     receipt: bytes
-    kept: bool | None = None  # whether the node kept the attached manifest; None: none attached, or not reported
+    kept: bool | None = None  # whether the node kept the attached manifest; None: none attached
 
 
 class ManifestRequest(Message, frozen=True):

@@ -23,7 +23,7 @@ from dds.wire.discovery import parse_address
 
 PREFIX: Final = "dds1"
 VERSION: Final = 1
-GATEWAYS_VERSION: Final = 2  # only for an invitation that names gateways, so that older releases can use the others
+GATEWAYS_VERSION: Final = 2  # only for an invitation that names gateways
 GATEWAYS_MAX: Final = 8
 CHECKSUM_BYTES: Final = 5
 CONTACTS_MAX: Final = 32

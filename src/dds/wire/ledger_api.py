@@ -158,7 +158,7 @@ class EntriesReply(Message, frozen=True):
 
 
 class SubmitAnswer(Message, frozen=True):
-    """Sent only for PROVE_QUERY. An older host ignores the query and sends a SubmitReply, which decodes as this type."""
+    """Sent only for PROVE_QUERY. A SubmitReply decodes as this type."""
 
     outcomes: list[TxOutcome]
     proven: EntriesReply | None = None

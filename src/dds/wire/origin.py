@@ -15,8 +15,6 @@ from __future__ import annotations
 
 from typing import Final
 
-import msgspec
-
 from dds.primitives.units import KIB, MIB
 from dds.wire.codec import Message
 
@@ -51,17 +49,9 @@ class OriginPut(Message, frozen=True):
     archive_after_days: int | None = None
     exclude: tuple[str, ...] = ()
     sealed: bool = False
-    cost_max: int | None = None  # the accepted quote; a request passes it in the query instead
+    cost_max: int | None = None  # the accepted quote; release 0.4 passes it in the query instead
     preserve_mode: bool = False
     preserve_mtime: bool = False
-
-
-def encode_put(put: OriginPut) -> bytes:
-    """Omit trailing fields that have their defaults: a daemon of an older release does not know them."""
-    fields = [getattr(put, name) for name in put.__struct_fields__]
-    are_used = put.preserve_mtime, put.preserve_mode, put.cost_max is not None, put.sealed, bool(put.exclude), True
-    unused = are_used.index(True)
-    return msgspec.msgpack.encode(fields[: len(fields) - unused])
 
 
 class Payment(Message, frozen=True):
@@ -75,7 +65,7 @@ class Payment(Message, frozen=True):
     reserve: int  # for repairs; the unused part is refunded, as is unearned rent
     segments: int  # registered
     sponsored: int  # stored before, and paid for by this put too
-    until_ms: int = 0  # Unix time until which all of it is paid; 0 from older releases
+    until_ms: int = 0  # Unix time until which all of it is paid; 0 if unknown
 
     @property
     def total(self) -> int:

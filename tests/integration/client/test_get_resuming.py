@@ -199,13 +199,6 @@ def test_other_users_cannot_read_unfinished_output(work):
     assert not staging.path.stat().st_mode & 0o077
 
 
-async def test_a_get_leaves_the_users_files_beside_old_journals(client, tmp_path):
-    mine = {"photo": b"mine", "album/photo": b"mine too"}
-    downloads = write_files(client.home.downloads_dir, {**mine, bytes(32).hex(): b"a journal"})
-    await client.get(await stored(client, tmp_path), downloads, path="empty")
-    assert files_in(downloads) == {**mine, "empty": b""}
-
-
 async def test_a_read_only_directory_is_in_the_way_only_if_it_lacks_a_file(client, tmp_path, monkeypatch):
     def owner_may(name, needed, *, dir_fd):
         return os.stat(name, dir_fd=dir_fd).st_mode >> 6 & needed == needed

@@ -101,7 +101,7 @@ async def test_a_session_puts_a_post_in_four_exchanges_and_a_stranger_reads_it_i
         with monkeypatch.context() as patch:
             patch.setattr(host, "SubmitAnswer", forging(host.SubmitAnswer))
             assert await depth_of_put(2) == 5
-            patch.setattr(host, "PROVE_QUERY", "unknown to an older host")
+            patch.setattr(host, "PROVE_QUERY", "ignored by the host")
             assert await depth_of_put(3) == 5
         together = await asyncio.gather(*(client.put(post(tmp_path, number), OPTIONS) for number in (4, 5, 6)))
         twin = await client.put(post(tmp_path, 4), PutOptions(class_name="custom", k=2, m=2, dedup="off"))
@@ -152,18 +152,15 @@ def test_malformed_keys_to_prove_are_refused(text):
         keys_to_prove(text)
 
 
-async def test_a_large_reply_is_fetched_once_from_new_and_old_nodes(tmp_path, seen):
+async def test_a_large_reply_is_fetched_once(tmp_path, seen):
     data = random.Random(1).randbytes(30 * KIB)
     (tmp_path / "file").write_bytes(data)
     async with sites(tmp_path, 4) as nodes, reader(nodes) as network:
         content = (await put(network, tmp_path / "home", tmp_path / "file", PutOptions(class_name="custom", k=1, m=2))).content
-        for _ in ("new", "old"):
-            async with reader(nodes) as stranger:
-                seen.reset()
-                assert await read(stranger, content, tmp_path / "out") == data
-                assert seen.depth == 2 and stranger.received_bytes() < 1.1 * len(data)
-            for node in nodes:
-                node.service.probe = node.service.content  # an older node ignores the query
+        async with reader(nodes) as stranger:
+            seen.reset()
+            assert await read(stranger, content, tmp_path / "out") == data
+            assert seen.depth == 2 and stranger.received_bytes() < 1.1 * len(data)
 
 
 @pytest.mark.parametrize("is_slow", [False, True])

@@ -181,6 +181,5 @@ async def test_an_edge_is_one_voice_and_nonsense_is_none(tmp_path: Path) -> None
         assert heard == [VOICE_MAX, 0, 0]
 
 
-def test_a_request_for_nothing_and_one_of_an_older_release_are_understood() -> None:
+def test_a_request_for_nothing_is_understood() -> None:
     assert decode(encode(PopularityRequest([])), PopularityRequest) == PopularityRequest([], [])
-    assert decode(bytes.fromhex("9190"), PopularityRequest) == PopularityRequest([], [])

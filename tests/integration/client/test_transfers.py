@@ -105,7 +105,7 @@ async def test_a_paid_put_shows_its_ticket_before_it_stages(tmp_path, source):
 
     async def ticket(request):
         staged_before.append(list(paid.nodes[0].store.uploads()))
-        return refusal(404, "not-found", "as an earlier release answers")
+        return refusal(404, "not-found", "a refusal is ignored")
 
     async with paid_network(tmp_path, 4) as paid:
         paid.nodes[0].lies["POST", "/v1/tickets"] = ticket
@@ -115,7 +115,7 @@ async def test_a_paid_put_shows_its_ticket_before_it_stages(tmp_path, source):
 
 async def test_an_interrupted_get_resumes_and_leaves_nothing_behind(tmp_path, source):
     def get(network):
-        return Reading(network, content, journals=tmp_path / "downloads").to_path(tmp_path / "out", "", None, overwrite=False)
+        return Reading(network, content).to_path(tmp_path / "out", "", None, overwrite=False)
 
     async with sites(tmp_path, 4) as nodes, reader(nodes) as later, over_cable(nodes) as (network, _):
         content = (await put(later, tmp_path, source, OPTIONS)).content
@@ -127,10 +127,8 @@ async def test_an_interrupted_get_resumes_and_leaves_nothing_behind(tmp_path, so
         assert sum(node._server.counters.sent_bytes for node in nodes) < network.received_bytes() + MIB / 2, (
             "the limit holds on the wire"
         )
-        (tmp_path / "downloads").mkdir()
-        (tmp_path / "downloads" / bytes(32).hex()).touch()  # a journal of an earlier release
         result = await get(later)
-    assert (tmp_path / "out").read_bytes() == DATA and not (tmp_path / "downloads").exists()
+    assert (tmp_path / "out").read_bytes() == DATA
     assert result.resumed_bytes > MIB and not list(tmp_path.glob(".dds-*"))
 
 

@@ -37,7 +37,7 @@ from dds.wire.api import (
     ManifestRequest,
     encode_frames,
 )
-from dds.wire.codec import Message, decode, encode
+from dds.wire.codec import Message
 from dds.wire.manifest import open_manifest
 from tests.e2e.sample_share import CREATOR, Share, make_share
 from tests.support.network.discovery_samples import NETWORK
@@ -99,7 +99,6 @@ async def test_a_commit_is_answered_as_its_client_reads_it(node: Site) -> None:
     without = commit_of(share, 1)
     bare = CommitRequest(without.upload, 1, without.encoding, without.inline, None)
     assert (await post(node, "/v1/commit" + FULL_ANSWER, bare, CommitAnswer)).kept is None  # type: ignore[attr-defined]
-    assert decode(encode(plain), CommitAnswer) == CommitAnswer(plain.receipt, None)  # an older node's answer
 
 
 async def test_a_commit_says_so_when_the_publishers_newer_manifest_stays(node: Site) -> None:

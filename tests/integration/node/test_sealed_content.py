@@ -29,9 +29,8 @@ from dds.proofs.scan import is_opened
 from dds.runtime.metrics import Registry
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import write_client_config
-from dds.wire.codec import decode
 from dds.wire.ledger import Loss, ReportLoss, Settle
-from dds.wire.origin import OriginPut, encode_put
+from dds.wire.origin import OriginPut
 from tests.integration.node.test_node_leaving import paid_parts
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK
 from tests.support.network.paid_network import PaidNetwork, paid_network
@@ -132,9 +131,8 @@ async def test_nothing_is_stored_where_nobody_would_seal_it(tmp_path: Path) -> N
             await client.put(source, SEALED)
 
 
-def test_a_daemon_is_told_of_seals_only_where_they_are_wanted_and_packs_such_puts_apart() -> None:
+def test_a_daemon_packs_sealed_puts_apart() -> None:
     plain, sealed = (OriginPut(b"/file", "standard", None, None, "fixed", False, False, sealed=each) for each in (False, True))
-    assert decode(encode_put(sealed), OriginPut) == sealed and len(decode(encode_put(plain), list)) == 11
     assert terms_of(plain) != terms_of(sealed)
 
 

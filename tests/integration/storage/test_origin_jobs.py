@@ -23,8 +23,7 @@ from dds.storage.homes.home import Home, NodeConfig, private_directory
 from dds.storage.node_state.origin_jobs import JobDirectory, SavedJob
 from dds.storage.trees.source import SourceOptions, build_dag
 from dds.transport.bandwidth import Bandwidth
-from dds.wire.codec import decode
-from dds.wire.origin import DONE, FAILED, ORIGIN_JOBS_MAX, WAITING, OriginJob, OriginPut, encode_put
+from dds.wire.origin import DONE, FAILED, ORIGIN_JOBS_MAX, WAITING, OriginJob, OriginPut
 from tests.support.network.dht_network import dht_network
 from tests.support.patience import HANG_S
 
@@ -185,12 +184,6 @@ async def test_the_number_of_jobs_is_bounded(home: Home, source: Path) -> None:
         assert len(origin.jobs()) == ORIGIN_JOBS_MAX
         with pytest.raises(LimitError):
             await origin.submit(a_put(source))
-
-
-def test_a_put_is_said_as_an_older_daemon_knows_it_unless_it_says_more() -> None:
-    plain, more = a_put(Path("/source")), a_put(Path("/source"), exclude=("*.tmp",))
-    assert [decode(encode_put(put), OriginPut) for put in (plain, more)] == [plain, more]
-    assert len(msgspec.msgpack.decode(encode_put(plain))) == len(msgspec.msgpack.decode(encode_put(more))) - 1 == 11
 
 
 def test_jobs_come_back_oldest_first_and_the_unreadable_are_left_alone(home: Home) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 import msgspec
 
 from dds.client.alerts.channels import TIMEOUT_S, Alert, channels_of, ping, sender_name
-from dds.primitives.errors import PeerRefused, UnavailableError
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
@@ -55,17 +55,12 @@ async def send_trial(config: NodeConfig, node_id: bytes, now_ms: int) -> Trial:
     return trial
 
 
-async def request_trial(key: SigningKey, network: str, address: str) -> Trial | None:
-    """Have the node send it. None if its release cannot. Raises DDSError if it does not answer."""
+async def request_trial(key: SigningKey, network: str, address: str) -> Trial:
+    """Have the node send it. Raises DDSError if it does not answer."""
     node = NodeID(key.public)
     async with PeerClient(key, network=network) as client:
         client.learn(node, [parse_host_port(address)])
-        try:
-            raw = await client.post(node, TRIAL_PATH, b"", max_bytes=TRIAL_BYTES_MAX, timeout_s=TRIAL_TIMEOUT_S)
-        except PeerRefused as error:
-            if error.status != 404:
-                raise
-            return None
+        raw = await client.post(node, TRIAL_PATH, b"", max_bytes=TRIAL_BYTES_MAX, timeout_s=TRIAL_TIMEOUT_S)
     return msgspec.json.decode(raw, type=Trial)
 
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from dds.client.checks.identity import public_key_in
-from dds.client.checks.upgrade import check_rules, check_software
+from dds.client.checks.upgrade import check_rules
 from dds.client.discovery.network import Network, open_network
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.poll import read_poll
@@ -45,7 +45,8 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     try:
         async with open_network(key, config, remembered=remembered) as network:
             if network.known_nodes():
-                checks = [await check_nodes(network, config), await check_dht(network), *await check_records(network)]
+                checks = [await check_nodes(network, config), await check_dht(network)]
+                checks += check_relays(network.records(), network.label)
                 if network.answered and (
                     network.is_small or home.catalog_file.exists()
                 ):  # a large network always has some nodes down
@@ -61,11 +62,6 @@ async def examine_network(home: Home, config: ClientConfig) -> tuple[bool, list[
     return False, [
         Check("dht", "fail", f"cannot join the network: {reason}", "add a running node to `bootstrap` in config.toml")
     ]
-
-
-async def check_records(network: Network) -> list[Check]:
-    """What the known nodes' own records show."""
-    return [*check_software(network.software(), network.label), *check_relays(network.records(), network.label)]
 
 
 async def _expected_nodes(network: Network, config: ClientConfig, *, with_offline: bool = False) -> list[NodeID]:

@@ -17,11 +17,11 @@ from dds.client.checks.contents import OF_HEALTH, Records, check_alerts, content
 from dds.client.checks.hosts import check_hosts
 from dds.client.checks.identity import examine_identity, has_tokens, public_key_in
 from dds.client.checks.machine import check_clock, check_disk, check_keys
-from dds.client.checks.network import check_nodes, check_quorum, check_records, check_space, roll_call
+from dds.client.checks.network import check_nodes, check_quorum, check_relays, check_space, roll_call
 from dds.client.checks.own_node import finding_check, health_check
 from dds.client.checks.safeguards import check_safeguards, has_objects
 from dds.client.checks.summary import LEDGER_LOST, LEDGER_STOPPED, Findings, Status, summarize
-from dds.client.checks.upgrade import check_contracts, check_rules
+from dds.client.checks.upgrade import check_rules
 from dds.client.discovery.network import Network, open_network
 from dds.client.objects.health import look
 from dds.client.objects.home_terms import HomeTerms, noted_terms, terms_of
@@ -37,7 +37,6 @@ from dds.runtime.service_control import service_command
 from dds.runtime.services import ledger_service, node_service, servers_of
 from dds.runtime.tasks import cancel_all, gather_all, within
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import EXPECTED_NAME, ClientConfig, Home, NodeHome, load_node_config
@@ -209,7 +208,7 @@ async def _nodes(found: Findings, home: Home, config: ClientConfig, network: Net
         found.roll = await roll_call(network, config, asks_ledger=found.has_ledger)
         if found.roll.asked and len(found.roll.silent) == len(found.roll.asked) and not network.answered:
             return [_no_node(found)]
-        return [*found.roll.checks(home), *await check_records(network)]
+        return [*found.roll.checks(home), *check_relays(network.records(), network.label)]
 
     steps = [_step(found, "nodes", "the nodes", call())]
     if found.has_ledger:
@@ -240,7 +239,6 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
     found.has_terms = own.books is not None
     found.checks += content_checks(home, found.records, own.books)
     if ledger is not None and own.books is not None and records.rows:
-        found.checks += check_contracts(own.books, StandingTerms(home.terms_dir))
         with suppress(DDSError, TimeoutError):  # the check of the renewal says the same, without a date
             found.checks.extend(await within(money_checks(ledger, home, own.books), STEP_S))
 

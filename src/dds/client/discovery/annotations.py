@@ -105,7 +105,7 @@ async def indexed_keys(network: Network, holders: Mapping[SegmentID, Sequence[No
         if segment not in found or (found[segment] and not own):
             raise UnavailableError(
                 f"no holder of segment {id_text(segment)} says which of its blocks are indexed",
-                hint="try again later; its holders may be offline, or run an older release",
+                hint="try again later; its holders may be offline",
             )
         keys.update(*(each.keys for each in own))
     return keys

@@ -335,9 +335,6 @@ class Network:
             for node, r in records
         ]
 
-    def software(self) -> dict[NodeID, str]:
-        return {node: record.software for node, record in self._nodes.items()}
-
     def records(self) -> list[NodeRecord]:
         return list(self._nodes.values())
 

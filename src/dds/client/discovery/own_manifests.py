@@ -39,7 +39,7 @@ async def with_manifest(network: Network, contents: Sequence[CID], holders: Coll
 
 
 async def _held(network: Network, asked: Mapping[NodeID, Sequence[CID]], *, if_silent: bool = True) -> set[CID]:
-    """Return the manifests that these nodes hold. `if_silent`: assumed of a silent one, such as an older release."""
+    """Return the manifests that these nodes hold. `if_silent`: assumed of a silent one."""
     room, timeout_s = asyncio.Semaphore(NODES_AT_ONCE), network.connections.wait_s(TIMEOUT_S)
 
     async def ask(node: NodeID, contents: Sequence[CID]) -> set[CID]:

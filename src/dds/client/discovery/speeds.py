@@ -19,7 +19,7 @@ REUSED_MS: Final = 600_000  # by a session
 
 
 async def ask_speeds(network: Network, nodes: Sequence[NodeID]) -> Speeds:
-    """The speeds on which the first few of `nodes` agree. A node that is down, or of an older release, reports none."""
+    """The speeds on which the first few of `nodes` agree. A node that is down reports none."""
 
     async def ask(node: NodeID) -> Speeds:
         try:  # not `fetch`, whose failures make a lookup inconclusive

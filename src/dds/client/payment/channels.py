@@ -424,7 +424,7 @@ class Purse:
         assert self._client is not None, "started"
         if self._grant is not None or terms.paid <= (await asyncio.to_thread(self._book.tab, node)).promised:
             return
-        with suppress(DDSError):  # an older node cannot show it; the ledger does, once it is redeemed
+        with suppress(DDSError):  # the ledger also shows it, once it is redeemed
             path = READING_PREFIX + "last-voucher"
             raw = await self._client.get(node, path, max_bytes=VOUCHER_REQUEST_BYTES_MAX, timeout_s=ASK_TIMEOUT_S)
             voucher, _ = open_voucher(raw, await self._signed_for(node), {})

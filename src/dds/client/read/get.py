@@ -53,7 +53,6 @@ from dds.runtime.tasks import finished
 from dds.storage.trees.named_path import open_output, takes_stream
 from dds.storage.trees.screening import KEEP_GOING_HINT, NOT_FETCHED
 from dds.storage.trees.sink import Room, StreamWriter, TreeWriter
-from dds.storage.trees.staging import remove_journals
 from dds.wire.manifest import SegmentRow
 
 if TYPE_CHECKING:
@@ -79,7 +78,6 @@ class Reading:
     progress: Callable[[Progress], None] = lambda progress: None
     size_max: int | None = None  # total file bytes; larger content is refused before anything is written
     key: Key = field(default=b"", repr=False)  # for private content
-    journals: Path | None = None  # left by gets of earlier releases, and deleted by this one
     own: OwnParts | None = None  # finds parts of this home's content by their own CIDs
     disk: DiskCache | None = None
     # Told the size of a download before it starts, its likely nodes, and the bytes that may be on this machine. It may refuse.
@@ -132,8 +130,6 @@ class Reading:
             with await _open_output(out) as stream:
                 return await self.to_stream(stream, path, byte_range)
         name = name or default_name(self.content, path)
-        if self.journals is not None:
-            remove_journals(self.journals)
         if keep_going:
             self.fetcher.failures = {}
         exclusion: Exclusion | None = None

@@ -20,7 +20,6 @@ from dds.client.read.unpacking import unpack
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID
-from dds.protocol.lookup import Presence, after_failure
 from dds.runtime.tasks import cancel_all
 from dds.wire.labels import LABELS_PATH, REPLY_BYTES_MAX, VALUE_BYTES_MAX, Label, LabelReply, id_range
 from dds.wire.providers import content_key
@@ -76,9 +75,7 @@ async def _named_ids(network: Network, label: Label) -> dict[CID, list[NodeID]]:
         path = f"{LABELS_PATH}/{label.hex()}"
         try:
             reply = await network.fetch(node, path, LabelReply, max_bytes=REPLY_BYTES_MAX, timeout_s=wait_s(ASK_TIMEOUT_S))
-        except DDSError as error:
-            if after_failure(error) is Presence.ABSENT:  # an older release, which has no such values
-                silent.discard(node)
+        except DDSError:
             return
         silent.discard(node)
         for each in {CID(each) for each in reply.ids if low <= each <= high}:

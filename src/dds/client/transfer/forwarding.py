@@ -128,7 +128,7 @@ class Forwarding:
         try:
             request = wire.JoinRequest(self.reservation, await self.ticket(), self.upload, secret)
             reply = await self._call(node, wire.JOIN_PATH, request, wire.JoinReply, JOIN_TIMEOUT_S)
-        except (DDSError, TimeoutError) as error:  # an older release answers 404
+        except (DDSError, TimeoutError) as error:
             log.info("node %s takes no forwarded fragments: %r", id_text(node), error)
         self.network.turns.joins.note(node, _now(), has_worked=reply is not None)
         return reply

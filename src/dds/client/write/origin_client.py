@@ -16,7 +16,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any, BinaryIO, Final, Literal, TypeVar
 
-from msgspec import structs
 from msgspec.structs import asdict, astuple
 
 from dds.client.discovery.network import Network
@@ -32,7 +31,6 @@ from dds.primitives.errors import (
     NotEnoughNodes,
     OverLimit,
     PeerProtocolError,
-    PeerRefused,
     PeerUnreachable,
     SourceChangedError,
     StorageError,
@@ -40,9 +38,8 @@ from dds.primitives.errors import (
 )
 from dds.primitives.ids import NodeID, id_text, parse_id
 from dds.storage.homes.home import Home, parse_host_port
-from dds.storage.trees.typed_patterns import as_meant
 from dds.transport.client import PeerClient
-from dds.wire.codec import decode
+from dds.wire.codec import decode, encode
 from dds.wire.discovery import READY_PATH
 from dds.wire.origin import (
     DONE,
@@ -58,7 +55,6 @@ from dds.wire.origin import (
     OriginJobs,
     OriginPut,
     OriginResult,
-    encode_put,
 )
 
 T = TypeVar("T")
@@ -66,7 +62,6 @@ LOCAL: Final = "local"
 POLL_S: Final = 0.1
 REQUEST_TIMEOUT_S: Final = 10.0
 FORGET_TIMEOUT_S: Final = 60.0  # an upload in progress has to end first
-NOT_FOUND_STATUS: Final = 404
 _JOBS: Final = "/v1/origin/jobs"
 _KEPT: Final = "/v1/origin/kept"
 _SEND: Final = "/v1/origin/send"
@@ -123,7 +118,7 @@ class OriginClient:
             options.term,
             options.price_max,
             options.archive_after_days,
-            as_meant(options.exclude, source),  # a daemon of an older release takes patterns literally
+            tuple(options.exclude),
             options.sealed,
             cost_max,
             options.preserve_mode,
@@ -140,15 +135,7 @@ class OriginClient:
         return _put_result(job)
 
     async def _keep(self, put: OriginPut, progress: Callable[[Progress], None]) -> PutResult:
-        try:
-            kept = self._decoded_kept(await self._hand_over(_KEPT, put))
-        except PeerRefused as error:
-            if error.status != NOT_FOUND_STATUS:
-                raise
-            raise InputError(
-                "this home's daemon runs an older release that does not support --ack local",
-                hint=f"restart it: {self._command('restart')}",
-            ) from None
+        kept = self._decoded_kept(await self._hand_over(_KEPT, put))
         while kept.job.result is None and kept.job.state != FAILED:
             self._report_progress(kept.job, progress)
             await asyncio.sleep(POLL_S)
@@ -165,13 +152,11 @@ class OriginClient:
             return False
 
     async def _hand_over(self, path: str, put: OriginPut) -> bytes:
-        """The limit goes in the query, which a daemon of an older release ignores instead of refusing the put."""
-        path += "" if put.cost_max is None else f"?cost_max={put.cost_max}"
         try:
             return await self._client.post(
                 self._node,
                 path,
-                encode_put(structs.replace(put, cost_max=None)),
+                encode(put),
                 max_bytes=ORIGIN_JOB_BYTES_MAX,
                 timeout_s=REQUEST_TIMEOUT_S,
             )

@@ -1,7 +1,7 @@
 """Keeps a partial import from losing blocks: a publisher has one manifest per object, and an import replaces it.
 
-Nodes refuse a smaller manifest themselves, but older releases do not, and none can tell that a larger part lacks some blocks of
-a smaller one. Source: docs/spec/manifest.md, "Partial manifests".
+Nodes refuse a smaller manifest themselves, but cannot tell that a larger part lacks some blocks of a smaller one.
+Source: docs/spec/manifest.md, "Partial manifests".
 """
 
 from __future__ import annotations

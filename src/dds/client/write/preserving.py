@@ -36,11 +36,9 @@ def warn_of_dropped(catalog: Catalog, path: Path, options: PutOptions, last: Set
             )
 
 
-def note_preserved(catalog: Catalog, path: Path, options: PutOptions, *, is_done: bool = False) -> None:
-    """An option counts from the start of a put, which may be resumed. Once that is done, the version's note has it, so
-    `is_done` records nothing. Only callers of earlier releases pass it.
-    """
-    if options.version_name or is_done or not _preserved(options):
+def note_preserved(catalog: Catalog, path: Path, options: PutOptions) -> None:
+    """An option counts from the start of a put, which may be resumed. Once that is done, the version's note has it."""
+    if options.version_name or not _preserved(options):
         return
     with suppress(DDSError):  # only a warning depends on it
         catalog.jobs.note_preserved(source_of(path), catalog.jobs.preserved(source_of(path)) | _preserved(options))

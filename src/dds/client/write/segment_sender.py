@@ -79,7 +79,7 @@ class SegmentOutcome:
     receipts: list[bytes]  # signed, by index
     sent_bytes: int
     replaced: list[tuple[int, NodeID, Failure]]
-    keepers: tuple[NodeID, ...]  # holders that kept the manifest; older releases do not report it and are assumed to
+    keepers: tuple[NodeID, ...]  # holders that kept the manifest
 
 
 @dataclass(slots=True)

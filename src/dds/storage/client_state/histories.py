@@ -2,7 +2,6 @@
 
     versions         per object, history and date: its note. A row stays while the object can be restored
     this_home        the id by which notes name this home
-    earlier_sources  per object that only a release before 0.3 has put: its path, for `dds doctor`
 
 Part of the catalog (catalog.py). Source: docs/spec/histories.md.
 """
@@ -27,13 +26,11 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS versions(cid BLOB, history BLOB, put_ms INT, name TEXT, path BLOB, is_backup INT, note BLOB, "
     "PRIMARY KEY(cid, history, put_ms))",
     "CREATE TABLE IF NOT EXISTS this_home(id BLOB)",
-    "CREATE TABLE IF NOT EXISTS earlier_sources(path BLOB, cid BLOB, PRIMARY KEY(cid, path)) WITHOUT ROWID",
 )
 INDEXES: Final = (
     "CREATE INDEX IF NOT EXISTS versions_history ON versions(history)",
     "CREATE INDEX IF NOT EXISTS versions_name ON versions(name)",
     "CREATE INDEX IF NOT EXISTS versions_path ON versions(path)",
-    "CREATE INDEX IF NOT EXISTS earlier_sources_path ON earlier_sources(path)",
     "CREATE INDEX IF NOT EXISTS versions_backups ON versions(name) WHERE is_backup",
 )
 _ADD: Final = "REPLACE INTO versions VALUES (?, ?, ?, ?, ?, ?, ?)"
@@ -128,19 +125,6 @@ class Histories:
         """For one of several notes of a name. The last one goes by removing the reference, and then returns with a restore."""
         statement = "DELETE FROM versions WHERE cid = ? AND history = ? AND put_ms = ?"
         self._db.write("deleting a version", lambda: self._db.execute(statement, (content, *note.key)))
-
-    def of_earlier_releases(self) -> dict[str, bool]:
-        """The paths of listed objects that only releases before 0.3 have put, largest first, and whether one is public."""
-        query = (
-            "SELECT path, max(cid NOT IN (SELECT cid FROM privates)) FROM earlier_sources JOIN contents USING(cid) "
-            "GROUP BY path ORDER BY max(size) DESC"
-        )
-        rows = self._db.run("looking up sources", lambda: self._db.execute(query).fetchall())
-        return {os.fsdecode(path): bool(is_public) for path, is_public in rows}
-
-    def note_put_again(self, path: str) -> None:
-        statement = "DELETE FROM earlier_sources WHERE path = ?"
-        self._db.run("recording a source", lambda: self._db.execute(statement, (os.fsencode(path),)))
 
     # Inside an operation
 

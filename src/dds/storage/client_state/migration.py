@@ -16,7 +16,6 @@ from dds.storage.client_state import needs_index, removed
 from dds.storage.client_state.histories import Histories
 from dds.storage.client_state.object_records import ObjectRecords
 from dds.storage.client_state.put_jobs import PutJobs
-from dds.storage.client_state.sources import path_digest
 from dds.storage.disk.database import Database
 from dds.wire.catalog import CONTENT_KEY, decode_entry
 from dds.wire.histories import HISTORY_ID_BYTES, Place, Run, Settings, VersionNote
@@ -27,6 +26,7 @@ _DROPPED: Final = (
     "DROP TRIGGER IF EXISTS versions_dropped",
     "DROP TABLE IF EXISTS touched_notes",  # the next synchronization compares every key
     "DROP TABLE IF EXISTS looks",
+    "DROP TABLE IF EXISTS earlier_sources",
     "DROP INDEX IF EXISTS contents_name",
 )
 
@@ -69,12 +69,8 @@ def _adopt_sources(db: Database, catalog: ObjectRecords) -> None:
     histories = Histories(db)
     jobs = PutJobs(db)
     home = histories.home_id()
-    has_checks = db.execute("SELECT 1 FROM sqlite_master WHERE name = 'checked_sources'").fetchone()
-    checked = {digest for (digest,) in db.execute("SELECT digest FROM checked_sources")} if has_checks else set()
     paths = set[str]()
     for content, path in db.execute("SELECT cid, path FROM sources").fetchall():
-        if path_digest(path) not in checked:
-            db.execute("REPLACE INTO earlier_sources VALUES (?, ?)", (path, content))
         if (note := _note_for(catalog, jobs, CID(content), Place(home, path))) is not None:
             histories.write(CID(content), note)
             paths.add(os.fsdecode(path))

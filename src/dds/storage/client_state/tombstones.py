@@ -72,8 +72,7 @@ class Tombstones:
             "AND NOT EXISTS (SELECT 1 FROM tombstones WHERE key >= ?2 AND key < ?3)"
         )
         values = content, TOMBSTONE_KEY + content, TOMBSTONE_KEY + content + b"\xff"
-        for table in ("versions", "earlier_sources"):
-            self._db.execute(f"DELETE FROM {table} WHERE {condition}", values)  # noqa: S608 - our own names
+        self._db.execute(f"DELETE FROM versions WHERE {condition}", values)  # noqa: S608 - our own text
 
     def value(self, key: bytes) -> bytes | None:
         row = self._db.execute("SELECT value FROM tombstones WHERE key = ?", (key,)).fetchone()

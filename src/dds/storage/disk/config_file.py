@@ -57,7 +57,7 @@ _READERS: Final[dict[str, Callable[[str], int]]] = {
 }
 SIZE_WORDS: Final = 'a size: bytes, or with its unit in quotes, "10 GiB"'
 Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 62, description=SIZE_WORDS, extra={"text": "size"})]
-UNITS_MAX: Final = 1 << 62  # base units; earlier releases refuse a file with more
+UNITS_MAX: Final = 1 << 62  # base units
 BaseUnits = Annotated[
     int,
     msgspec.Meta(

@@ -1,6 +1,6 @@
 """Whether a home keeps its catalog on the network: one word in the file `catalog-sync`.
 
-It is not in config.toml, which older releases would then refuse, nor in the catalog, whose loss it must outlive.
+It is not in the catalog, whose loss it must outlive.
 """
 
 from __future__ import annotations

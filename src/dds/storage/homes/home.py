@@ -12,7 +12,6 @@
       known-nodes      nodes that answered recently (storage/homes/known_nodes.py)
       commands.sock    the socket of the command server (apps/cli/warm.py)
       spool/           data space of uploads in progress
-      downloads/       journals of interrupted gets of earlier releases; the next get deletes them
       cache/           recently read blocks (storage/node_state/home_cache.py)
       terms/           the default term of each contract (storage/client_state/standing_terms.py)
       policy.toml      optional rules that choose a put's class (storage/homes/policy_file.py)
@@ -385,10 +384,6 @@ class Home:
     @property
     def names_dir(self) -> Path:
         return self.root / "names"
-
-    @property
-    def downloads_dir(self) -> Path:
-        return self.root / "downloads"
 
     @property
     def cache_dir(self) -> Path:

@@ -29,7 +29,7 @@ from dds.storage.disk.fileops import FileOps, disk_errors
 from dds.storage.homes.home import private_directory, write_atomic
 from dds.storage.node_state.block_file import BLOCKS_NAME, INDEX_NAME, BlockFile
 from dds.wire.codec import Message, check_version, decode, decode_versioned, encode, version_of
-from dds.wire.origin import FAILED, ORIGIN_JOB_BYTES_MAX, READING, SENDING, OriginPut, OriginResult, encode_put
+from dds.wire.origin import FAILED, ORIGIN_JOB_BYTES_MAX, READING, SENDING, OriginPut, OriginResult
 
 JOB_VERSION: Final = 1
 PACK_VERSION: Final = 1
@@ -119,7 +119,7 @@ class JobDirectory:
             StorageError
         """
         try:
-            write_atomic(self.path(job) / _JOB_NAME, _encode(saved))
+            write_atomic(self.path(job) / _JOB_NAME, encode(saved))
         except ConfigError as error:
             raise StorageError(error.message) from None
 
@@ -229,12 +229,6 @@ def has_pending_jobs(root: Path) -> bool:
 def _held(job: str, saved: SavedJob, content: CID, kind: str, size_bytes: int) -> HeldPut:
     name = valid_name(Path(os.fsdecode(saved.put.path)).name)
     return HeldPut(job, content, name, kind, size_bytes, saved.put.class_name, saved.created_ms)
-
-
-def _encode(saved: SavedJob) -> bytes:
-    """Omit the last field if it has its default value, so that older releases can read the job."""
-    fields = [msgspec.Raw(encode_put(saved.put)) if name == "put" else getattr(saved, name) for name in saved.__struct_fields__]
-    return msgspec.msgpack.encode(fields if saved.is_kept else fields[:-1])
 
 
 def _saved_job(raw: bytes) -> SavedJob:

@@ -70,13 +70,6 @@ def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> li
     return [*lines, *(miss.message for miss in misses)]
 
 
-def missed_entries(path: Path, options: SourceOptions) -> list[str]:
-    """The misses for which `check_patterns` refuses a public put of this directory. Raises as `facts_of`."""
-    use = PatternUse(options.exclude, path)
-    list_tree(path, options, use)
-    return [miss.message for miss in use.misses() if miss.remedy]
-
-
 def may_have_patterns(path: Path, options: SourceOptions) -> bool:
     """Whether `check_patterns` has work. A file beside a .ddsignore counts, because a shell expands `site/*` to such files."""
     return bool(options.exclude) or os.path.isdir(path) or os.path.lexists(path.parent / IGNORE_NAME)

@@ -29,7 +29,6 @@ SCRATCH: Final = "scratch"
 ABANDONED_S: Final = 90 * 86_400  # since a get last started to use it
 _LOCK: Final = b"lock"
 _NAME: Final = re.compile(r"\.dds-[0-9a-f]{32}\.part")  # longer than those that disk/parts.py sweeps after a minute
-_JOURNAL_NAME: Final = re.compile(r"[0-9a-f]{64}")
 # Files may wait here for weeks, outside the directories that will protect them. On Windows they would keep the restriction.
 _MODE: Final = 0o777 if platforms.IS_WINDOWS else 0o700
 
@@ -106,13 +105,3 @@ def remove_abandoned(directory: Path) -> None:
             with suppress(OSError):
                 if time.time() - platforms.lstat(directory / name).st_mtime > ABANDONED_S:
                     Staging(directory / name).close(keep=False)
-
-
-def remove_journals(directory: Path) -> None:
-    """Delete what earlier releases kept to resume a get. The directory is named `downloads`, so users may have files in it."""
-    with suppress(OSError):
-        names = list(filter(_JOURNAL_NAME.fullmatch, os.listdir(directory)))
-        for name in names:
-            (directory / name).unlink()
-        if names:
-            directory.rmdir()

@@ -147,10 +147,8 @@ def check_libraries() -> Check:
 def check_contents(home: Home) -> Iterator[Check]:
     """Check the home's records of its stored content. Only the ledger is queried, for the terms."""
     from dds.client.checks.contents import content_checks, read_records
-    from dds.client.checks.upgrade import check_contracts, check_sources
     from dds.client.objects.listing import scope
     from dds.storage.client_state.catalog import Catalog
-    from dds.storage.client_state.standing_terms import StandingTerms
     from dds.storage.disk.clock import wall_clock_ms
 
     if not home.catalog_file.exists():
@@ -160,13 +158,10 @@ def check_contents(home: Home) -> Iterator[Check]:
             own = scope(catalog, summed=True)
             books = run_async(note_lost_contents(home, catalog, own))
             records = read_records(home, catalog, own, wall_clock_ms())
-            earlier = catalog.histories.of_earlier_releases()
     except DDSError as error:
         yield Check("contents", "fail", error.message, error.hint or "")
         return
-    yield from check_sources(earlier)
     if books is not None:
-        yield from check_contracts(books, StandingTerms(home.terms_dir))
         yield from run_async(check_money(home, books))
     yield from content_checks(home, records, books)
 

@@ -138,9 +138,7 @@ def check_disk_of(files: NodeHome, config: NodeConfig, health: dict[str, object]
     """Check that the disk has space for the node's unused capacity, which a running node reports."""
     from dds.storage.fragments.disks import added_disks
 
-    used, unused = (health or {}).get("used_bytes"), (health or {}).get("free_bytes")  # older releases report only the second
-    if not isinstance(used, int):
-        used = max(0, config.capacity_bytes - unused) if isinstance(unused, int) else 0
+    used = reported if isinstance(reported := (health or {}).get("used_bytes"), int) else 0
     systems = {each.resolve(): file_system(each) for each in (files.store_dir, *added_disks(files.store_dir)) if each.exists()}
     for path, system in systems.items():
         if system.hazard:
@@ -232,7 +230,7 @@ def _health(patient: ExaminedNode) -> dict[str, object] | None:
 
 
 def check_peers(health: dict[str, Any]) -> Iterator[Check]:
-    """What a running node reports of its connection to the network. An older release reports nothing."""
+    """What a running node reports of its connection to the network."""
     problems = [each for each in health.get("problems", ()) if each["code"] in OF_PEERS]
     for problem in problems:
         yield Check(PEERS, "fail", problem["found"], problem["todo"], {"code": problem["code"]})

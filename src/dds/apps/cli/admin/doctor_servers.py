@@ -119,7 +119,7 @@ def _domain(home: Home, config: GatewayConfig, domain: str) -> Iterator[Check]:
     addresses = _addresses(config.dns, domain)
     url = config.public_url(domain)
     told = _ask_proxy(config, addresses[0], domain, f"/tls-check?domain={domain}").headers
-    if (seen := told.get(ORIGIN_HEADER, url)) != url:  # a gateway of an earlier release does not say
+    if (seen := told.get(ORIGIN_HEADER, url)) != url:
         todo = "the proxy must pass on Host and set X-Forwarded-Proto, and its address must be in trusted_proxy"
         raise _Broken("https", f"the gateway takes {url} for {seen}, so its links are wrong", todo)
     for kind in "ipfs", "ipns":

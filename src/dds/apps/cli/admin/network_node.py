@@ -326,7 +326,7 @@ def _require_way_in(session: Session, config: NodeConfig, reach: _Reach) -> None
         return
     if failed := [each for each in reach.seen if config.subnet == NO_SUBNET or not each.problem.startswith(NOT_TRIED)]:
         relays = (
-            "have a member with an open port run this release" if config.use_relays else "remove `use_relays` from node.toml"
+            "have a member with an open port offer its relay" if config.use_relays else "remove `use_relays` from node.toml"
         )
         raise UnavailableError(
             f"other nodes cannot reach this one at {failed[0].address} ({failed[0].problem}), and no member relays for it;"

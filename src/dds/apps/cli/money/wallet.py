@@ -87,7 +87,7 @@ def new(session: Session, wallet: WalletOption = None) -> None:
     data = {"account": key.public, "account_checked": checked, "file": str(path)}
     if sys.stdout.isatty():
         session.result(data, checked)
-    else:  # a script may pass it to an older release, or compare it with JSON
+    else:  # a script may compare it with JSON
         session.result(data, id_text(key.public))
         session.say(f"the account with check digits: {checked}")
     if sync_further_keys(session):

@@ -133,6 +133,6 @@ def _try(files: NodeHome | None, config: NodeConfig) -> tuple[Trial, bool]:
         return run_async(send_trial(config, b"", wall_clock_ms())), False
     key = load_key(files.key_file)
     state = files.read_state() if processes.find([files.root]) else None
-    if state is not None and (trial := run_async(request_trial(key, config.network, state.address))):
-        return trial, True
+    if state is not None:
+        return run_async(request_trial(key, config.network, state.address)), True
     return run_async(send_trial(config, key.public, wall_clock_ms())), False

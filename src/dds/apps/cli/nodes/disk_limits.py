@@ -177,4 +177,4 @@ def _polling(files: NodeHome, network: str) -> Iterator[list[DiskUse]]:
     while (disks := run_async(disk_uses(files, network))) is not None:
         yield disks
         time.sleep(POLL_S)  # the node moves the data; this only follows its progress
-    raise UnavailableError("the node is starting, has stopped or runs an older release", hint="restart it, and repeat this")
+    raise UnavailableError("the node is starting or has stopped", hint="restart it, and repeat this")

@@ -197,7 +197,7 @@ def _jobs(session: Session, network: str) -> list[dict[str, Any]]:
 
 
 def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
-    """The routine part of a node's health report. Roles and older releases omit fields; --json has all of them."""
+    """The routine part of a node's health report. Some roles omit fields; --json has all of them."""
     found = []
     if "version" in health:
         found.append(("version", str(health["version"])))
@@ -231,7 +231,7 @@ def health_facts(health: dict[str, Any]) -> list[tuple[str, str]]:
 
 
 def way_text(reach: dict[str, Any]) -> str:
-    """How others reach a node, from `reach` in its health report. An older release reports nothing."""
+    """How others reach a node, from `reach` in its health report."""
     at = f" at {', '.join(reach['open_at'])}" if reach.get("open_at") else ""
     relays = ", ".join(each[:RELAY_CHARS] for each in reach.get("relays", ()))
     return {

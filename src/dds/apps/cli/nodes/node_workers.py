@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from dds.apps.cli.common.node_home import load, start_hint
 from dds.apps.cli.common.session import Session, run_async
 from dds.primitives.amounts import duration_text
-from dds.primitives.errors import PeerRefused, UnavailableError
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID
 
 if TYPE_CHECKING:
@@ -46,12 +46,7 @@ async def _fetch(key: SigningKey, network: str, address: str) -> list[WorkerStat
 
     async with PeerClient(key, network=network) as client:
         client.learn(NodeID(key.public), [parse_host_port(address)])
-        try:
-            raw = await client.get(NodeID(key.public), WORKERS_PATH, max_bytes=WORKERS_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
-        except PeerRefused as error:
-            if error.status != 404:
-                raise
-            raise UnavailableError("the running node is too old to list its workers", hint="restart it") from None
+        raw = await client.get(NodeID(key.public), WORKERS_PATH, max_bytes=WORKERS_BYTES_MAX, timeout_s=HEALTH_TIMEOUT_S)
     return sorted(msgspec.json.decode(raw, type=list[WorkerStatus]), key=lambda each: each.name)
 
 

@@ -192,7 +192,7 @@ class _Round:
             fold = await self._fold(index)
             shown = await leaves_of(self._network.client, self._holders[index], row.root, leaf, 1, timeout_s=READ_TIMEOUT_S)
         except DDSError as error:
-            if _refusal(error) != "not-found":  # an earlier release without possession proofs also answers not-found
+            if _refusal(error) != "not-found":  # otherwise reading the share decides
                 self._failed(index, error)
         else:
             if are_proven(shown, row, leaf, 1):

@@ -34,7 +34,7 @@ async def read_rates(network: Network, holders: Mapping[CID, Collection[NodeID]]
 
     async def ask(node: NodeID, contents: Sequence[CID]) -> None:
         async with room:
-            with suppress(DDSError):  # also from a node of an older release
+            with suppress(DDSError):
                 for at in range(0, len(contents), CONTENTS_PER_REQUEST):
                     total.update(await _reported(network, node, contents[at : at + CONTENTS_PER_REQUEST]))
 
