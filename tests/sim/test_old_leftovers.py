@@ -4,6 +4,7 @@ from dataclasses import replace
 from random import Random
 
 import pytest
+from msgspec import structs
 
 from dds.client.discovery.annotations import annotate
 from dds.client.objects import removal
@@ -27,7 +28,7 @@ PHOTO = Random(0).randbytes(1_500_000)
 
 def register_without_pins():
     """New segments are recorded like those from before the ledger had pins."""
-    patch(segments, with_pins=lambda segment, *_: segment)
+    patch(segments, with_pins=lambda segment, *_: structs.replace(segment, pins=()))
     patch(put_payment, first_pin=lambda _: UNRECORDED)
     patch(removal, may_be_claimed=lambda books, at: may_be_claimed(replace(books, rules_epoch=books.epoch + 1), at))
 

@@ -56,12 +56,12 @@ def test_nothing_is_repacked_at_a_loss() -> None:
     assert planned(half)
     assert not planned(half, terms=replace(TERMS, price=2 * PRICE)), "it was paid for at half of today's price"
     assert not planned(replace(half, epochs_left=TERM // 2 - 1)), "its term is nearly over"
-    assert not planned(replace(half, epochs_left=TERM // 2), terms=replace(TERMS, renews=False))
+    assert planned(replace(half, epochs_left=TERM // 2), terms=replace(TERMS, renews=False)), "the copy buys only the rest"
 
 
 def test_what_is_paid_for_years_is_not_mixed_with_the_rest_and_keeps_its_end() -> None:
     repacks = plan_repacks([segment(1, MIB, 9 * MIB, left=60 * TERM), segment(2, MIB, 9 * MIB, left=TERM - 9)], TERMS, GIB)
-    assert [(len(each.sources), each.epochs) for each in repacks] == [(1, 60 * TERM), (1, TERM)]
+    assert [(len(each.sources), each.epochs) for each in repacks] == [(1, 60 * TERM), (1, TERM - 9)]
 
 
 def test_a_repack_fits_one_segment_and_the_limit() -> None:

@@ -7,8 +7,7 @@ from dds.client.payment.put_terms import PRICE_HEADROOM
 from dds.ledger import rent
 from dds.ledger.params import Params
 from dds.ledger.records import Node
-from dds.ledger.rules import market
-from dds.ledger.versions import Rules
+from dds.ledger.rules.supply_price import Seller, margin
 from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import GIB
 from dds.protocol.ask_price import default_range, joining_range, next_price, own_rise_ppm, price_for
@@ -23,8 +22,10 @@ def fill(tokens: int, lowest: int, highest: int) -> tuple[float, int]:
     while used < CAPACITY and (money := money - rent.quote(PARAMS, [STEP] * NODES, price, FOUR_MONTHS).total) >= 0:
         used += STEP
         ask = next_price(ask, lowest, highest, used, CAPACITY)
-        asks = [market.Ask(ask, number, b"", 1, CAPACITY - used, FOUR_MONTHS, ("ssn",)) for number in range(NODES)]
-        price = market.next_price(asks, market.NO_DEMAND, price, ask, market.ceiling(PARAMS.price_start, PARAMS), NODES)
+        sellers = [
+            Seller(ask, replace(node, ask_price=ask, pool_free=100 * TOKEN), 1) for node in peers((CAPACITY, used)) * NODES
+        ]
+        price = margin(sellers, price, PARAMS)
     return used / CAPACITY, price
 
 
@@ -64,8 +65,7 @@ def test_a_peers_extreme_ask_does_not_move_a_newcomers_range(ask):
     assert joining_range(1000, [replace(each, ask_price=ask) for each in peers((CAPACITY, 0))]) == (1000, 2000)
 
 
-def test_a_small_disk_inflates_a_quote_only_under_earlier_rules():
+def test_a_small_disk_does_not_inflate_a_quote():
     sizes = [CAPACITY] * 4 + [GIB]
-    assert own_rise_ppm(5 * GIB, 5, sizes, Rules.V10) == MILLION
-    assert own_rise_ppm(5 * GIB, 5, sizes, Rules.V11) == 0
-    assert own_rise_ppm(2 * CAPACITY, 5, sizes, Rules.V11) == MILLION
+    assert own_rise_ppm(5 * GIB, 5, sizes) == 0
+    assert own_rise_ppm(2 * CAPACITY, 5, sizes) == MILLION

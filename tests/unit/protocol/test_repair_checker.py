@@ -13,7 +13,6 @@ from msgspec.structs import replace
 
 from dds.ledger.params import EPOCHS_PER_YEAR, Params
 from dds.ledger.records import EpochRecord, Node, NodeStatus, Standing
-from dds.ledger.versions import Rules
 from dds.node.repair.workers import drain
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
@@ -40,8 +39,8 @@ def node_id(number: int) -> NodeID:
 class Network:
     """What a ledger says of nodes that all hold something, and one view of it. A silent node is audited until `gone_epochs`."""
 
-    def __init__(self, nodes: int, policy: Policy | None = None, params: Params = PARAMS, rules: int = Rules.V8) -> None:
-        self.params, self.nodes, self.epoch, self.rules = params, nodes, 0, rules
+    def __init__(self, nodes: int, policy: Policy | None = None, params: Params = PARAMS) -> None:
+        self.params, self.nodes, self.epoch = params, nodes, 0
         self.missed: dict[int, int] = {}  # of the silent
         self.absences, self.asked = Absences(policy or Policy()), 0
 
@@ -61,7 +60,7 @@ class Network:
     def look(self, holders: int = 16) -> None:
         wanted = self.absences.wanted(set(range(min(holders, self.nodes))))
         self.asked = len(wanted)
-        self.absences.learn({number: self._entries(number) for number in wanted}, self.params, self.rules)
+        self.absences.learn({number: self._entries(number) for number in wanted}, self.params)
 
     def _entries(self, number: int) -> tuple[Node, Standing]:
         missed, name = self.missed.get(number, 0), str(number)
@@ -110,19 +109,18 @@ def test_an_outage_holds_back_what_is_only_due_for_three_days_and_nothing_urgent
 
 
 @pytest.mark.parametrize(
-    ("silent", "rules", "queued"),
+    ("silent", "queued"),
     [
-        (3, Rules.V8, []),
-        (4, Rules.V8, [Urgency.URGENT]),
-        (6, Rules.V8, [Urgency.AT_ONCE]),
-        (7, Rules.V8, []),
-        (6, Rules.V7, []),
+        (3, []),
+        (4, [Urgency.URGENT]),
+        (6, [Urgency.AT_ONCE]),
+        (7, []),
     ],
 )
 def test_an_endangered_segment_is_queued_after_one_missed_audit_by_a_holder_that_passed(
-    silent: int, rules: int, queued: list[Urgency]
+    silent: int, queued: list[Urgency]
 ) -> None:
-    network = Network(20, rules=rules)
+    network = Network(20)
     network.silence(range(silent))
     network.pass_epochs(1)
     for _ in range(PARAMS.down_epochs - 2):

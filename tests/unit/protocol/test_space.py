@@ -8,7 +8,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dds.erasure.geometry import Geometry, built_in_contracts, class_geometry, contract_class
-from dds.ledger.versions import Rules
 from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.units import GIB
 from dds.protocol.nines import geometry_nines
@@ -46,11 +45,10 @@ def puts_until_full(disks, parts=100):
     st.lists(st.tuples(disk_sizes, st.integers(0, 100), speeds), min_size=3, max_size=70),
     disk_sizes,
     speeds,
-    st.sampled_from([Rules.V10, Rules.V11]),
 )
-def test_a_node_that_joins_never_reduces_what_can_be_stored(nodes, size, speed, rules):
+def test_a_node_that_joins_never_reduces_what_can_be_stored(nodes, size, speed):
     disks = [Disk(number, size, size * percent // 100, speed) for number, (size, percent, speed) in enumerate(nodes)]
-    before, after = (layout(each, rules=rules) for each in (disks, [*disks, Disk(len(disks), size, 0, speed)]))
+    before, after = (layout(each) for each in (disks, [*disks, Disk(len(disks), size, 0, speed)]))
     assert after.usable_bytes >= before.usable_bytes
     assert after.free_bytes >= before.free_bytes
 
@@ -89,8 +87,6 @@ def test_equal_and_lightly_loaded_nodes_get_the_default_for_their_number(nodes):
 def test_parity_follows_the_load_from_the_first_put(nodes, geometry):
     disks = disks_of([4.08 * TB] * nodes)
     assert layout(disks).geometry == geometry and layout(disks).nines >= 6
-    assert layout(disks, rules=Rules.V10).geometry == default_class(nodes).geometry
-    assert layout(disks, rules=Rules.V10).nines < 5
 
 
 def test_slow_uplinks_get_more_parity_and_noise_changes_nothing():
@@ -156,7 +152,7 @@ def test_a_seventh_node_does_not_make_the_network_smaller_by_its_dearer_geometry
 
 
 def test_widening_stops_before_the_room_for_repair():
-    widening = Widening(disks_of([TB] * 7, 0.7 * TB), Rules.V11)
+    widening = Widening(disks_of([TB] * 7, 0.7 * TB))
     widened = 0
     while widening.geometries(GIB, GIB)[:1] == (Geometry(2, 4),):
         widening.take(GIB)

@@ -10,7 +10,7 @@ from dds.ledger_client.standing_text import standing_checks
 from dds.primitives.money import TOKEN
 from dds.protocol.offer import TIB, affordable_capacity, bond_needed, pool_needed
 from dds.protocol.renewal_forecast import first_shortfall, held_back
-from dds.protocol.space import NEWEST, Disk
+from dds.protocol.space import Disk
 from dds.protocol.space_report import space_of
 from dds.protocol.terms import Budget, LedgerSnapshot
 from tests.unit.ledger.test_renewal_budget import PUBLISHER, TERM, stored
@@ -20,7 +20,7 @@ FRIENDS = [Disk(number, size * TIB) for number, size in enumerate((16, 8, 4, 2, 
 
 
 def space(disks):
-    return space_of(disks, {each.number: f"id-{each.number}" for each in disks}, "ssn", NEWEST)
+    return space_of(disks, {each.number: f"id-{each.number}" for each in disks}, "ssn")
 
 
 def test_top_names_the_small_disks_and_what_the_large_ones_lose():

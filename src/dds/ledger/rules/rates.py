@@ -43,10 +43,6 @@ from dds.primitives.money import MILLION
 from dds.wire.ledger import CollectPay, Tx
 
 
-def is_rated(segment: Segment) -> bool:
-    return segment.charged >= 0
-
-
 def closed_before(state: State) -> int:
     """The first epoch that is not closed yet: it still accepts reports."""
     return max(0, state.epoch - 1)

@@ -69,7 +69,7 @@ class NodeAudits(Part):
         """Pass `store` for a storage node, and `witness_dir` for a witness."""
         self._parts = parts
         self.auditor = self._make_auditor(store) if store is not None else None
-        self.settler = None if store is None else Settler(parts.key, store, parts.ledger, settle_epochs, parts.metrics)
+        self.settler = None if store is None else Settler(parts.key, parts.ledger, settle_epochs)
         self.witness = self._make_witness(witness_dir) if witness_dir is not None else None
         self.acceptor = RulesAcceptor(parts.key, parts.ledger, parts.rules_max)
         self.heartbeat = HeartbeatSender(parts.key, parts.ledger)
