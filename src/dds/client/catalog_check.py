@@ -38,6 +38,7 @@ from dds.protocol.references import (
 )
 from dds.protocol.uploads import STORE_NAME, Owners
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.addresses import no_ledger
 from dds.wire.buckets import LABEL_ENDING
 from dds.wire.rooms import Room
 
@@ -57,12 +58,12 @@ async def check_catalog(
     unused. `only_home`: as in `ClientSession.compact`.
 
     Raises:
-        InputError: the network has no ledger, a repair was declined, or `only_home` met an unknown log.
+        InputError: the home names no ledger, a repair was declined, or `only_home` met an unknown log.
         UnavailableError, RemoteError: as `remove`.
         Damaged: with `only_home`, if it is unknown what buckets or uploads need.
     """
     if client.network.configured_ledger() is None:
-        raise InputError("this network has no ledger: nothing is paid for, so there is nothing to compare")
+        raise no_ledger()
     client.catalog.check_writable()
     await client.network.keep_current()
     sync = client.catalog_sync

@@ -29,6 +29,7 @@ from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotF
 from dds.primitives.ids import SegmentID
 from dds.protocol.compaction import CompactionResult
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.homes.addresses import no_ledger
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.node_state.origin_jobs import HeldPut
@@ -74,7 +75,7 @@ class Lifecycle:
         foreign = [cid for cid in foreign if cid not in listed]
         notes, ledger = await asyncio.to_thread(self._own, own), self._ledger
         if ledger is None:
-            raise InputError("storage on this network is unpaid, so content has no term")
+            raise no_ledger()
         needed = (await asyncio.to_thread(Dependencies.read, self._catalog)).dependents(notes)
         implied = [note for note in needed if note not in notes]
         found = await load_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
@@ -97,7 +98,7 @@ class Lifecycle:
 
     async def recover(self, contents: Sequence[CID], term: str, confirm: Callable[[RenewalOffer], bool]) -> RecoveryResult:
         if self._ledger is None:
-            raise InputError("this network has no ledger: there is nothing to register")
+            raise no_ledger()
         notes = scope = await asyncio.to_thread(all_contents, self._catalog)
         if named := set(contents):
             named |= {note.cid for note in await asyncio.to_thread(Dependencies.needed_by, self._catalog, contents)}
@@ -209,7 +210,7 @@ class Lifecycle:
 
     def _compaction(self, progress: Callable[[Progress], None]) -> Compaction:
         if self._ledger is None:
-            raise InputError("this network has no ledger: nodes delete nothing, so compaction would free nothing")
+            raise no_ledger()
         return Compaction(self.network, self._catalog, self._ledger, self._home.spool_dir, progress=progress)
 
     async def _stored(self, contents: Sequence[CID]) -> list[CID]:

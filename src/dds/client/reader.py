@@ -30,6 +30,7 @@ from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotF
 from dds.primitives.foreign_cid import inline_block, kept_cid
 from dds.primitives.ids import NodeID
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.addresses import no_ledger
 from dds.storage.homes.home import Home
 
 if TYPE_CHECKING:
@@ -340,9 +341,9 @@ class Reader:
         return Lifecycle(self.network, self._catalog, self._home, self._paying_ledger())
 
     def ledger(self) -> LedgerClient:
-        """Return the ledger client. Raises InputError if the network has no ledger."""
+        """Return the ledger client. Raises InputError if the home names no ledger."""
         if (ledger := self._paying_ledger()) is None:
-            raise InputError("this network has no ledger, so nothing is paid for")
+            raise no_ledger()
         return ledger
 
     def _paying_ledger(self) -> LedgerClient | None:

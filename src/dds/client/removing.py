@@ -172,7 +172,7 @@ async def with_readable_note(
     names = {cid: [version_of(done.site.name).name] for cid in done.removed}
     readable = StillReadable(True, False, [*map(cid_text, done.removed)])
     plan = await _with_undo(client, replace(done.removal, names=names, readable=readable))
-    text = readable_text(plan, is_paid=client.network.configured_ledger() is not None, command=command)
+    text = readable_text(plan, is_paid=True, command=command)
     return replace(done, notes=[*done.notes, text]) if text else done
 
 
@@ -239,9 +239,12 @@ async def _erase(
     if found.missed:
         staying.append(f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back")
     date_ms = None
-    if ledger is None:
-        staying.append("this network has no ledger, so nodes delete nothing")
-    elif not (problems or purged.unpurged) and set(withdrawn) - whys.keys() and (params := await ledger.find(PARAMS)):
+    if (
+        ledger is not None
+        and not (problems or purged.unpurged)
+        and set(withdrawn) - whys.keys()
+        and (params := await ledger.find(PARAMS))
+    ):
         now_ms = client.network.now_ms()
         date_ms = gone_by_ms(now_ms, params.grace_ms, await _binding_notice_ms(client, params))
     return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))

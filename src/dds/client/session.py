@@ -40,6 +40,7 @@ from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
 from dds.runtime.tasks import within
 from dds.storage.client_state.selection import EVERYTHING, Selection, select
+from dds.storage.homes.addresses import no_ledger
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
 
@@ -105,6 +106,7 @@ class ClientSession(ContentWriter):
         from dds.client.payment.put_payment import PutPayment
         from dds.client.write.archive_choice import archive_options
 
+        self.network.require_ledger()
         self._catalog.check_writable()
         await self.network.keep_current()
         await self.refresh_catalog(to_list=True)
@@ -226,6 +228,7 @@ class ClientSession(ContentWriter):
         """
         from dds.client.maintenance.repair.contents import Repair
 
+        self.network.require_ledger()
         contents = await self._log.with_anchor(contents)
         quoter = self.read_quoter(contents, consent, all_shares=True)
         async with quoter.paying():
@@ -350,6 +353,7 @@ class ClientSession(ContentWriter):
             UnavailableError: the shared data cannot be determined now. RemoteError: the ledger is unreachable.
         """
         self._catalog.check_writable()
+        self.network.require_ledger()
 
         async def remove_stored(stored: Sequence[CID], confirm: Callable[[RemovalPlan], bool]) -> RemovalPlan:
             return await self._own_terms().remove(
@@ -388,7 +392,7 @@ class ClientSession(ContentWriter):
         the caller knows that no other home stores with this key. `purge`: also repack every segment with removed data.
 
         Raises:
-            InputError: the plan was declined, or the network has no ledger. RemoteError: the ledger is unreachable.
+            InputError: the plan was declined, or the home names no ledger. RemoteError: the ledger is unreachable.
             UnavailableError: the home is busy, or another home may rely on its segments.
         """
         self._catalog.check_writable()
@@ -412,13 +416,13 @@ class ClientSession(ContentWriter):
         """Set the renewal budget to `limit` base units in any 30 days, unless the identity has ever set one.
 
         Raises:
-            InputError: the network has no ledger. RemoteError: the ledger does not answer.
+            InputError: the home names no ledger. RemoteError: the ledger does not answer.
         """
         from dds.client.payment.renewal_budget import fund_renewals
 
         self._catalog.check_writable()
         if (ledger := self._paying_ledger()) is None:
-            raise InputError("this network has no ledger: content has no term to renew")
+            raise no_ledger()
         return await fund_renewals(ledger, self.network.key, self._catalog, limit)
 
     async def explain_empty_account(self, error: DDSError) -> None:

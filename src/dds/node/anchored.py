@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Coroutine
+from collections.abc import Callable, Collection, Coroutine, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar
 
@@ -32,6 +32,7 @@ from dds.storage.fragments.reader import HoldKey
 from dds.storage.node_state.anchored_store import Due
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
+from dds.storage.node_state.pre_ledger import Owner
 from dds.wire.segment import EncodingRecord
 from dds.wire.standing import ROOTS_MAX, UNDATED, Query, Seat, Standing
 
@@ -75,6 +76,7 @@ class AnchorKeeper(Part, ABC):
         self._replicas, self._store, self._service, self._ledger, self._clock_ms = replicas, store, service, ledger, clock_ms
         self.is_rolled_back: Callable[[], bool] = lambda: False  # whether the rollback alarm is active
         self.is_provisional: Callable[[HoldKey], bool] = lambda hold: False  # blocks on the disk
+        self.pre_ledger_owners: Callable[[Sequence[SegmentID]], list[Owner]] = lambda segments: []  # blocks on the disk
         self._arrivals: set[SegmentID] = set()  # to be scheduled
         self._noticed: set[SegmentID] = set()  # in doubt, and scheduled because of a request
         self._overtaken: set[SegmentID] = set()  # a share arrived during their sync
@@ -311,17 +313,21 @@ class AnchorKeeper(Part, ABC):
             return await self._confirm(asked, seat or Seat())
         roots = {each.root for each in await asyncio.to_thread(self._store.holds, [anchor])}
         provisional = await asyncio.to_thread(self._provisional_seat, anchor)
+        is_pre_ledger = bool(await asyncio.to_thread(self.pre_ledger_owners, [anchor]))
+        seat = seat or (Seat() if is_pre_ledger else None)
         try:
             group = await self._group(anchor)
         except DDSError:
             if provisional is not None:
                 return await self._stand_in(asked, provisional)
-            if seat is not None and roots == {seat.root} and not replicas.is_sure(anchor):  # readers need no ledger
+            if (
+                seat is not None and (is_pre_ledger or roots == {seat.root}) and not replicas.is_sure(anchor)
+            ):  # readers need no ledger
                 await self._confirm(asked, seat)
             raise
         if group is None or group.encoding is None or not group.holders:  # not registered yet, or ended
-            if seat is not None and not replicas.is_sure(anchor) and await has_lapsed(self._ledger, anchor):
-                await self._confirm(asked, seat)  # it stays readable until it is revived
+            if seat is not None and not replicas.is_sure(anchor) and (is_pre_ledger or await has_lapsed(self._ledger, anchor)):
+                await self._confirm(asked, seat)  # it stays readable until it is recovered or revived
             return False
         if (own := group.place_of(self._service.node_id)) is None:
             if provisional is not None and provisional.root == group.encoding.root:

@@ -5,7 +5,7 @@ roles.py makes each part; node.py starts and stops them.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -15,7 +15,6 @@ from dds.node.audit.committee import Committee
 from dds.node.context import NodeContext
 from dds.node.keep.erased_pointers import ErasedPointers
 from dds.node.keep.folds import Folds
-from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.routes import NodeRoutes, RouteHooks
 from dds.node.keep.service import CommitResult, NodeService
@@ -62,8 +61,8 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.node_history import Cap
 from dds.protocol.providers import prompt_lists
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.fragments.reader import HoldKey
 from dds.storage.node_state.denylist import DenylistFile
-from dds.storage.node_state.exit_state import ExitFiles
 from dds.storage.node_state.head_file import HeadFile
 from dds.transport.routes import Route
 from dds.transport.server import PeerServer
@@ -120,7 +119,6 @@ class Assembly:
         config, store = context.config, context.store
         lookup = context.address_lookup()
         audits, reach.looked_up = make_audits(context, lookup), lookup.found
-        self._is_paid = audits is not None  # then every holder of a segment can name the others
         self._committee = Committee() if audits is None or audits.auditor is None else audits.auditor.committee
         self._manifests = make_manifest_sync(context, audits, self._service, self._published)
         self._heads = make_heads(context, audits, self._service)
@@ -136,6 +134,10 @@ class Assembly:
         (origin, home), edge = make_home(context), make_edge(context, meter)
         self.edge = None if edge is None else edge.edge
         self._keeper = ManifestKeeper(store, None if audits is None else audits.ledger, HeadFile(context.files.root).is_alarmed)
+        if collector is not None:
+            self._keeper.pre_ledger_owners = collector.fates.pre_ledger.owners
+            for keeper in keepers:
+                keeper.pre_ledger_owners = collector.fates.pre_ledger.owners
         if self._manifests is not None:
             self._manifests.meet = self._keeper.meet
         self._admission = None if audits is None else audits.admission()
@@ -145,7 +147,7 @@ class Assembly:
             self.routes.count_contents(self.edge.popularity.served_bytes)
         repair = make_repair(context, audits, collector, own_client)
         losses = make_own_losses(context, audits, repair, collector, self._refused, self._list_share)
-        recheck = partial(keep_without_ledger, store) if collector is None else collector.recheck
+        recheck = _keep_trash if collector is None else collector.recheck
         pace = replace(
             pace_for(config.trash_window_s), scrub_period_s=config.scrub_period_s, scrub_round_s=config.scrub_round_s
         )
@@ -187,7 +189,7 @@ class Assembly:
             make_spreading(repair),
             self._speed_prober(repair),
             self._outage_repair(repair, collector),
-            *make_exit(context, repair, self._refused, keepers, recovery, own_client),
+            *make_exit(context, repair, self._refused, keepers, recovery),
             self._shedding(repair),
             losses,
             self._tiering(repair, collector, popularity),
@@ -345,8 +347,6 @@ class Assembly:
         collector: GarbageCollector | None,
     ) -> NodeRoutes:
         context, service = self._context, self._service
-        if not context.config.ledger:  # with a ledger, earlier assignments are still accepted, then handed over
-            service.is_leaving = ExitFiles(context.files.root).is_wished
         faces = RouteHooks(
             context.peers.own_record,
             context.peers.shared,
@@ -372,10 +372,8 @@ class Assembly:
         rows = () if manifest is None else manifest.body.segments + manifest.meta.segments
         hinted = any(row.segment_id == segment_id and self._node_id in row.holders for row in rows)
         is_unnamed = done.is_repair or (manifest is not None and not hinted)
-        has_hints = self._is_paid and not done.is_room  # heads and logs are found by their segment
-        share_now, manifest_now = prompt_lists(
-            done.index, done.encoding.stripes[0].m, is_paid=self._is_paid, has_hints=has_hints
-        )
+        has_hints = not done.is_room  # heads and logs are found by their segment
+        share_now, manifest_now = prompt_lists(done.index, done.encoding.stripes[0].m, has_hints=has_hints)
         if share_now or is_unnamed:
             self._list_share(segment_id)
         for keeper in (self._heads, self._logs):
@@ -402,3 +400,8 @@ class Assembly:
     def _list_share(self, segment_id: SegmentID) -> None:
         if self._lists is not None:
             self._lists.changed(segment_key(segment_id))
+
+
+async def _keep_trash(_due: Sequence[HoldKey]) -> Collection[HoldKey]:
+    """A node that has given up its storage role asks no ledger, so nothing can authorize a deletion."""
+    return ()

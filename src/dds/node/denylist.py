@@ -1,8 +1,8 @@
 """Hands the shares on the operator's denylist to other nodes, without losing collateral or redundancy.
 
 Reads are refused as soon as an entry is listed (keep/service.py). This module finds the segments of listed content and
-schedules the handover of those that the node holds: to successors on a paid network, otherwise to newly selected nodes. Until
-another node has a share, this node keeps it and proves it to witnesses.
+schedules the handover of those that the node holds. Until another node has a share,
+this node keeps it and proves it to witnesses.
 Source: docs/spec/repair.md, "Denylist".
 """
 
@@ -14,10 +14,8 @@ from collections.abc import Mapping, Sequence, Set
 from functools import cached_property
 from typing import Final
 
-from dds.client.discovery.segments import open_segment
 from dds.ledger_client.client import LedgerClient
 from dds.node.exit.handover import ShareHandover
-from dds.node.exit.unpaid import copy_elsewhere
 from dds.node.keep.service import named_segments, own_manifest
 from dds.node.part import Part
 from dds.node.repair.inventory import own_entry
@@ -39,9 +37,7 @@ _log: Final = logging.getLogger("dds.refuse")
 
 
 class Denylist(Part):
-    """`ledger` is None on an unpaid network."""
-
-    def __init__(self, refused: DenylistFile, node: RepairContext, client: OwnClient, ledger: LedgerClient | None) -> None:
+    def __init__(self, refused: DenylistFile, node: RepairContext, client: OwnClient, ledger: LedgerClient) -> None:
         self._refused, self._node, self._client, self._ledger = refused, node, client, ledger
         self._listed, self._retry_at_s, self._pause_s = Refused(), 0.0, AGAIN_S
         self.left = 0  # shares not handed over yet
@@ -90,7 +86,7 @@ class Denylist(Part):
         for at in range(0, len(wanted), SEGMENTS_AT_ONCE):
             batch = wanted[at : at + SEGMENTS_AT_ONCE]
             try:
-                left += await (self._copy(batch) if self._ledger is None else self._hand_over(batch, self._ledger))
+                left += await self._hand_over(batch)
             except DDSError as error:
                 left += len(batch)
                 event(_log, logging.WARNING, "cannot hand over denied shares", error=error)
@@ -114,30 +110,16 @@ class Denylist(Part):
             return named_segments(own_manifest(kept[0])) if kept else sorted(await segments_of_part(network, content))
         return [row.segment_id for row in rows]
 
-    async def _hand_over(self, batch: Sequence[SegmentID], ledger: LedgerClient) -> int:
+    async def _hand_over(self, batch: Sequence[SegmentID]) -> int:
         """Returns the number of shares that no node took."""
-        node, network = await own_entry(ledger, self._node.key.public), await self._client.network()
-        handing = ShareHandover(self._node.key, node.number, self._node.store, ledger, network, self._client.at_hand)
+        node, network = await own_entry(self._ledger, self._node.key.public), await self._client.network()
+        handing = ShareHandover(self._node.key, node.number, self._node.store, self._ledger, network, self._client.at_hand)
         outcomes = await handing.hand_over(batch)
         newcomers = {each.segment_id: [each.to] for each in outcomes if each.to is not None}
         if newcomers:
             await hand_on(network, self._node.store, newcomers)
         self._tell(len(newcomers), {each.problem for each in outcomes if each.problem})
         return sum(bool(each.problem) for each in outcomes)
-
-    async def _copy(self, batch: Sequence[SegmentID]) -> int:
-        """Like `_hand_over`, on an unpaid network."""
-        made, problems = 0, []
-        for segment in batch:
-            for raw, indices in await asyncio.to_thread(self._node.store.segment, segment):
-                opened = open_segment(raw, segment, self._node.config.network)
-                for index in indices if opened is not None else ():
-                    assert opened is not None
-                    taker, _, problem = await copy_elsewhere(self._node, self._client, opened, index)
-                    made += taker is not None
-                    problems += [problem] if problem else []
-        self._tell(made, set(problems))
-        return len(problems)
 
     def _tell(self, made: int, problems: Set[str]) -> None:
         if made:

@@ -15,7 +15,6 @@ from dds.node.peers.address_lookup import AddressLookup
 from dds.node.peers.cache import PeerCache
 from dds.node.peers.dialback import DialbackHost, DialbackParts
 from dds.node.peers.reach import local_host
-from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.clock import wall_clock_ms
@@ -332,44 +331,31 @@ def make_exit(
     refused: DenylistFile,
     keepers: Sequence[AnchorKeeper] = (),
     recovery: Recovery | None = None,
-    client: OwnClient | None = None,
 ) -> list[Part]:
     """Build a storage node's graceful exit and denylist."""
-    from dds.node.denylist import Denylist
-
-    files = ExitFiles(node.files.root)
-    if repair is not None:
-        from dds.node.exit.paid import NOT_COPIED, NOT_RECOVERED, PaidExit
-
-        awaited = [(NOT_COPIED, each.count_awaited) for each in keepers]
-        awaited += [] if recovery is None else [(NOT_RECOVERED, recovery.count_unrecovered)]
-        leaving = PaidExit(files, repair.node, repair.client, repair.ledger, awaited)
-        return [leaving, Denylist(refused, repair.node, repair.client, repair.ledger)]
-    if not node.stores:
+    if repair is None:
         return []
-    from dds.node.exit.unpaid import UnpaidExit
-    from dds.node.repair.own_client import OwnClient
+    from dds.node.denylist import Denylist
+    from dds.node.exit.paid import NOT_COPIED, NOT_RECOVERED, PRE_LEDGER, PaidExit
 
-    parts = _repair_context(node)
-    client = client or OwnClient(parts)
-    return [UnpaidExit(files, parts, client), Denylist(refused, parts, client, None)]
+    awaited = [(NOT_COPIED, each.count_awaited) for each in keepers]
+    if recovery is not None:
+        awaited += [(NOT_RECOVERED, recovery.count_unrecovered), (PRE_LEDGER, recovery.count_pre_ledger)]
+    leaving = PaidExit(ExitFiles(node.files.root), repair.node, repair.client, repair.ledger, awaited)
+    return [leaving, Denylist(refused, repair.node, repair.client, repair.ledger)]
 
 
 def make_manifest_sync(
     node: NodeContext, audits: NodeAudits | None, service: NodeService, published: Callable[[Manifest], None]
 ) -> ManifestSync | None:
-    """Only for a storage node. Without a ledger, any storage node may hold the same segment."""
-    if not node.stores:
+    """Only for a storage node."""
+    if audits is None or not node.stores:
         return None
     from dds.node.keep.manifest_exchange import ManifestExchange
-    from dds.node.keep.manifest_sync import ManifestSync, SyncParts, any_of, ledger_holders
+    from dds.node.keep.manifest_sync import ManifestSync, SyncParts, ledger_holders
 
-    def storing() -> list[NodeID]:
-        now_ms = wall_clock_ms()
-        return list({peer.node_id for role in STORAGE_ROLES for peer in node.peers.table.candidates(now_ms, role=role)})
-
-    holders = partial(any_of, storing) if audits is None else partial(ledger_holders, audits.ledger)
-    exchange = ManifestExchange(node.store, service, node.pool, is_paid=audits is not None)
+    holders = partial(ledger_holders, audits.ledger)
+    exchange = ManifestExchange(node.store, service, node.pool, is_paid=True)
     return ManifestSync(SyncParts(node.store, service, exchange, node.client, node.address_lookup().learn, holders, published))
 
 

@@ -48,7 +48,7 @@ def lists_manifest_at_once(index: int, m: int) -> bool:
     return index < max(m + 1, PROMPT_HOLDERS_MIN)
 
 
-def prompt_lists(index: int, m: int, *, is_paid: bool, has_hints: bool) -> tuple[bool, bool]:
+def prompt_lists(index: int, m: int, *, has_hints: bool) -> tuple[bool, bool]:
     """Whether a holder that a put's manifest names lists its share, and the manifest, before its next daily refresh.
 
     `has_hints`: the publisher's hints lead readers to the manifest, and the manifest to all holders.
@@ -56,7 +56,7 @@ def prompt_lists(index: int, m: int, *, is_paid: bool, has_hints: bool) -> tuple
     if has_hints:
         return False, index <= m
     is_prompt = lists_manifest_at_once(index, m)
-    return is_prompt or not is_paid, is_prompt
+    return is_prompt, is_prompt
 
 
 def by_turns(groups: Iterable[Iterable[T]]) -> list[T]:

@@ -19,6 +19,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol.references import Role
 from dds.protocol.verdict import ASPECTS, OUTSIDE, PEERS, SERVES, VERDICT, Check, Verdict
+from dds.storage.homes.addresses import NO_LEDGER_HINT
 
 LABELS: Final = {"data": "Data", "until": "Until", "room": "Space", "nodes": "Nodes", "ledger": "Ledger", "node": "My node"}
 LEDGER_STOPPED: Final = "ledger-stopped"
@@ -223,7 +224,7 @@ def _until(found: Findings) -> Answer | None:
     if not rows:
         return None
     if not found.is_paid:
-        return Answer("no-expiry", "No expiry: this network has no ledger.", until_fields(None))
+        return Answer("unknown", f"Unknown, because this home names no ledger: {NO_LEDGER_HINT}.", until_fields(None))
     paid = [row for row in rows if row.term in ("paid", "unknown") and row.stored_until_ms]
     if (first := first_to_end(paid)) is None:
         if all(row.term == "ended" for row in rows):

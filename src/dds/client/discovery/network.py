@@ -26,7 +26,7 @@ from dds.client.discovery.providers import IndexClient, ProviderSearch
 from dds.client.discovery.retry import is_transient
 from dds.placement.roles import STORAGE_ROLES, storage_role
 from dds.primitives.cid import CID
-from dds.primitives.errors import ConfigError, DDSError, UnavailableError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.node_names import is_name, node_label
@@ -40,7 +40,7 @@ from dds.protocol.ranking import NodeRanking
 from dds.protocol.speeds import SourceLoads, SpeedMeter
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.addresses import NO_LEDGER_HINT, LedgerAccess
+from dds.storage.homes.addresses import LedgerAccess, no_ledger
 from dds.storage.homes.home import ClientConfig, Home
 from dds.storage.homes.known_names import load_names
 from dds.transport.borrowing import BorrowingClient
@@ -187,10 +187,10 @@ class Network:
         """Call before a write: without a ledger, nodes neither repair nor delete.
 
         Raises:
-            ConfigError: the home names none.
+            InputError: the home names none.
         """
         if not self._config.ledger:
-            raise ConfigError("this home names no ledger, so it can only read", hint=NO_LEDGER_HINT)
+            raise no_ledger()
 
     # -- starting and stopping --------------------------------------------------------------------------------------------
 

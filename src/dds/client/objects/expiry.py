@@ -22,7 +22,7 @@ RESCUE: Final = f"nodes keep it for 60 days at most: {REVIVE}"
 UNREGISTERED: Final = (
     "it was paid for but is no longer registered on the ledger, so its holders are unpaid and it is not repaired"
 )
-RECOVER: Final = "if the ledger was restored or replaced, 'dds recover' registers it again without an upload"
+RECOVER: Final = "if the ledger is new, restored or replaced, 'dds recover' registers it again without an upload"
 UNLISTED_HINT: Final = f"{RECOVER}; if it has expired, run 'dds renew', or store it again: dds put"
 SEE_FIRST: Final = f"check with 'dds get' whether it is still available; {PUT_AGAIN}"
 

@@ -224,8 +224,8 @@ def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
 async def note_unregistered(
     ledger: LedgerClient, catalog: Catalog, publisher: bytes, needs: Mapping[CID, Collection[SegmentID]], books: LedgerSnapshot
 ) -> set[CID]:
-    """Find and record the objects that are still paid for but lack a segment on the ledger, unless a cancelled contract
-    explains it. Queries the ledger only if a segment is missing.
+    """Find and record the objects whose term has not ended but that lack a segment on the ledger, unless a cancelled
+    contract explains it. Queries the ledger only if a segment is missing.
     """
     missing = [cid for cid, segments in needs.items() if any(books.segments.get(each) is None for each in segments)]
     unknown = set[CID]()
@@ -233,7 +233,8 @@ async def note_unregistered(
         now_ms, is_recovering = paid_until_ms(books.params, books.epoch), is_open(await ledger.find(ROLLBACKS), books.epoch)
 
         def payers() -> dict[CID, bytes]:
-            paid = {cid for cid, end in catalog.terms.ends(missing).items() if end.ends_ms > now_ms}
+            ends = catalog.terms.ends(missing)  # an object from before the ledger has none
+            paid = {cid for cid in missing if cid not in ends or ends[cid].ends_ms > now_ms}
             if is_recovering:  # objects with automatic renewal have probably been renewed
                 paid |= {
                     cid
@@ -263,7 +264,7 @@ class Term:
     is_noted: bool = False  # from the catalog, because the ledger was not queried for all of the object
     kept_ms: int | None = None  # estimated end with automatic renewals; None if the ledger has none
     in_grace: bool = False  # its repair reserve pays until `ends_ms`
-    is_unregistered: bool = False  # it was paid for until `ends_ms`, but the ledger has lost part of it
+    is_unregistered: bool = False  # the ledger has lost part of it, or never had it; it was paid for until `ends_ms`
 
     def has_ended(self, at_ms: int) -> bool:
         """An automatically renewed term ends only when the ledger says so, not when a recorded date passes."""

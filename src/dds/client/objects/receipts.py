@@ -66,6 +66,11 @@ class HeldReceipts:
             entries |= {each: entry for each, found in signed.items() if (entry := self._best(each, needs[each], found))}
         return entries
 
+    async def prompt(self, segment: SegmentID) -> None:
+        """Ask every storage node. Those with data from before the ledger then report that, which opens the recovery."""
+        room = asyncio.Semaphore(ASKED_AT_ONCE)
+        await gather_all([self._ask(room, node, [segment]) for node in self.network.storing_nodes()])
+
     async def _signed(self, segments: Sequence[SegmentID]) -> dict[SegmentID, dict[Encoding, dict[int, bytes]]]:
         """Fetch receipts, by segment, encoding and index. Each node counts at most once per encoding."""
         asked: dict[NodeID, set[SegmentID]] = {}

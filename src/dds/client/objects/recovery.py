@@ -1,4 +1,4 @@
-"""Re-registers content that has ended, or that a restored or replaced ledger has lost, with the nodes that still hold it.
+"""Re-registers content that has ended, or that a restored, replaced or first ledger lacks, with the nodes that still hold it.
 
 Nothing is uploaded. Each object is paid until its recorded end date, or for the requested term. Its segments that the ledger
 still has are renewed to the same date (renewal.py). An interrupted run can be repeated without paying twice.
@@ -157,8 +157,8 @@ class Recovering:
         lost = [each for each in wanted if each.missing or each.note.cid in self.unpaid]
         unread = UnavailableError("its manifest is currently unavailable", hint="try again later")
         self._problems = {note.cid: unread for note in own if note.cid not in needs and not found.terms[note.cid].is_over}
-        if any(each.missing.keys() - self._ended.keys() for each in lost):
-            await self._require_open(books)
+        if unknown := next((each for each in lost if each.missing.keys() - self._ended.keys()), None):
+            await self._require_open(books, unknown)
         return await self._quote(books, notes, lost) if lost else RecoveryPlan(None, self._problems, books, notes)
 
     def _lost(
@@ -180,9 +180,12 @@ class Recovering:
         entry = books.segments.get(segment)
         return entry is None or (segment in self._ended and bool(need.stripes & entry.released))
 
-    async def _require_open(self, books: LedgerSnapshot) -> None:
-        until = await self.ledger.find(ROLLBACKS)
-        if not is_open(until, books.epoch):
+    async def _require_open(self, books: LedgerSnapshot, lost: _Lost) -> None:
+        if is_open(await self.ledger.find(ROLLBACKS), books.epoch):
+            return
+        contract = self._contract_id(lost.contract)
+        await HeldReceipts(self.network, self.catalog, books.chain.network, contract, books.epoch).prompt(min(lost.missing))
+        if not is_open(await self.ledger.find(ROLLBACKS), books.epoch):
             hint = "nodes report a restore within five minutes, so try again. Otherwise, within a week: dds recover --upload"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
@@ -390,6 +393,7 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
         return {}
     paid_end = own_end if is_open(await ledger.find(ROLLBACKS), books.epoch) else content_end
     promised, unpaid = await asyncio.to_thread(catalog.keeping.promised), {}
+    pre_ledger = {note.cid for note in found.notes if note.put_ms < books.params.genesis_ms}
     for cid, needs in found.needs.items():
         if found.terms[cid].end_epoch is None or found.terms[cid].is_over:
             continue
@@ -397,6 +401,7 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
         payers = {each.contract for at in needs if (entry := books.segments[at]) for each in entry.sponsors}
         is_cancelled = any(books.contracts[each].cancelled_epoch >= 0 for each in payers & books.contracts.keys())
         is_short = (paid_end(books, stripes) or books.epoch) + SLACK_EPOCHS < books.params.epoch_of(until_ms)
+        is_short = is_short or (cid in pre_ledger and own_end(books, stripes) is None)  # it lies in others' segments
         if is_short and not is_cancelled and not payers & books.endowed.keys():
             unpaid[cid] = until_ms
     return unpaid

@@ -44,6 +44,7 @@ from dds.protocol.terms import (
 )
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.homes.addresses import no_ledger
 from dds.wire.ledger import OpenContract
 
 TERM: Final = "30d"  # the default
@@ -141,7 +142,7 @@ class Renewal:
     async def _plan(self) -> tuple[LedgerSnapshot, Wanted, Sequence[Step], RenewalOffer]:
         books = self.found.books
         if books is None:
-            raise InputError("storage on this network is unpaid, so content has no term")
+            raise no_ledger()
         executor = self._executor = Executor(self.ledger, self.key, self.clock_ms)
         epochs = parse_term(self.term or TERM, books.params.epoch_ms)
         contracts = await self._default_contracts(books)

@@ -18,11 +18,12 @@ from dds.ledger.notice import NOTICE_MS
 from dds.ledger.params import Params
 from dds.ledger.point_records import Pauses, RestorePoint, point_id, series_id
 from dds.ledger.records import PARAMS, PAUSES, POINT_SERIES, RESTORE_POINTS
-from dds.primitives.errors import InputError, LimitError
+from dds.primitives.errors import LimitError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
 from dds.protocol.restoring import UndoPeriod, notice_period
 from dds.protocol.terms import epoch_begins_ms
+from dds.storage.homes.addresses import no_ledger
 from dds.wire.ledger import MarkRestorePoint
 
 if TYPE_CHECKING:
@@ -65,7 +66,7 @@ class RestorePoints:
     async def mark(self, note: bytes) -> None:
         """Blocks are kept for ever, so a note holds pointers and no names. Also raises LedgerRefused."""
         if (ledger := self._network.configured_ledger()) is None:
-            raise InputError("this network has no ledger, and so no restore points")
+            raise no_ledger()
         if len(note) > NOTE_BYTES_MAX:
             raise LimitError(f"a restore point has at most {NOTE_BYTES_MAX:,} bytes, not {len(note):,}")
         salt = os.urandom(SALT_BYTES)

@@ -427,8 +427,6 @@ class Storing(Fitting):
 
     def payment(self, options: PutOptions, confirm: Confirm) -> PutPayment | None:
         address = self._home.client_config().ledger
-        if not address and options.sealed:
-            raise InputError("sealing requires a ledger, and this home has none configured", hint="omit --sealed")
         if not address:
             return None
         ledger = self.network.ledger(address)

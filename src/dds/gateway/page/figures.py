@@ -67,7 +67,7 @@ class Figures:
         """Summarize the node's ledger events, as `dds explain` does."""
         address = self._home.client_config().ledger
         if not address:
-            raise Refusal(404, "this network has no ledger")
+            raise Refusal(404, "this home names no ledger")
         ledger = self._client.network.ledger(address)
         entry = await ledger.find(NUMBERS, node)
         if entry is None:

@@ -1,7 +1,7 @@
 """Graceful exit: while an exit is requested, the node hands its shares to other nodes until none are left.
 
 While the request exists (storage/node_state/exit_state.py), `go_on` makes one pass after another over the remaining shares. If
-it is withdrawn, `stay` restores normal operation. paid.py hands shares over on a paid network, and unpaid.py otherwise. This
+it is withdrawn, `stay` restores normal operation. paid.py hands the shares over. This
 module schedules the passes and records progress for the operator.
 
 Source: docs/spec/repair.md, "Graceful exit".

@@ -37,6 +37,10 @@ NEWCOMERS_MAX: Final = 1 << 16  # new holders per round of sending manifests, wh
 NOT_BROUGHT: Final = "they were just assigned or have not arrived yet; the node checks again, usually within an hour"
 NOT_COPIED: Final = "their new holders have yet to copy a log or a name from this node"
 NOT_RECOVERED: Final = "a ledger rollback lost them, and their owners have yet to recover them; see: dds node rollback"
+PRE_LEDGER: Final = (
+    "they are from before the ledger, and their owners have yet to run 'dds recover'; to give them up, stop the node and "
+    "delete node/pre-ledger.sqlite"
+)
 WITNESS: Final = "witness"
 
 _log: Final = logging.getLogger("dds.leave")

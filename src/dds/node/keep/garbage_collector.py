@@ -12,8 +12,7 @@ audited. It moves to the trash, where it is still served.
 A share skips the trash if its release has served its notice, or if a paid upload needs its space (making_room.py).
 
 Nothing changes without a trusted ledger response. Segments are checked in paced batches, each at most once per epoch, and
-progress is saved on disk. A share stored unpaid before the node joined this ledger is kept and counted. A node without a ledger
-deletes nothing, and restores what an earlier ledger moved to the trash.
+progress is saved on disk. A share from before the ledger is kept and counted until its owners have paid for it.
 
 Source: docs/spec/tiering.md, "Garbage collection".
 """
@@ -153,6 +152,7 @@ class GarbageCollector(Part):
 
     def close(self) -> None:
         self._notes.close()
+        self.fates.pre_ledger.close()
 
     def committed(self, done: CommitResult, reservation: bytes) -> None:
         """Record a durable share before its receipt is sent. Blocks on the disk."""
@@ -350,13 +350,6 @@ def _is_discarded(hold: HoldKey, said: Verdicts) -> bool:
 async def restore_all(store: FragmentStore, holds: Sequence[HoldKey]) -> int:
     """Restore these shares from the trash. Returns how many were there."""
     return sum([await asyncio.to_thread(store.restore, hold) for hold in holds])
-
-
-async def keep_without_ledger(store: FragmentStore, due: Sequence[HoldKey]) -> Collection[HoldKey]:
-    """The `recheck` of a node without a ledger: nothing can authorize a deletion, so every share stays."""
-    if restored := await restore_all(store, due):
-        event(_log, logging.WARNING, "out of the trash: no ledger says any longer that it may go", shares=restored)
-    return ()
 
 
 def _day(at_ms: int) -> str:

@@ -52,6 +52,10 @@ class LedgerHistory:
             self._known = self._saved = self.file.read()
         return self._known
 
+    def has_met_ledger(self) -> bool:
+        """Whether the node has ever read a ledger. Blocks on the disk."""
+        return self.file.exists() or self._notes.epochs_seen() > 0
+
     def current(self) -> int:
         """`Paid.history` of a share that is stored now; 0 until the first check has read the file."""
         return 0 if self._known is None or self._known.rollback is None else self._known.rollback.noticed_ms

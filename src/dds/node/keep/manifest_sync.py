@@ -80,12 +80,6 @@ async def ledger_holders(ledger: LedgerPort, segments: Sequence[SegmentID]) -> l
     return [[keys[number] for number in row if number in keys] for row in rows]
 
 
-async def any_of(known: Callable[[], list[NodeID]], segments: Sequence[SegmentID]) -> list[list[NodeID]]:
-    """Without a ledger, return a random sample of the known nodes."""
-    nodes = known()
-    return [secrets.SystemRandom().sample(nodes, min(len(nodes), PEERS_ASKED_MAX))] * len(segments)
-
-
 @dataclass(frozen=True, slots=True)
 class SyncParts:
     """The node's resources that manifest sync uses."""

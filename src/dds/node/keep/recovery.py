@@ -1,5 +1,6 @@
 """A storage node's part in recovering from a ledger rollback: it polls for one, shows the alarm, reports it to the ledger, and
-signs receipts for the shares that it protects. It signs the same receipts for ended shares, so that they can be revived.
+signs receipts for the shares that it protects. It signs the same receipts for ended shares, so that they can be revived,
+and for shares from before the ledger.
 
 Source: docs/spec/tiering.md, "After a ledger rollback" and "Garbage collection".
 """
@@ -115,19 +116,19 @@ class Recovery(Part):
         rollback = now.rollback
         if rollback is None or rollback == self._reported or now.epoch >= rollback.epoch + now.params.recovery_epochs:
             return POLL_S
-        if not await self._report(rollback):
+        if not await self._report(rollback.epoch):
             return min(POLL_S, now.params.epoch_ms / 1000)
         self._reported = rollback
         return POLL_S
 
-    async def _report(self, rollback: Rollback) -> bool:
-        """Report the rollback. Returns whether the ledger now has this operator's report."""
+    async def _report(self, since_epoch: int) -> bool:
+        """Report a rollback, unless this operator has since that epoch. Returns whether the ledger now has the report."""
         (number,) = await self._ledger.find_many([(NUMBERS, self._key.public)])
         if number is None:
             return False
         (node,) = await self._ledger.find_many([(NODES, number_key(number.number))])
         (report,) = await self._ledger.find_many([(ROLLBACKS, node.operator)])
-        if report is None or report.number < rollback.epoch:
+        if report is None or report.number < since_epoch:
             try:
                 await self._ledger.submit(self._key, ReportRollback())
             except LedgerRefused as refusal:  # the operator has no bond, or another of its nodes was faster
@@ -146,6 +147,24 @@ class Recovery(Part):
                 return len(lost)
         return 0
 
+    async def count_pre_ledger(self) -> int:
+        """Count the unregistered shares from before the ledger, in the first batch with any. Raises as `poll`."""
+        after = b""
+        while page := await asyncio.to_thread(self._fates.pre_ledger.segments_after, after, SEGMENTS_MAX):
+            after = page[-1]
+            held = await asyncio.to_thread(self._store.holds, page)
+            if lost := _lost(await self._fates.ask(list(held))):
+                return len(lost)
+        return 0
+
+    async def _open_for_pre_ledger(self) -> None:
+        """The ledger registers held segments only after operators have reported a rollback. A first ledger lacks all earlier
+        segments too, and their owners may come at any time, so the report is made whenever somebody wants to recover.
+        """
+        if await asyncio.to_thread(self._fates.pre_ledger.segments_after, b"", 1):
+            now = await self._fates.meet()
+            await self._report(now.epoch - now.params.recovery_epochs // 2)
+
     # -- receipts ---------------------------------------------------------------------------------------------------------
 
     def routes(self) -> Sequence[Route]:
@@ -155,6 +174,7 @@ class Recovery(Part):
     async def _receipts(self, _request: Request, message: RecoveryRequest) -> RecoveryReply:
         """Sign receipts only for shares that will still be here when the receipt is used."""
         async with self._signing:
+            await self._open_for_pre_ledger()
             held = await asyncio.to_thread(self._held, {SegmentID(each) for each in message.segments} - self._denied())
             if not held:
                 return RecoveryReply([])
@@ -197,7 +217,8 @@ class Recovery(Part):
 
 
 def _lost(said: Verdicts) -> list[HoldKey]:
-    return [hold for hold in said.fates if hold in said.protected and said.entries[hold.segment] is None]
+    kept = said.protected | said.pre_ledger
+    return [hold for hold in said.fates if hold in kept and said.entries[hold.segment] is None]
 
 
 def _revivable(said: Verdicts) -> list[HoldKey]:

@@ -23,7 +23,6 @@ from dds.primitives.errors import (
     LimitError,
     NotFoundError,
     PaymentRequired,
-    UnavailableError,
 )
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, PublisherID, SegmentID, UploadID, id_text
@@ -95,7 +94,6 @@ class NodeService:
     def __init__(self, store: FragmentStore, key: SigningKey, network: str, refused: DenylistFile | None = None) -> None:
         """`refused` is the operator's denylist."""
         self._store = store
-        self.is_leaving: Callable[[], bool] = lambda: False  # an exiting node accepts nothing
         self._refused = refused
         self._key = key
         self._network = network
@@ -158,8 +156,6 @@ class NodeService:
             DiskFullError, StorageError
         """
         _check_commit_shape(request)
-        if self.is_leaving():
-            raise UnavailableError("this node is leaving the network and accepts no new data", hint="use another node")
         envelope = open_signed(
             request.encoding, ENCODING_TAG, self._network, max_bytes=RECORD_BYTES_MAX, known=ENCODING_VERSION
         )

@@ -17,6 +17,11 @@ NO_LEDGER_HINT: Final = (
 )
 
 
+def no_ledger() -> InputError:
+    """The error for a home that tries more than reading."""
+    return InputError("this home names no ledger, so it can only read", hint=NO_LEDGER_HINT)
+
+
 @dataclass(frozen=True, slots=True)
 class LedgerAccess:
     """How to reach one ledger, and whose signed heads to accept. False if it names no host."""

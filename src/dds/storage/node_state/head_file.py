@@ -37,6 +37,9 @@ class HeadFile:
     def __init__(self, root: Path) -> None:
         self._root = root
 
+    def exists(self) -> bool:
+        return (self._root / HEAD_FILE).exists()
+
     def read(self) -> Remembered:
         return self._read(HEAD_FILE, Remembered)
 

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, with_client
-from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, RemoteError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX, TOKEN, format_tokens, parse_tokens, short_tokens
+from dds.storage.homes.addresses import no_ledger
 
 if TYPE_CHECKING:
     from dds.client.payment.renewal_budget import Funded
@@ -30,7 +31,7 @@ def parse_limit(amount: str) -> int:
 def set_auto_renewal(session: Session, amount: str) -> None:
     """`amount`: tokens per month, "on" or "off"."""
     if not session.open_home().client_config().ledger:
-        raise InputError("this network has no ledger: content has no term to renew")
+        raise no_ledger()
     limit = parse_limit(amount)
     before = _write_limit(session, limit)
     try:

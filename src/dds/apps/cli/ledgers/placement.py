@@ -1,7 +1,6 @@
 """`dds placement`: re-derive from public data why a segment is stored on its nodes.
 
 `explain` replays the ledger from a checkpoint before the node selection and repeats the selection (placement_replay.py).
-Without a ledger the client chose the nodes with a private seed, so only the current holders can be shown.
 """
 
 from __future__ import annotations
@@ -17,7 +16,7 @@ from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts, table
 from dds.apps.cli.common.links import find_link
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
-from dds.primitives.cid import CID, cid_text
+from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
 from dds.primitives.node_names import node_label
@@ -60,10 +59,6 @@ def explain(
     Repeats the selection from the ledger's blocks. Exits with status 5 if the ledger records different nodes.
     """
     segments = _segments(session, what)
-    paid = source is not None or bool(session.open_home().client_config().ledger)
-    if not paid:
-        _explain_unpaid(session, what)
-        return
     derived, names = _derive_from_file(source, segments) if source is not None else _derive_from_host(session, segments)
     for each in derived:
         held = {id_text(seat.node): names[seat.node] for seat in each.seats if seat.node is not None and seat.node in names}
@@ -302,36 +297,3 @@ def _name(node: bytes, names: dict[bytes, str]) -> str:
 def _operator(label: str) -> str:
     """A ledger's operators are accounts in hex."""
     return id_text(bytes.fromhex(label))[:SHORT_CHARS] if len(label) == 64 else label
-
-
-# -- without a ledger -------------------------------------------------------------------------------------------------------
-
-
-def _explain_unpaid(session: Session, what: str) -> None:
-    """Show the holders as the nodes report them. The publisher selected them with a private seed.
-
-    Raises:
-        InputError: a segment was given, and nothing is known about it without its object.
-    """
-    if len(what) == ID_TEXT_CHARS:
-        raise InputError(
-            "this network has no ledger, so a segment can only be located through its content",
-            hint="dds placement explain CONTENTID",
-        )
-    note = (
-        "selected by the uploading client, weighted by free space; its seed is not public, so the selection cannot be verified"
-    )
-    content = _content(session, what)
-    for each in _stats(session, content):
-        regions, operators = Counter(h.region for h in each.holders), Counter(h.operator for h in each.holders)
-        rows = [
-            (f"{h.index}", id_text(h.node)[:SHORT_CHARS], h.region, h.operator, "live" if h.live else "lost")
-            for h in each.holders
-        ]
-        worst = (
-            f"at most {max(regions.values(), default=0)} in one region and "
-            f"{max(operators.values(), default=0)} with one operator"
-        )
-        text = f"segment {id_text(each.segment)} of {cid_text(content)}\n{note}\n\n"
-        text += f"{table(('index', 'node', 'region', 'operator', 'state'), rows, right=(0,))}\n\n{worst}"
-        session.result({**fields(each), "rederived": None, "note": note}, text)

@@ -15,6 +15,7 @@ from dds.primitives.amounts import duration_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.runtime.dates import date_text
+from dds.storage.homes.addresses import NO_LEDGER_HINT
 
 
 def away(
@@ -38,7 +39,7 @@ def away(
     if span is not None and span.strip().isdecimal():
         raise InputError(f"{span[:16]!r} has no unit", hint=f"for days, write {span.strip()[:16]}d")
     if not config.ledger:
-        raise InputError("this node has no ledger, so an absence costs nothing and needs no announcement")
+        raise InputError("this node names no ledger, so an absence cannot be announced", hint=NO_LEDGER_HINT)
 
     async def work(desk: LedgerSession) -> None:
         node, params = await desk.node(id_text(key.public)), await desk.params()

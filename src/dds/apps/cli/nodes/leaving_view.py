@@ -155,9 +155,6 @@ def look(session: Session, config: NodeConfig, files: NodeHome, *, is_running: b
 
     wishes = ExitFiles(files.root)
     view = LeavingView(wishes.is_wished(), is_running, wishes.notes())
-    if not config.ledger:
-        steps = ["shut the node down"] if view.is_empty else []
-        return LeavingView(view.is_leaving, is_running, view.notes, steps=steps)
     node_id = id_text(load_key(files.key_file).public)
 
     async def ask(desk: LedgerSession) -> tuple[Stake, Callable[[str], str]]:

@@ -43,11 +43,14 @@ def leave(
     Afterwards the node can be shut down without loss. The exit continues across restarts, and you can interrupt and repeat this
     command.
     """
+    from dds.storage.homes.node_roles import require_ledger
+
     if status and cancel:
         raise InputError("--status and --cancel cannot be combined", hint="give one of them")
     node, config = load(session)
     if STORAGE_ROLES.isdisjoint(config.roles):
         raise InputError(f"{config.name} keeps nothing for others, so you can shut it down at any time")
+    require_ledger(config)
     one = _Leaving(session, node, config)
     if cancel:
         one.cancel()

@@ -78,7 +78,7 @@ def lost(
         LossDecision.REBUILD: "the node will rebuild the missing shares from other nodes",
         LossDecision.REPORT: "the node will report the missing shares as lost",
     }
-    unpaid = "the node will continue with the current disk; without a ledger, the owners repair the lost data"
+    unpaid = "the node will continue with the current disk; it starts once it has a ledger"
     session.result({"said": None if word is None else word.value}, text[word] if config.ledger else unpaid)
     if word is not None and not processes.find([node.root]):
         session.say(f"this takes effect when you start the node: {start_hint(session, node)}")

@@ -444,8 +444,6 @@ class Move:
         after = before
         if moved:
             after = self._standing([await self._after(part) for part in parts])
-        if moved and self.desk is None:
-            self._notes.append("storage on this network is unpaid: the old fragments are kept alongside the new ones")
         payment = self.desk.payment() if self.desk is not None and moved else None
         return MoveResult(
             content=self.note.cid,
