@@ -90,10 +90,7 @@ def run(large_bytes: int = LARGE_BYTES, memory_bytes: int = MEMORY_BYTES) -> lis
         rows += uvloop.run(_small(bench))
         rows.append(Row("loaded node, resident", bench.node_rss_bytes() / MIB, "MiB", target=140))
         rows += _memory(bench, memory_bytes)
-    with running_devnet("embedded") as bench:
-        rows += uvloop.run(_paid(bench))
-        rows.append(Row("paid node, loaded, resident", bench.node_rss_bytes() / MIB, "MiB"))
-    with running_devnet("embedded") as bench:  # a new one: nodes stay busy for a while after many puts
+    with running_devnet() as bench:  # a new one: nodes stay busy for a while after many puts
         rows += uvloop.run(_paid_at_once(bench))
     return rows
 
@@ -133,14 +130,6 @@ async def _small(bench: Bench) -> list[Row]:
         Row("single puts of 2 KB", puts, "1/s", target=25),
         Row("single gets of 2 KB", gets, "1/s", target=100),
     ]
-
-
-async def _paid(bench: Bench) -> list[Row]:
-    """Single puts with a ledger: each needs a quote, an escrow, a reservation and a registration."""
-    async with open_client(bench.home) as client:
-        await client.put(random_file(bench.scratch / "warm", MIB))
-        puts, _ = await _singles(bench, client)
-    return [Row("single paid puts of 2 KB", puts, "1/s")]
 
 
 async def _batch_and_single(folder: Path, client: ClientSession) -> tuple[float, float]:

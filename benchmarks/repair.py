@@ -1,7 +1,7 @@
-"""A node of a real devnet is lost permanently, and its shares are rebuilt on others.
+"""A node of a real devnet loses its disk, and its shares are rebuilt from the others.
 
 Segments are repaired four at a time, as a node does it, from querying their holders to the new holder's receipt. Time and CPU
-of all processes are compared with bare aiohttp over TLS reading and writing the same bytes in the same run. Then a second node
+of all processes are compared with bare aiohttp over TLS reading and writing the same bytes in the same run. Then a second disk
 is lost, and another process repairs while this one reads, to measure the effect on readers. Finally two more are lost at once,
 and only the segments that are due are repaired.
 
@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 import io
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -33,12 +34,14 @@ from dds.client.maintenance.repair.contents import Repair
 from dds.client.maintenance.repair.segment import SegmentReport, repair_segment, stripe_room
 from dds.client.results import Progress, PutOptions
 from dds.client.session import ClientSession, open_client
+from dds.ledger.params import HOUR_MS
 from dds.node.reads.repairs import BUSY_BYTES_PER_S
 from dds.primitives.amounts import parse_size
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
 from dds.runtime.tasks import gather_all
+from dds.storage.fragments.store_identity import accept_next_store
 from dds.storage.homes.home import Home
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
@@ -60,24 +63,31 @@ Repairer = Literal["node", "home"]
 
 
 def run(lost_bytes: int = LOST_BYTES, *, only_first: bool = False) -> Iterator[Row]:
-    with running_devnet() as bench:
+    with running_devnet(epoch_ms=HOUR_MS, nodes=WIDTH) as bench:
         yield from uvloop.run(_rows(bench, lost_bytes, only_first=only_first))
 
 
 async def _rows(bench: Bench, lost_bytes: int, *, only_first: bool) -> list[Row]:
     names = [node.name for node in bench.devnet.status()]
-    bench.devnet.stop(names[WIDTH:])  # so that every other node holds a share of every segment
     contents = await _put(bench, lost_bytes * K)
-    bench.devnet.start(names[WIDTH:])
-    bench.devnet.kill(names[:1])
+    _empty(bench, names[:1])
     rows = await _one_lost(bench, contents)
     if only_first:
         return rows
-    bench.devnet.kill(names[1:2])
+    _empty(bench, names[1:2])
     rows += [await _beside_reads(bench, contents, who) for who in get_args(Repairer)]
-    bench.devnet.kill(names[2:4])
+    _empty(bench, names[2:4])
     rows.append(await _due(bench, contents))
     return rows
+
+
+def _empty(bench: Bench, names: Sequence[str]) -> None:
+    """A node that lacks all its shares waits for its operator, and nobody else notices within the epoch. So only we repair."""
+    bench.devnet.kill(names)
+    for files in map(bench.devnet.node_home, names):
+        shutil.rmtree(files.store_dir)
+        accept_next_store(files)
+    bench.devnet.start(names)
 
 
 async def _put(bench: Bench, size: int) -> list[CID]:
@@ -133,7 +143,7 @@ async def _repair_all(client: ClientSession, segments: Sequence[SegmentID]) -> l
 
     async def one(segment: SegmentID) -> SegmentReport:
         async with workers:
-            done = await repair_segment(client.network, None, segment, stripes=stripes)
+            done = await repair_segment(client.network, client.ledger(), segment, stripes=stripes)
         assert done.is_whole, done.problem
         return done
 
@@ -184,7 +194,7 @@ async def _due(bench: Bench, contents: Sequence[CID]) -> Row:
     async with open_client(bench.home) as client:
         found = await client.explain_repair(contents)
         due = [each.segment for each in found if each.health == "due"]
-        done = await Repair(client.network, client._catalog, None, only=due).run(contents)
+        done = await Repair(client.network, client._catalog, client.ledger(), only=due).run(contents)
     return Row("read for each byte lost, as due", done.read_bytes / done.written_bytes, "", target=4.9)
 
 
@@ -200,7 +210,7 @@ async def _repair(home: Home, names: Sequence[str], who: Repairer) -> None:
     async with open_client(home) as client, PeerClient(home.identity(), network=config.network, bandwidth=bandwidth) as peers:
         network = Network(home.identity(), config, peers)
         await network.start()
-        await Repair(network, client._catalog, None, moved).run(contents)
+        await Repair(network, client._catalog, client.ledger(), moved).run(contents)
         await network.stop()
 
 

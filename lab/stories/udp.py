@@ -6,7 +6,8 @@ import shutil
 import time
 
 from lab.checks import doctor_failures, expect, health, problems, read_back, store
-from lab.network import Host, Lab, Link, in_parallel, wait_for
+from lab.community import found
+from lab.network import Host, Lab, Link, wait_for
 
 NODES = 28  # more than a reader asks directly while it has the DHT
 ON_TWO = ("--class", "custom", "-k", 1, "-m", 1)
@@ -18,12 +19,11 @@ def run(lab: Lab) -> None:
     nodes = [lab.host(f"node{number}") for number in range(NODES)]
     for host in nodes:
         host.block_udp()
-    bootstrap = _start(nodes[0])
-    in_parallel(lambda host: _start(host, "--bootstrap", bootstrap), nodes[1:])
+    community = found(lab, nodes)
     wait_for("one network", lambda: all(health(host).get("peers") == NODES - 1 for host in nodes[::9]), SETTLE_S)
     wait_for("the node to report it", lambda: problems(nodes[1]) == {"dht-isolated"}, SETTLE_S)
     expect({"peers", "dht"} <= set(doctor_failures(nodes[1])), "doctor to report it")
-    ann, bob = _client(lab, "ann", bootstrap), _client(lab, "bob", bootstrap)
+    ann, bob = community.creator("ann", Link()), community.creator("bob", Link())
     _put_and_get(lab, "UDP blocked everywhere", ann, bob, nodes[2])
 
     for host in nodes:
@@ -31,31 +31,16 @@ def run(lab: Lab) -> None:
     wait_for("one DHT", lambda: all(health(host)["dht_connected"] for host in nodes[::9]), SETTLE_S)
     _put_and_get(lab, "UDP open", ann, bob)
 
-    slow = _client(lab, "slow", bootstrap, SLOW)
+    slow = community.creator("slow", SLOW)
     size_bytes = len(store(slow, *ON_TWO, size_bytes=1_200_000).data)
     shutil.copy(slow.directory / "file", bob.directory)
-    reused_bytes = bob.json("put", "file", *ON_TWO)["reused_from_others_bytes"]
+    reused_bytes = bob.json("put", "file", "--yes", *ON_TWO)["reused_from_others_bytes"]
     expect(reused_bytes >= size_bytes, f"a second publisher to find all of it in the DHT, not {reused_bytes} bytes")
     lab.say("what a home on a saturated line (0.5 Mbit/s, 200 ms, 2 % loss) announced is found")
 
     for host in (ann, bob):
         host.block_udp()
     _put_and_get(lab, "UDP blocked at the clients", ann, bob)
-
-
-def _start(host: Host, *options: str) -> str:
-    labels = ("--operator", host.name, "--region", host.name, "--capacity", "1GiB")
-    node = host.dds("node", "init", "--network", "village", "--host", host.address, "--port", 4001, *labels, *options)
-    host.start("dds", "node", "run")
-    wait_for(f"{host.name} to serve", (host.home / "node/state.json").exists, SETTLE_S)
-    return f"{node}@{host.address}:4001"
-
-
-def _client(lab: Lab, name: str, bootstrap: str, link: Link | None = None) -> Host:
-    host = lab.host(name, link or Link())
-    host.home.mkdir(mode=0o700)
-    (host.home / "config.toml").write_text(f'network = "village"\nbootstrap = ["{bootstrap}"]\n')
-    return host
 
 
 def _put_and_get(lab: Lab, case: str, writer: Host, *readers: Host) -> None:

@@ -21,6 +21,7 @@ from dds.runtime import processes
 from dds.runtime.ports import free_ports
 from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, wait_until, write_random
+from tests.support.network.discovery_samples import stopped_ledger
 from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -32,7 +33,7 @@ STATUS_KEYS = ["name", "id", "pid", "region", "operator", "roles", "state", "add
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    with running_devnet(tmp_path_factory.mktemp("content") / "home", "--nodes", str(NODES)) as program:
+    with running_devnet(tmp_path_factory.mktemp("content") / "home", "--nodes", str(NODES), "--epoch", "3600") as program:
         (program.home / "policy.toml").write_text('[[rule]]\nclass = "custom"\nk = 3\nm = 3\n')
         yield program
 
@@ -239,7 +240,7 @@ def test_a_liar_is_named_and_its_bytes_replaced(dds: Program, tmp_path: Path) ->
 
 def test_devnet_status_has_exactly_the_documented_keys(dds: Program) -> None:
     told = dds.json("devnet", "status")
-    assert list(told) == ["nodes", "ledger", "parameters"] and told["ledger"] is None
+    assert list(told) == ["nodes", "ledger", "parameters"] and told["ledger"]["engine"] == "embedded"
     assert all(list(row) == STATUS_KEYS for row in told["nodes"])
     assert [row["name"] for row in told["nodes"]] == [f"node-{number:02}" for number in range(NODES)]
     assert {row["state"] for row in told["nodes"]} == {"running"}
@@ -321,7 +322,7 @@ def test_a_node_that_cannot_start_takes_the_whole_network_down(own: Program) -> 
 def test_dds_node_run_serves_until_it_is_asked_to_stop(tmp_path: Path) -> None:
     program = Program(tmp_path / "home")
     port, dht_port = free_ports(2)
-    program.run("node", "init", "--network", "alone", "--port", port, "--dht-port", dht_port)
+    program.run("node", "init", "--network", "alone", "--ledger", stopped_ledger(), "--port", port, "--dht-port", dht_port)
     with program.start("node", "run") as process:
         try:
             wait_until((program.home / "node" / "state.json").exists)

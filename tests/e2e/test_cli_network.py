@@ -25,7 +25,7 @@ MIB = 1 << 20
 LARGE_BYTES = 128 * MIB  # more than a get holds at a time
 SIX = 6
 OBJECTS = 8  # `make outages` reads more, and without every region and operator
-SHAPE = ("--nodes", "22", "--regions", "6", "--operators", "11", "--capacity", "1GiB")
+SHAPE = ("--nodes", "22", "--regions", "6", "--operators", "11", "--capacity", "1GiB", "--epoch", "3600")
 
 
 @pytest.fixture(scope="module")

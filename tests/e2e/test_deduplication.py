@@ -21,7 +21,7 @@ from dds.erasure.compression import StoredBlock
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import InputError
 from dds.primitives.hashing import Buffer
-from dds.primitives.ids import NodeID, SegmentID, id_text
+from dds.primitives.ids import NodeID, SegmentID, account_text, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
@@ -38,7 +38,9 @@ SMALL = PutOptions(class_name="custom", k=3, m=2)
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    with running_devnet(tmp_path_factory.mktemp("network") / "home", "--nodes", "7", "--regions", "7") as program:
+    with running_devnet(
+        tmp_path_factory.mktemp("network") / "home", "--nodes", "7", "--regions", "7", "--epoch", "3600"
+    ) as program:
         yield program
 
 
@@ -48,10 +50,11 @@ def large(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def another_home(dds: Program, path: Path) -> Home:
-    """A home on the same network, with a key of its own."""
+    """A home on the same network, with a key and tokens of its own."""
     path.mkdir(mode=0o700)
     home = Home.open(path)
     write_client_config(home.config_file, Home.open(dds.home).client_config())
+    dds.run("wallet", "send", account_text(home.identity().public), 10, "--yes")
     return home
 
 

@@ -42,7 +42,9 @@ ATTEMPTS_MAX = 100
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    with running_devnet(tmp_path_factory.mktemp("edge") / "home", "--nodes", "6", "--operators", "6") as program:
+    with running_devnet(
+        tmp_path_factory.mktemp("edge") / "home", "--nodes", "6", "--operators", "6", "--epoch", "3600"
+    ) as program:
         yield program
 
 

@@ -25,7 +25,7 @@ pytestmark = [pytest.mark.e2e]
 
 
 def test_a_home_is_looked_after_from_one_command_on(tmp_path: Path) -> None:
-    with running_devnet(tmp_path / "home", "--nodes", "5") as dds:
+    with running_devnet(tmp_path / "home", "--nodes", "5", "--epoch", "3600") as dds:
         file = write_random(tmp_path / "site", 100_000, seed=1)
         content = dds.text("put", "--class", "custom", "-k", "2", "-m", "3", file)
         dds.run("daemon", "status", code=exits.UNAVAILABLE)
@@ -57,7 +57,7 @@ def test_the_daemon_lists_its_workers_and_their_errors_to_its_owner_only(tmp_pat
                 await client.get(NodeID(parse_id(state.id)), WORKERS_PATH, max_bytes=WORKERS_BYTES_MAX, timeout_s=HANG_S)
         return refused.value.status
 
-    with running_devnet(tmp_path / "home", "--nodes", "5") as dds:
+    with running_devnet(tmp_path / "home", "--nodes", "5", "--epoch", "3600") as dds:
         dds.run("put", "--class", "custom", "-k", "2", "-m", "3", write_random(tmp_path / "site", 100_000, seed=1))
         dds.run("devnet", "kill", *dds.names())
         dds.run("daemon", "start")

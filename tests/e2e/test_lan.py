@@ -62,7 +62,7 @@ def test_get_on_the_lan_needs_no_bootstrap(tmp_path: Path) -> None:
     need_multicast()
     content = bytes(range(256)) * 500
     (tmp_path / "file").write_bytes(content)
-    with running_devnet(tmp_path / "home", "--nodes", "8") as program:
+    with running_devnet(tmp_path / "home", "--nodes", "8", "--epoch", "3600") as program:
         cid = program.text("put", tmp_path / "file").split()[0]
         known = load_node_config(NodeHome(next(iter((tmp_path / "home" / "devnet" / "nodes").iterdir()))).config_file)
         shared = {"network": known.network, "bootstrap": known.bootstrap, "dht_bootstrap": known.dht_bootstrap}

@@ -7,6 +7,9 @@ from pathlib import Path
 import pytest
 
 from dds.primitives.units import GIB, MIB
+from dds.runtime import processes
+from dds.runtime.services import ledger_service
+from dds.storage.homes.home import Home
 from tests.e2e.devnet_cli import COMMAND, Program, wait_until
 
 pytestmark = pytest.mark.e2e
@@ -15,10 +18,14 @@ pytestmark = pytest.mark.e2e
 @pytest.fixture
 def dds(tmp_path):
     program = Program(tmp_path / "home")
-    program.run("node", "init", "--network", "net", "--capacity", "2GiB")
+    program.run("ledger", "init", "--network", "net", "--fund", "identity=1000")
+    program.run("service", "start")
+    program.run("node", "init", "--capacity", "2GiB")
+    ledger = ledger_service(Home(program.home)).process()
     with (program.home / "node/node.toml").open("a") as file:
         file.write("trash_window_s = 4\n")  # it then sweeps every second
-    return program
+    yield program
+    processes.kill([ledger])
 
 
 @pytest.fixture

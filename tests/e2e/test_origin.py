@@ -37,7 +37,7 @@ LIVE_OF_FAST = 6  # k + ceil(2m/3)
 
 @pytest.fixture(scope="module")
 def dds(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Program]:
-    with running_devnet(tmp_path_factory.mktemp("origin") / "home", "--nodes", str(NODES)) as program:
+    with running_devnet(tmp_path_factory.mktemp("origin") / "home", "--nodes", str(NODES), "--epoch", "3600") as program:
         program.run("node", "init", "--role", "origin")
         yield program
 
@@ -57,9 +57,7 @@ def reader(dds: Program, tmp_path_factory: pytest.TempPathFactory) -> Program:
 def test_a_reader_is_served_by_the_put_itself_while_the_nodes_take_their_time(tmp_path: Path) -> None:
     """Six nodes that receive 64 KiB a second: the put takes a minute, a get at the same time two or three seconds."""
     home = Home.open(tmp_path / "home")
-    DevnetLayout(home).create(
-        Shape(nodes=6, operators=6, epoch_ms=3_600_000), CAPACITY_BYTES, None
-    )
+    DevnetLayout(home).create(Shape(nodes=6, operators=6, epoch_ms=3_600_000), CAPACITY_BYTES, None)
     for file in home.devnet_dir.glob("nodes/*/node.toml"):
         write_node_config(file, replace(load_node_config(file), download_bytes_per_s=MIB // 16))
     with running_devnet(home.root) as dds:

@@ -39,6 +39,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.units import GIB
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
 from dds.storage.homes.home import ClientConfig, Home, load_node_config, write_client_config
+from tests.support.network.discovery_samples import stopped_ledger
 from tests.support.patience import HANG_S
 
 HELLO = "bafkreifzjut3te2nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e"  # "hello world", as Kubo names it
@@ -282,6 +283,7 @@ main.main()
 
 def test_node_init_writes_a_configuration_that_holds(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     argv = ["--home", str(tmp_path / "h"), "node", "init", "--network", "n", "--role", "ssn", "--role", "origin"]
+    argv += ["--ledger", stopped_ledger()]
     assert run([*argv, "--capacity", "5GiB", "--upload", "1M"]) == exits.OK
     node_id = capsys.readouterr().out.strip()
     home = Home.open(tmp_path / "h")
@@ -296,7 +298,23 @@ def test_node_init_writes_a_configuration_that_holds(tmp_path: Path, capsys: pyt
 
 
 def test_node_init_keeps_a_default_that_was_asked_for(tmp_path: Path) -> None:
-    assert run(["--home", str(tmp_path / "h"), "node", "init", "--network", "n", "--capacity", "20GiB"]) == exits.OK
+    assert (
+        run(
+            [
+                "--home",
+                str(tmp_path / "h"),
+                "node",
+                "init",
+                "--network",
+                "n",
+                "--ledger",
+                stopped_ledger(),
+                "--capacity",
+                "20GiB",
+            ]
+        )
+        == exits.OK
+    )
     text = Home(tmp_path / "h").node.config_file.read_text()
     assert f"\ncapacity_bytes = {20 << 30}\n" in text and "\n# memory_bytes_max = " in text
 
@@ -324,7 +342,7 @@ def test_node_init_connects_a_home_that_knows_no_network_and_no_other(
 
 
 def test_node_init_refuses_what_a_node_could_not_read(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    argv = ["--home", str(tmp_path / "h"), "node", "init", "--network", "n"]
+    argv = ["--home", str(tmp_path / "h"), "node", "init", "--network", "n", "--ledger", stopped_ledger()]
     for bad in (["--role", "king"], ["--capacity", "lots"], ["--port", "70000"], ["--bootstrap", "x"], ["--name", "a/b"]):
         assert run([*argv, *bad]) == exits.BAD_INPUT
         assert capsys.readouterr().err.startswith("dds: ")
@@ -438,7 +456,7 @@ def test_the_policy_is_shown_written_checked_and_explained_without_a_network(
 
 def test_an_operator_sees_who_uses_his_node_and_frees_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     home = ["--home", str(tmp_path / "h")]
-    assert run([*home, "node", "init", "--network", "n"]) == exits.OK
+    assert run([*home, "node", "init", "--network", "n", "--ledger", stopped_ledger()]) == exits.OK
     with FragmentStore(Home(tmp_path / "h").node.store_dir, StoreConfig(GIB)) as store:
         store.stage(b"u" * 16, b"k" * 32, bytes(5000))
     capsys.readouterr()

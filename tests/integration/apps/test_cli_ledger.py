@@ -515,7 +515,7 @@ def test_a_home_without_a_ledger_says_how_to_name_one(tmp_path: Path, argv: list
     write_client_config(home.config_file, ClientConfig("n"))
     assert run(["--home", str(home.root), *argv]) == exits.BAD_INPUT
     err = capsys.readouterr().err
-    assert "names no ledger" in err and 'ledger = "NODEID@host:port"' in err
+    assert "names no ledger" in err and "dds ledger init" in err
 
 
 def test_the_price_and_the_asks_are_shown_the_cheapest_first(idle_desk: LedgerDesk, capsys: Capture) -> None:

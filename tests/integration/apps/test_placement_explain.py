@@ -264,7 +264,7 @@ def test_a_segment_that_no_block_registers_is_not_found(home: Path, tmp_path: Pa
 
 def test_without_a_ledger_a_segment_alone_cannot_be_explained(home: Path, capsys: Capture) -> None:
     assert run(["--home", str(home), "placement", "explain", id_text(bytes(32))]) == exits.BAD_INPUT
-    assert "has no ledger" in capsys.readouterr().err
+    assert "names no ledger" in capsys.readouterr().err
 
 
 def test_the_ledgers_host_is_asked_for_blocks_and_nothing_else(tmp_path: Path, capsys: Capture) -> None:

@@ -20,7 +20,6 @@ from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.node.denylist import Denylist
 from dds.node.exit.handover import TOO_FEW
 from dds.node.exit.paid import NOT_COPIED, PaidExit
-from dds.node.exit.unpaid import UnpaidExit
 from dds.node.repair import own_losses
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.node.repair.own_losses import OwnLosses, is_sure
@@ -39,10 +38,9 @@ from dds.transport.bandwidth import Bandwidth
 from dds.wire.ledger import RetireNode, Settle
 from tests.integration.client.test_changing_holders import silent, world
 from tests.integration.client.test_mend import holders, read, record_of
-from tests.integration.client.test_mend import stored as stored_free
 from tests.integration.node.test_node_healing import OPTIONS, Killed, stored
 from tests.support.ledger.ledger_desk import NETWORK
-from tests.support.network.node_sites import Site, reader, sites
+from tests.support.network.node_sites import Site, reader
 from tests.support.network.paid_network import PaidNetwork, paid_network
 from tests.support.patience import HANG_S
 
@@ -463,20 +461,3 @@ async def with_another(paid: PaidNetwork) -> Site:
 def test_a_disk_is_trusted_while_it_lacks_little() -> None:
     assert is_sure(0, 0) and is_sure(1, 2) and is_sure(100, 1000)
     assert not is_sure(1, 1) and not is_sure(16, 16) and not is_sure(101, 1000)
-
-
-async def test_where_nobody_pays_shares_are_copied_once(tmp_path: Path) -> None:
-    async with sites(tmp_path, 9) as nodes, reader(nodes) as network:
-        content, segment = await stored_free(network, nodes, tmp_path)
-        site = holders(nodes, segment)[0][0]
-        async with parts_of(site, nodes, tmp_path) as parts:
-            parts.files.wish()
-            for handed in (1, 1):  # the second time another node has it
-                leaving = UnpaidExit(parts.files, parts.heal, parts.client)
-                await leaving.go_on()
-                notes = parts.files.notes()
-                assert notes is not None and (notes.handed, notes.left, notes.empty_epoch) == (handed, 0, 0)
-        assert len(holders(nodes, segment)[0]) == 2
-        await site.stop()
-        async with reader([node for node in nodes if node is not site]) as other:
-            assert await read(other, content, tmp_path / "out") == (tmp_path / "file").read_bytes()

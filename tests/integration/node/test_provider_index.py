@@ -149,7 +149,7 @@ async def test_nodes_name_the_holders_without_the_dht_and_after_a_restart(tmp_pa
 @pytest.mark.parametrize(("k", "m", "prompt"), [(1, 2, 3), (10, 6, 16), (12, 8, 16), (30, 20, 21)])
 def test_more_holders_list_a_manifest_at_once_than_may_be_lost(k, m, prompt):
     assert sum(lists_manifest_at_once(index, m) for index in range(k + m)) == prompt > m
-    hinted = [prompt_lists(index, m, is_paid=True, has_hints=True) for index in range(k + m)]
+    hinted = [prompt_lists(index, m, has_hints=True) for index in range(k + m)]
     assert [sum(each) for each in zip(*hinted, strict=True)] == [0, m + 1]  # one manifest's holder outlives m losses
 
 

@@ -127,7 +127,7 @@ async def test_what_is_stored_already_is_sealed_where_it_lies_once_and_within_th
 async def test_nothing_is_stored_where_nobody_would_seal_it(tmp_path: Path) -> None:
     async with creator(tmp_path, 3) as (paid, client, source):
         connect(paid, ledger="")
-        with pytest.raises(InputError, match="has none configured"):
+        with pytest.raises(InputError, match="names no ledger"):
             await client.put(source, SEALED)
 
 

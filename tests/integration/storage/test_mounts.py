@@ -21,6 +21,7 @@ from dds.storage.trees.overlay import ConflictChecker
 from dds.storage.trees.source import compute_cid
 from tests.integration.storage import test_file_cache
 from tests.integration.storage.test_file_cache import build
+from tests.support.network.discovery_samples import stopped_ledger
 from tests.support.storage import mounts
 from tests.support.storage.store_kit import open_store
 
@@ -93,7 +94,7 @@ def test_the_space_of_two_subvolumes_counts_once(tmp_path, mount):
 
 def test_a_node_in_memory_is_warned_of(tmp_path, mount, capsys):
     home = Home(mount(tmp_path / "memory", "mount", "-t", "tmpfs", "none") / "home")
-    assert run(["--home", str(home.root), "node", "init", "--network", "net"]) == 0
+    assert run(["--home", str(home.root), "node", "init", "--network", "net", "--ledger", stopped_ledger()]) == 0
     assert "a restart of the machine erases it" in capsys.readouterr().err
     home.node.store_dir.mkdir(exist_ok=True)
     for check in check_disk(home), next(check_disk_of(home.node, NodeConfig("n", "net"), None)):

@@ -15,8 +15,10 @@ from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import ContentRefused, InputError, PeerRefused
 from dds.primitives.ids import SegmentID, id_text
 from dds.storage.homes.home import NodeConfig, write_node_config
+from dds.storage.homes.keyfile import create_key
 from dds.storage.node_state.denylist import DenylistFile, Refused, parse_refused
 from tests.integration.client.test_mend import holders, record_of, stored
+from tests.support.ledger.ledger_desk import NODES, ledger_desk
 from tests.support.network.node_sites import reader, sites
 
 CONTENT, SEGMENT = cid_of(b"a content"), SegmentID(b"s" * 32)
@@ -119,10 +121,15 @@ def test_the_commands_say_what_they_need(tmp_path: Path, capsys: pytest.CaptureF
     assert run([*at, "leave", "--yes"]) == exits.BAD_INPUT and "keeps nothing for others" in capsys.readouterr().err
     assert run([*at, "lost", "--report"]) == exits.BAD_INPUT
     write_node_config(home / "node.toml", NodeConfig("one", "net"))
-    assert run([*at, "leave"]) == exits.BAD_INPUT and "--yes" in capsys.readouterr().err
-    assert run([*at, "leave", "--yes", "--no-wait"]) == exits.OK
-    assert json.loads(capsys.readouterr().out)["leaving"]
-    assert run([*at, "leave", "--yes"]) == exits.UNAVAILABLE  # it does not run
+    assert run([*at, "leave", "--yes"]) == exits.BAD_INPUT and "needs a ledger" in capsys.readouterr().err
+    with ledger_desk(tmp_path / "desk") as desk:
+        paid = desk.home.client_config()
+        write_node_config(home / "node.toml", NodeConfig("one", paid.network, ledger=paid.ledger))
+        create_key(home / "node.key", NODES[0].seed)
+        assert run([*at, "leave"]) == exits.BAD_INPUT and "--yes" in capsys.readouterr().err
+        assert run([*at, "leave", "--yes", "--no-wait"]) == exits.OK
+        assert json.loads(capsys.readouterr().out)["leaving"]
+        assert run([*at, "leave", "--yes"]) == exits.UNAVAILABLE  # it does not run
     assert run([*at, "leave", "--cancel"]) == run([*at, "leave", "--cancel"]) == exits.OK
     first, second = map(json.loads, capsys.readouterr().out.splitlines())
     assert (first["was_leaving"], second["was_leaving"]) == (True, False)

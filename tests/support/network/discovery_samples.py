@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 
 from dds.primitives.cid import CID, cid_of
-from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.keys import SigningKey
+from dds.runtime.ports import free_ports
 from dds.wire.discovery import (
     CONTENT_ANNOUNCE,
     CONTENT_PROVIDER,
@@ -88,3 +89,8 @@ def signed_hook(
     until_ms = seq + HOOK_LIFETIME_MS
     record = SegmentHook(RECORD_VERSION, NETWORK, block, segment, key.public, holders, seq, until_ms)
     return sign_record(key, SEGMENT_HOOK, record)
+
+
+def stopped_ledger() -> str:
+    """The address of a ledger host that is not running."""
+    return f"{id_text(b'l' * 32)}@127.0.0.1:{free_ports(1)[0]}"

@@ -15,6 +15,8 @@ from dds.ledger.records import (
     NODES,
     NUMBERS,
     PARAMS,
+    RENT,
+    REPLACED,
     RESERVATIONS,
     SEGMENTS,
     STANDINGS,
@@ -81,6 +83,8 @@ class Books:
             NUMBERS: NumberOf(NUMBER),
             UPGRADE: None,
             ENDED: None,
+            RENT: None,
+            REPLACED: None,
         }
         if table is NODES:
             status = NodeStatus.FAULTED if identifier in self.faulted else NodeStatus.ACTIVE

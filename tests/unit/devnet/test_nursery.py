@@ -9,6 +9,7 @@ import pytest
 from dds.devnet.fork_server import spawn_nodes
 from dds.runtime import processes
 from dds.storage.homes.home import NodeConfig, write_node_config
+from tests.support.network.discovery_samples import stopped_ledger
 from tests.support.patience import HANG_S
 
 
@@ -20,7 +21,7 @@ def homes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> list[Path]:
     roots = [tmp_path / name for name in ("a", "a-longer-name", "ab")]
     for root in roots:
         root.mkdir(mode=0o700)
-        write_node_config(root / "node.toml", NodeConfig(root.name, "test"))
+        write_node_config(root / "node.toml", NodeConfig(root.name, "test", ledger=stopped_ledger()))
     return roots
 
 

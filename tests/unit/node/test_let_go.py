@@ -11,11 +11,9 @@ from msgspec.structs import replace
 
 from dds.ledger.params import Params
 from dds.ledger.records import Holding, Reservation
-from dds.node.keep.garbage_collector import keep_without_ledger
 from dds.node.keep.service import CommitResult
 from dds.primitives.errors import ConfigError, PeerUnreachable, UnavailableError
 from dds.protocol.garbage_collection import grace_epochs
-from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.head_file import HEAD_FILE
 from tests.support.network.let_go_kit import NUMBER, OTHER, RESERVATION, WINDOW_MS, Node, paid_node
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, raw_of
@@ -219,18 +217,6 @@ async def test_a_share_of_a_free_node_goes_once_this_ledger_has_assigned_and_fre
     node.books.passes(OTHER)
     await node.pass_epochs(Params().release_epochs + 1)
     assert node.store.holding([free.segment_id]) == [[]]
-
-
-async def test_a_node_that_names_no_ledger_any_more_empties_no_trash(node: Node) -> None:
-    node.replace()
-    await node.pass_epochs(Params().release_epochs + 1)
-    assert not node.is_held()
-    node.clock.now_ms += 10 * WINDOW_MS
-    upkeep = Upkeep(node.store)
-    approved = await keep_without_ledger(node.store, upkeep.due())
-    assert upkeep.sweep_step(approved=approved).purged == 0
-    assert node.is_held()
-    assert await node.pass_epochs(1) == 1  # it names the ledger again
 
 
 async def test_a_commit_that_comes_while_the_ledger_is_asked_is_not_released(
