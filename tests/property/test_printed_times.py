@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from dds.api.results import moment
 from dds.primitives.errors import InputError
-from dds.primitives.moments import parse_span
 from dds.runtime.dates import date_text, date_texts, exact_text, iso_text, span_text
+from dds.runtime.time_parsing import parse_span
 from dds.s3.core.dates import iso_date
 
 NAMES = "UTC Europe/Berlin Europe/Dublin America/Chicago America/Havana America/Sao_Paulo America/Santiago America/St_Johns"

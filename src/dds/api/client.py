@@ -45,9 +45,9 @@ from dds.api.storing import Storing
 from dds.api.undo import RemovedContent, Restored, removed_of, restored_of
 from dds.client.results import Progress
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.moments import When
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
+from dds.primitives.time_span import When
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.selection import Selection
 

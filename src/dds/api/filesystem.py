@@ -36,7 +36,7 @@ from dds.client.named_links import find_name
 from dds.client.target_links import to_look_up
 from dds.platforms.shielding import shielded
 from dds.primitives.errors import InputError, NoEntryError
-from dds.primitives.moments import When
+from dds.primitives.time_span import When
 from dds.primitives.units import CHUNK_BYTES
 
 T = TypeVar("T")

@@ -21,8 +21,9 @@ from dds.client.read.tree_changes import Change as Change
 from dds.client.target_links import to_look_up
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, PrivateError
-from dds.primitives.moments import Span, When, parse_span
+from dds.primitives.time_span import Span, When
 from dds.runtime.logs import TOLD
+from dds.runtime.time_parsing import parse_span
 
 if TYPE_CHECKING:
     from dds.client.link_lookup import LinkLookup

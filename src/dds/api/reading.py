@@ -31,7 +31,7 @@ from dds.client.results import Progress
 from dds.content.names import default_name
 from dds.primitives.cid import CID
 from dds.primitives.errors import PrivateError
-from dds.primitives.moments import When
+from dds.primitives.time_span import When
 from dds.storage.client_state.selection import Selection
 
 

@@ -32,7 +32,7 @@ from dds.client import session as core
 from dds.client.results import Progress, UnfinishedPut
 from dds.client.target_links import to_look_up
 from dds.primitives.errors import InputError
-from dds.primitives.moments import When
+from dds.primitives.time_span import When
 from dds.runtime.logs import TOLD
 
 

@@ -46,7 +46,7 @@ from dds.api.undo import RemovedContent, Restored
 from dds.client.read.tree_changes import Change
 from dds.client.results import UnfinishedPut
 from dds.primitives.errors import InputError
-from dds.primitives.moments import When
+from dds.primitives.time_span import When
 from dds.primitives.units import KIB
 from dds.storage.homes.home import home_path
 

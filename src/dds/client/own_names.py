@@ -23,7 +23,7 @@ from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sources import source_of
 
 if TYPE_CHECKING:
-    from dds.primitives.moments import Span
+    from dds.primitives.time_span import Span
     from dds.protocol.histories import History, Version
     from dds.wire.histories import Hold
 

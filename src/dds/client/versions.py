@@ -25,7 +25,7 @@ from dds.client.results import Progress
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NoEntryError, NotFoundError
-from dds.primitives.moments import Span
+from dds.primitives.time_span import Span
 from dds.primitives.units import MIB
 from dds.runtime.tasks import gather_all
 from dds.wire.site_history import History

@@ -8,7 +8,7 @@ from datetime import UTC, datetime, tzinfo
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from dds.primitives.moments import Span
+    from dds.primitives.time_span import Span
 
 LAST_MS: Final = 253_402_300_799_000 - 86_400_000  # the end of the year 9999 in any zone; later times are clamped to it
 LAST_YEAR_TOLD: Final = 2200  # for estimates

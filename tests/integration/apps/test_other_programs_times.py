@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from dds.primitives.moments import parse_span
+from dds.runtime.time_parsing import parse_span
 
 TIME_NS = 1_773_150_007_250_999_999  # a Tuesday in March, which several languages both shorten to "mar"
 TIME_MS = TIME_NS // 1_000_000

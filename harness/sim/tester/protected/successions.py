@@ -9,8 +9,8 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
-from dds.primitives.moments import parse_moment
 from dds.runtime.dates import iso_text
+from dds.runtime.time_parsing import parse_moment
 from harness.sim.tester.buckets import Buckets
 from harness.sim.tester.dates import listing_of
 from harness.sim.tester.faults import SETTLING_S, Faults

@@ -24,8 +24,8 @@ from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
 from dds.primitives.errors import InputError, LimitError
-from dds.primitives.moments import Span
 from dds.primitives.text import counted
+from dds.primitives.time_span import Span
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import NoSuchBucket
 from dds.protocol.buckets.history import History

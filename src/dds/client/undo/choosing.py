@@ -17,8 +17,8 @@ from dds.client.undo.histories import outlived, removed_version
 from dds.client.undo.removed import Names, Removed
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, NotFoundError, UnavailableError
-from dds.primitives.moments import Span
 from dds.primitives.text import counted, valid_name
+from dds.primitives.time_span import Span
 from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role
 from dds.protocol.restoring import last_removal, live_at, reference_of, site_of, with_dependencies
 from dds.runtime.dates import date_text, date_texts, exact_text

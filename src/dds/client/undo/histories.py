@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from dds.client.own_names import Named, NamedVersion, of_history, shown
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.moments import Span
+from dds.primitives.time_span import Span
 from dds.protocol.histories import History, Version, histories_of
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.catalog import Tombstone

@@ -38,9 +38,9 @@ from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ids import SegmentID
-from dds.primitives.moments import Span
 from dds.primitives.money import short_tokens
 from dds.primitives.text import counted
+from dds.primitives.time_span import Span
 from dds.protocol.buckets.restoring import Selection
 from dds.protocol.histories import Version
 from dds.protocol.keeping import running

@@ -30,7 +30,7 @@ from dds.protocol.references import Role, foremost
 if TYPE_CHECKING:
     from dds.client.objects.removal import RemovalPlan
     from dds.client.objects.renewal import RenewalOffer, Renewed
-    from dds.primitives.moments import Span
+    from dds.primitives.time_span import Span
     from dds.protocol.histories import Version
 
 REMOVED_SHOWN_MAX: Final = 200  # rows

@@ -14,8 +14,8 @@ from dds.gateway.errors import Refusal
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Consent, Proposal
 from dds.primitives.cid import cid_text
-from dds.primitives.moments import Span
 from dds.primitives.text import counted
+from dds.primitives.time_span import Span
 
 VERSIONS_COMPARED_MAX: Final = 8  # in one request
 

@@ -40,10 +40,10 @@ from dds.gateway.page.uploads import Uploads
 from dds.primitives.cid import CID
 from dds.primitives.foreign_cid import read_spelled_cid
 from dds.primitives.ids import parse_id
-from dds.primitives.moments import parse_span
 from dds.primitives.units import MIB
 from dds.runtime.proxies import Origin
 from dds.runtime.tasks import cancel_all, within
+from dds.runtime.time_parsing import parse_span
 from dds.storage.homes.home import Home
 
 PATIENCE_S: Final = 120.0  # for a response, for the client to accept a block, or for an upload's next bytes

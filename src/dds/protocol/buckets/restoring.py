@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
-from dds.primitives.moments import Span
+from dds.primitives.time_span import Span
 from dds.protocol.buckets.history import History, object_of
 from dds.wire import buckets as wire
 from dds.wire.buckets import Bucket, Object, Pack, Piece

@@ -138,8 +138,8 @@ def revoke(
     from dds.apps.cli.content.site import take_back
     from dds.client.keys import procedure
     from dds.client.keys.build_keys import is_build_key
-    from dds.primitives.moments import parse_moment
     from dds.runtime.dates import date_text
+    from dds.runtime.time_parsing import parse_moment
     from dds.storage.disk.clock import wall_clock_ms
 
     if (since is not None) == unused:

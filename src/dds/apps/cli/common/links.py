@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from dds.client.own_names import Named, NamedVersion
     from dds.client.payment.read_quoter import ReadConsent
     from dds.client.session import ClientSession
-    from dds.primitives.moments import Span
+    from dds.primitives.time_span import Span
     from dds.storage.client_state.catalog import Catalog
 
 AT_HELP: Final = "Use a name's version of that time: a date from 'dds versions', 'yesterday 18:00' or '3 days ago'."
@@ -71,7 +71,7 @@ def span_of(text: str | None) -> Span | None:
     """Parse the value of an option that takes a time."""
     if text is None:
         return None
-    from dds.primitives.moments import parse_span
+    from dds.runtime.time_parsing import parse_span
     from dds.storage.disk.clock import wall_clock_ms
 
     return parse_span(text, wall_clock_ms())

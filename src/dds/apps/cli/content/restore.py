@@ -13,9 +13,9 @@ from dds.apps.cli.content import restore_bucket
 from dds.apps.cli.content.restore_bucket import BucketOption, PublicOption, UploadsOption
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.moments import AT_EXAMPLES, parse_span
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text, span_text
+from dds.runtime.time_parsing import AT_EXAMPLES, parse_span
 
 if TYPE_CHECKING:
     from dds.client.session import ClientSession

@@ -23,7 +23,7 @@ from dds.runtime.dates import date_text, exact_text
 if TYPE_CHECKING:
     from dds.client.buckets.restoring import BucketRestore, RemovedObject
     from dds.client.session import ClientSession
-    from dds.primitives.moments import Span
+    from dds.primitives.time_span import Span
 
 BucketOption = Annotated[
     str | None, typer.Option("--bucket", metavar="BUCKET[/PREFIX]", help="The deleted and overwritten objects of this bucket.")

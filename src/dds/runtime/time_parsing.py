@@ -1,6 +1,8 @@
 """Reads a past time as people type it, or as DDS and other programs print it. Source: docs/manual/times.md.
 
-All of the text counts: what is left over, or has two readings, is refused.
+All of the text counts: what is left over, or has two readings, is refused. dateparser supplies the names of months and
+weekdays, and the tz database those of zones. dateparser's own parser is not used, because it guesses: it ignores a wrong
+weekday, and reads "2 hours 5" and "13:00 am".
 """
 
 from __future__ import annotations
@@ -8,21 +10,25 @@ from __future__ import annotations
 import re
 import unicodedata
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, date, datetime, time, timedelta, timezone, tzinfo
+from functools import cache
 from typing import Final
+from zoneinfo import ZoneInfo, available_timezones
 
 from dds.primitives.amounts import parse_duration_ms
-from dds.primitives.calendar_words import LANGUAGES, zone_offsets
 from dds.primitives.errors import InputError
-
-When = str | datetime | date | int | float
+from dds.primitives.time_span import Span, When
 
 MOMENT_CHARS_MAX: Final = 100
 AHEAD_DAYS_MAX: Final = 2  # a date without a year that is so little ahead is a mistake, not last year's
 YEARS_BACK_MAX: Final = 8  # to the last 29 February
 AT_EXAMPLES: Final = "'2 hours ago', 'yesterday 18:00', '2027-01-16 14:05'"
 _HINT: Final = 'for example "2 hours ago", "yesterday 18:00", "2027-01-16 14:05" or 2027-01-16T13:05:00Z'
+LANGUAGES: Final = ("en", "de", "fr", "es", "it", "pt", "nl", "sv", "pl", "ru", "ja", "zh", "ko")
+_MONTHS: Final = "january february march april may june july august september october november december"
+_WEEKDAYS: Final = "monday tuesday wednesday thursday friday saturday sunday"
+_ZONE_ALIASES: Final = {"z": "utc", "ut": "utc", "met": "cet", "mez": "cet", "mest": "cest", "mesz": "cest"}
 _DAYS_BACK: Final = {"": 0, "today": 0, "yesterday": 1}
 _UNIX: Final = re.compile(r"(?:@(\d{1,11})|(\d{10}))(?:[.,](\d{1,9}))?|@?(\d{13})(?:\d{3}){0,2}")
 _ISO_DAY: Final = r"\d{4}-\d\d-\d\d|\d{8}|\d{4}-w\d\d-\d"
@@ -38,18 +44,6 @@ _CLOCK: Final = re.compile(
 _ZONE_NAME: Final = re.compile(r",? ?\(?([a-z]+(?:/[a-z_/-]+)?|[+-]\d\d(?:\d\d)?)\)?(?=$|[ ,])")
 _NUMBERS: Final = re.compile(r"(?<!\S)(\d{1,4})([-/.]|\. )(\d\d?)\2(\d{1,4})\.?(?!\S)")
 _DURATION: Final = r"\d[\d._]* ?[a-z]+"
-
-
-@dataclass(frozen=True, slots=True)
-class Span:
-    """The milliseconds since 1970 that a written time stands for: all of its minute or second, or else one.
-
-    A version of that time is the newest at `last_ms`. What happened since that time happened from `first_ms` on.
-    """
-
-    first_ms: int
-    last_ms: int
-    is_plain_utc: bool = field(default=False, compare=False)  # written as 2027-01-16T13:05:00Z
 
 
 class _Unclear(Exception):
@@ -120,6 +114,8 @@ class _Reader:
                 return int(unix[1] or unix[2]) * 1000 + _fraction_ms(unix[3]), 1 if unix[3] else 1000
             if (ago_ms := _ago_ms(words)) is not None:
                 return self.now_ms - ago_ms, 1
+            if re.fullmatch(r"\d+ ago", words):  # it lacks its unit, or is a day of August in Spanish
+                raise ValueError(words)
             return self._dated(_ISO.sub(_spaced, words))
         except (OverflowError, OSError) as error:
             raise ValueError(self.text) from error
@@ -160,7 +156,7 @@ class _Reader:
 
     def _start_of_day(self, words: str) -> int:
         day, _, name = words.rpartition(" ")
-        if zone_offsets(name) and day:
+        if day and name.isalpha() and self._zone_offsets(name):
             return self._place(day, time(), None, name)
         if not words:
             raise ValueError(words)
@@ -174,7 +170,7 @@ class _Reader:
             return "", rest
         name = found[1]
         is_local = any(name == (each.tzname() or "").lower() for each in self._seasons())
-        return (name, rest[found.end() :]) if is_local or zone_offsets(name) or not name.isalpha() else ("", rest)
+        return (name, rest[found.end() :]) if is_local or not name.isalpha() or self._zone_offsets(name) else ("", rest)
 
     def _place(self, day: str, clock: time, offset: tzinfo | None, name: str) -> int:
         """The instant at which the clocks of that zone showed this."""
@@ -191,7 +187,7 @@ class _Reader:
             return _ms(shown_in(offset).replace(tzinfo=offset)) if offset else _only_instant(shown_in(zone), zone)
         if not name and offset is None:
             return _only_instant(shown_in(None), self.zone)
-        zones = [_offset(each) for each in (zone_offsets(name) if name[:1].isalpha() else [name]) if each]
+        zones = [_offset(each) for each in (self._zone_offsets(name) if name[:1].isalpha() else [name]) if each]
         if offset is not None:
             if zones and offset not in zones:
                 raise ValueError(name)
@@ -207,14 +203,26 @@ class _Reader:
             raise _Unclear(f"is ambiguous: several zones are called {name.upper()}", *map(_with_offset, instants))
         return _ms(instants[0])
 
-    def _named_zone(self, name: str) -> tzinfo:
-        from zoneinfo import ZoneInfo
+    def _zone_offsets(self, name: str) -> list[str]:
+        """The offsets from UTC that an abbreviation stands for, somewhere in the world."""
+        name = _ZONE_ALIASES.get(name, name)
+        return ["+00:00"] if name == "utc" else _abbreviations(self._now().year).get(name, [])
 
+    def _named_zone(self, name: str) -> tzinfo:
         spelled = re.search(re.escape(name), self.text, re.IGNORECASE)
         try:
             return ZoneInfo(spelled[0] if spelled else name)
         except KeyError:
             raise ValueError(name) from None
+
+
+@cache
+def _abbreviations(year: int) -> dict[str, list[str]]:
+    seasons = [datetime(year, month, 15, tzinfo=ZoneInfo(zone)) for zone in available_timezones() for month in (1, 7)]
+    found: dict[str, list[str]] = {}
+    for _, name, offset in sorted({(each.utcoffset(), f"{each:%Z}".lower(), each.isoformat()[-6:]) for each in seasons}):
+        found.setdefault(name, []).append(offset)
+    return found
 
 
 def _spaced(iso: re.Match[str]) -> str:
@@ -290,19 +298,31 @@ def _day_of(text: str, today: date) -> date:
     rest = text.replace(numbers[0], "", 1) if numbers else re.sub(r"(?<=\d)(st|nd|rd|th)\b", "", text)
     parts = [each.removesuffix(".") for each in rest.split()]
     words = [each for each in parts if not each.isdecimal()]
-    if numbers and words != parts:
+    if numbers and words == parts:
+        day = _numbered_day(numbers)
+    elif words and not numbers and len(months := _look_up(words.pop(), _MONTHS, chars_min=3)) == 1:
+        day = _named_day(months.pop(), [each for each in parts if each.isdecimal()], today)
+    else:
         raise ValueError(text)
-    readings = [(_numbered_day(numbers), language, words) for language in LANGUAGES] if numbers else []
-    for language in LANGUAGES if words and not numbers else ():
-        if month := language.month(words[-1]):
-            readings.append((_named_day(month, [each for each in parts if each.isdecimal()], today), language, words[:-1]))
-    for day, language, weekday in readings:
-        if [*map(language.weekday, weekday)] in ([], [day.isoweekday()]):
-            return day
-    for day, language, weekday in readings:
-        if len(weekday) == 1 and language.weekday(weekday[0]):
-            raise _Unclear(f"has the wrong weekday: {day} is a {day:%A}", f"{day}")
-    raise ValueError(text)
+    if words and day.isoweekday() not in (weekdays := _look_up(" ".join(words), _WEEKDAYS, chars_min=2)):
+        raise _Unclear(f"has the wrong weekday: {day} is a {day:%A}", f"{day}") if weekdays else ValueError(text)
+    return day
+
+
+def _look_up(word: str, english: str, *, chars_min: int) -> set[int]:
+    """The positions, from 1, of the English names that the word means in some language. It may be cut short to `chars_min`."""
+    from dateparser.languages.loader import default_loader  # type: ignore[import-untyped]
+
+    meanings = [
+        {
+            number
+            for number, key in enumerate(english.split(), 1)
+            for name in map(str.lower, default_loader.get_locale(language).info[key])
+            if name == word or (len(word) >= chars_min and name.startswith(word))
+        }
+        for language in LANGUAGES
+    ]
+    return {each.pop() for each in meanings if len(each) == 1}
 
 
 def _numbered_day(numbers: re.Match[str]) -> date:

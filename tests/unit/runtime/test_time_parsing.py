@@ -6,10 +6,10 @@ from zoneinfo import ZoneInfo, available_timezones
 
 import pytest
 
-from dds.primitives.calendar_words import zone_offsets
 from dds.primitives.errors import InputError
-from dds.primitives.moments import Span, parse_moment, parse_span
+from dds.primitives.time_span import Span
 from dds.runtime.dates import date_text, iso_text
+from dds.runtime.time_parsing import parse_moment, parse_span
 
 BERLIN = ZoneInfo("Europe/Berlin")
 NOW_MS = int(datetime(2027, 1, 16, 13, 5, tzinfo=UTC).timestamp()) * 1000
@@ -92,7 +92,7 @@ BROKEN = """2027-01-15 18.5 | 2027-01-15 18:30.5 | 2027-01-15 18 30 | 2027-01-15
     | 2027-01-15 18:30 XYZ | 2027-01-15 18:30 UTC x | 2027-01-15 18:30x | 2027-01-15 18:30 +0200 CET | 2027-01-15 13:00 am
     | 2027-01-15 10:05-10:10 | 2027-01-15 10:05 11:05 | 2027-01-15 10:05 2026 | 2027-01-15 10:05 Mars/Base | 2027-01
     | 2 hours ago today | 2 hours 5 | in 2 hours | Jan 2027 | Jan 17 10:00:00 | 15 16 Jan 2027 | 0001-01-01 00:00
-    | 2027-01-15 25:00 pm | 15.01.27 | 180003480725"""
+    | 2027-01-15 25:00 pm | 5 ago | 15.01.27 | 180003480725"""
 
 
 @pytest.mark.parametrize("text", [each.strip() for each in BROKEN.split("|")])
@@ -129,6 +129,20 @@ def test_the_long_name_of_a_zone_on_windows_is_read():
 def test_every_abbreviation_of_the_tz_database_has_its_offset():
     for zone in available_timezones():
         for month in (1, 7):
-            moment = datetime(2025, month, 15, tzinfo=ZoneInfo(zone))
+            moment = datetime(2027, month, 15, 12, tzinfo=ZoneInfo(zone))
             if moment.tzname().isalpha():
-                assert moment.isoformat()[-6:] in zone_offsets(moment.tzname().lower()), zone
+                text = f"{moment:%F %R %z %Z}"
+                assert parse_moment(text, NOW_MS + 300 * 86_400_000, BERLIN) == moment.timestamp() * 1000, zone
+
+
+@pytest.mark.parametrize("name", ["CST", "CDT", "IST", "PST"])
+def test_an_abbreviation_of_several_zones_is_refused(name):
+    with pytest.raises(InputError, match="several zones"):
+        parse_span(f"2027-01-10 12:00 {name}", NOW_MS, BERLIN)
+
+
+@pytest.mark.parametrize("word", ["monday", "yesterday", "utc", "noon", "pm", "year", "de", "at", "second", "one"])
+@pytest.mark.parametrize("form", ["{} 5", "5 {} 2026", "Mon {} 5 10:00", "{} 5 Jan 2027", "5 1 {}"])
+def test_no_other_word_is_taken_for_a_month_or_a_weekday(word, form):
+    with pytest.raises(InputError):
+        parse_span(form.format(word) + " 10:00" * (":" not in form), NOW_MS, BERLIN)
