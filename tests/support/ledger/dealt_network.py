@@ -21,9 +21,7 @@ WANTED = Wanted("ssn", MIB, PRICE, 100)
 OPERATORS, REGIONS = 60, 6
 
 
-def genesis(
-    capacities: Sequence[int], *, rules: int = 2, operators: int = OPERATORS, regions: int = REGIONS, account: bytes = b""
-) -> Genesis:
+def genesis(capacities: Sequence[int], *, operators: int = OPERATORS, regions: int = REGIONS, account: bytes = b"") -> Genesis:
     """A node of each capacity, the operators and regions in turn; `account` has money."""
     names = [sha256(b"operator %d" % number) for number in range(operators)]
     nodes = tuple(
@@ -43,7 +41,7 @@ def genesis(
     )
     bonded = tuple(GenesisOperator(name, 5_000 * TOKEN, ()) for name in names)
     accounts = (GenesisAccount(account, 1_000 * TOKEN),) if account else ()
-    return new_genesis("dealt", Params(), accounts, bonded, nodes, rules=rules)
+    return new_genesis("dealt", Params(), accounts, bonded, nodes)
 
 
 def network(capacities: Sequence[int], *, epoch: int = 1, **changes: Any) -> State:

@@ -44,7 +44,6 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.presence import is_heartbeat_due
 from dds.ledger.rules.rates import earned
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.state import State
 from dds.ledger.turns import repairer
 from dds.primitives.hashing import sha256
@@ -103,7 +102,6 @@ class Arena:
         params: Params | None = None,
         capacity: dict[int, int] | None = None,
         witnesses: int = WITNESSES,
-        rules: int = NEWEST,
     ) -> None:
         self.params, self.owners, self.capacity = params or arena_params(), owners or {}, capacity or {}
         self.storing = range(witnesses, witnesses + storers)
@@ -111,7 +109,7 @@ class Arena:
         self.state, self.epoch, self.made = State({}), 0, 0
         self.base: dict[bytes, bytes] = {}
         self.state = State(self.base)
-        apply_genesis(self.state, self._genesis(rules))
+        apply_genesis(self.state, self._genesis())
         self.down: set[int] = set()
 
     def operator(self, number: int) -> SigningKey:
@@ -120,7 +118,7 @@ class Arena:
     def node_key(self, number: int) -> SigningKey:
         return key_of(f"node {number}")
 
-    def _genesis(self, rules: int) -> Genesis:
+    def _genesis(self) -> Genesis:
         numbers = range(self.storing.stop)
         operators = {self.operator(number).public: None for number in numbers}
         people = {key_of(f"publisher {at}").public: None for at in range(6)}
@@ -130,7 +128,6 @@ class Arena:
             tuple(GenesisAccount(account, FUNDS) for account in operators | people),
             tuple(GenesisOperator(account, BOND, ("r",)) for account in operators),
             tuple(self._node(number) for number in numbers),
-            rules=rules,
         )
 
     def _node(self, number: int) -> GenesisNode:

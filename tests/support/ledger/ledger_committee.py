@@ -11,13 +11,12 @@ import msgspec
 from dds.ledger import inventory
 from dds.ledger.events import Event
 from dds.ledger.genesis import (
-    GENESIS_VERSION,
-    RULED_GENESIS_VERSION,
     Genesis,
     GenesisAccount,
     GenesisNode,
     GenesisOperator,
     apply_genesis,
+    new_genesis,
 )
 from dds.ledger.machine import Context, TxResult, apply_block
 from dds.ledger.money import held, owed_to_all
@@ -83,9 +82,7 @@ class Ledger:
         *,
         params: Params | None = None,
         storing_roles: tuple[str, ...] = ("ssn",),
-        rules: int = 1,
     ) -> None:
-        self.rules = rules
         self.witnesses, self.storers, self.storing_roles = witnesses, storers, storing_roles
         count = witnesses + storers
         self.operators = [key_of(f"operator {i}") for i in range(count)]
@@ -101,8 +98,7 @@ class Ledger:
 
     def _genesis(self) -> Genesis:
         keys = [*self.operators, self.anna]
-        return Genesis(
-            GENESIS_VERSION if self.rules == 1 else RULED_GENESIS_VERSION,
+        return new_genesis(
             NETWORK,
             self.params,
             tuple(GenesisAccount(key.public, FUNDS) for key in keys),
@@ -122,7 +118,6 @@ class Ledger:
                 )
                 for number, (node, operator) in enumerate(zip(self.nodes, self.operators, strict=True))
             ),
-            self.rules,
         )
 
     # -- blocks -------------------------------------------------------------------------------------------------------------

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount
+from dds.ledger.genesis import Genesis, GenesisAccount, hash_of, new_genesis
 from dds.ledger.params import devnet_params
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import Transfer, sign_tx
+from dds.wire.seal import seal
 
 NETWORK = "test"
 ANNA, BERT = SigningKey(b"a" * 32), SigningKey(b"b" * 32)
@@ -19,8 +20,18 @@ FUNDS = 1_000_000
 def small_genesis(*, genesis_ms: int = START_MS, epoch_ms: int = EPOCH_MS, accounts: Sequence[bytes] = ()) -> Genesis:
     funded = (ANNA.public, BERT.public, *accounts)
     params = devnet_params(genesis_ms, epoch_ms)
-    return Genesis(GENESIS_VERSION, NETWORK, params, tuple(GenesisAccount(account, FUNDS) for account in funded))
+    return new_genesis(NETWORK, params, tuple(GenesisAccount(account, FUNDS) for account in funded))
 
 
-def transfer(nonce: int, amount: int = 1, *, sender: SigningKey = ANNA, to: bytes = BERT.public) -> bytes:
-    return sign_tx(sender, NETWORK, nonce, Transfer(to, amount))
+def sealed_name(genesis: Genesis) -> str:
+    """What this ledger's transactions are signed for."""
+    return seal(genesis.network, hash_of(genesis))
+
+
+SEALED = sealed_name(small_genesis())
+
+
+def transfer(
+    nonce: int, amount: int = 1, *, sender: SigningKey = ANNA, to: bytes = BERT.public, network: str = SEALED
+) -> bytes:
+    return sign_tx(sender, network, nonce, Transfer(to, amount))

@@ -18,8 +18,6 @@ from dds.ledger.records import (
     Holding,
     NodeStatus,
 )
-from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_moves_locations import report_locations
 from tests.support.ledger.ledger_moves_money import (
@@ -45,7 +43,6 @@ from tests.support.ledger.ledger_moves_money import (
     set_renewal_budget,
     set_renewing,
     set_roles,
-    spend_endowment,
     top_up,
     transfer,
     unbond,
@@ -141,7 +138,6 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
     "RefundReads": (refund_reads, 5),
     "Endow": (endow, 2),
     "EndowContent": (endow_content, 3),
-    "SpendEndowment": (spend_endowment, 8),
     "WitnessReport": (witness_report, 3),
     "SubmitEvidence": (submit_evidence, 1),
     "Heartbeat": (heartbeat, 4),
@@ -164,25 +160,6 @@ MOVES: Final[dict[str, tuple[Move, int]]] = {  # with how often
 }
 TIERING: Final = ("SetMoveBudget", "AllowMoves", "ForbidMoves", "VoteMoves", "BeginMove", "FinishMove")
 PATRONS: Final = ("SponsorReads", "ClaimReads", "StopReads", "RefundReads", "EndowContent")
-SINCE: Final = {  # moves that are not tried under older rules
-    "ReportRollback": Rules.V7,
-    "RegisterHeld": Rules.V7,
-    "ReviveSegment": Rules.V8,
-    "ReportLocations": Rules.V8,
-    "MarkRestorePoint": Rules.V10,
-    "SealStripes": Rules.V6,
-    "Heartbeat": Rules.V7,
-    "ConvertAnchor": Rules.V8,
-    "SetRenewalBudget": Rules.V8,
-    "AllowWidening": Rules.V8,
-    "BoostSegment": Rules.V8,
-    "PinSegments": Rules.V9,
-    "ReleaseSegments": Rules.V9,
-    "Pay": Rules.V10,
-    "SetNotice": Rules.V10,
-    "EraseSegments": Rules.V10,
-    **dict.fromkeys((*TIERING, *PATRONS, "ReportRefusals"), Rules.V7),
-}
 ANCHORS: Final = ("ConvertAnchor",)
 RECOVERY: Final = ("ReportRollback", "RegisterHeld", "ReviveSegment")
 FOLLOWING: Final = {  # what takes several transactions before an epoch or a lease is over
@@ -337,29 +314,27 @@ def settle_in(w: World, rng: Random) -> None:
 def play(seed: int, steps: int) -> World:
     """A whole history. What was done least is tried more often, so that nothing is left out.
 
-    Every other one begins under the newest rules; the others begin under older ones and get them when two thirds are over.
     Half of them are of a ledger that was rolled back, in half of them patrons pay for single contents, and half have anchors.
     In half of them witnesses observe locations, and in half publishers also pay from their accounts.
     """
-    rng, w = Random(seed), World(rules=NEWEST if seed % 2 else 1 + seed // 2 % (NEWEST - 1))
+    rng, w = Random(seed), World()
     w.has_anchors = bool(seed & 16)
     left_out = (*(() if seed & 4 else RECOVERY), *(() if seed & 2 else PATRONS), *(() if w.has_anchors else ANCHORS))
     left_out += () if seed & 8 else ("ReportLocations",)
     left_out += () if seed & 32 else ("Pay",)
     settle_in(w, rng)
-    for at in range(steps):
-        if at == 2 * steps // 3:
-            accept_all(w)
-        names = [name for name in MOVES if w.state.rules >= SINCE.get(name, 1) and name not in left_out]
-        least, weights = min(names, key=lambda name: w.done[name]), [MOVES[name][1] for name in names]
+    names = [name for name in MOVES if name not in left_out]
+    weights = [MOVES[name][1] for name in names]
+    for _ in range(steps):
+        least = min(names, key=lambda name: w.done[name])
         step(w, rng, least if rng.random() < 0.15 else rng.choices(names, weights)[0])
     w.end_block()
     return w
 
 
 def play_price_swings(seed: int, steps: int) -> World:
-    """A history under the newest rules in which asks jump up and down while holders are replaced."""
-    rng, w = Random(seed), World(rules=NEWEST)
+    """A history in which asks jump up and down while holders are replaced."""
+    rng, w = Random(seed), World()
     w.has_anchors = False
     settle_in(w, rng)
     left_out = (*RECOVERY, *PATRONS, *TIERING, *ANCHORS, "AllowWidening", "BoostSegment", "ReportRefusals", "ReportLocations")
@@ -378,11 +353,6 @@ def play_price_swings(seed: int, steps: int) -> World:
         step(w, rng, rng.choices(names, [MOVES[name][1] for name in names])[0])
     w.end_block()
     return w
-
-
-def accept_all(w: World) -> None:
-    for key in w.operators:
-        w.send(key, wire.AcceptRules(NEWEST))
 
 
 def step(w: World, rng: Random, name: str) -> None:

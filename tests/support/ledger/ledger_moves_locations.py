@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from random import Random
 
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import ReportLocations, Sighting
 from tests.support.ledger.ledger_moves_money import Attempt, node_of, nodes_of
@@ -17,7 +16,7 @@ STAY_EPOCHS = 12
 def report_locations(w: World, rng: Random) -> Attempt | None:
     """A third of the nodes share a subnet, which ones changes now and then, and one answers nobody. The first witness lies."""
     record = w.epoch_record(w.epoch)
-    if record is None or not record.committee or w.state.rules < Rules.V8:
+    if record is None or not record.committee:
         return None
     witness, period = rng.choice(record.committee), w.epoch // STAY_EPOCHS
     is_liar = witness == 0 and len(record.committee) > 1

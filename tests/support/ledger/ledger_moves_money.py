@@ -13,7 +13,6 @@ from dds.ledger.records import (
     CONTRACTS,
     DEPOSITS,
     EARNINGS,
-    ENDOWMENTS,
     KNOWN_RULES,
     NODES,
     OPERATORS,
@@ -27,7 +26,6 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.retrieval import direct_key, grant_key
 from dds.ledger.rules.upgrade import NEWEST
-from dds.ledger.versions import Rules
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
@@ -103,10 +101,10 @@ def node_of(w: World, number: int) -> Node:
 
 
 def accept_rules(w: World, rng: Random) -> Attempt | None:
-    """Mostly the newest, so that they come to hold in the middle of a history."""
+    """Never future ones, at which the ledger would stop."""
     key, _ = rng.choice([(key, found) for key, found in _operators(w) if found.bond > 0])
     known = w.get(KNOWN_RULES, key.public)
-    wanted = rng.choice((1, NEWEST, NEWEST, NEWEST))
+    wanted = rng.choice((NEWEST - 1, NEWEST, NEWEST, NEWEST))
     return (key, wire.AcceptRules(wanted)) if known is None or known.number != wanted else None
 
 
@@ -119,22 +117,18 @@ def collect_pay(w: World, rng: Random) -> Attempt | None:
 
 
 def mark_restore_point(w: World, rng: Random) -> Attempt | None:
-    if w.state.rules < Rules.V10:
-        return None
     return rng.choice(w.publishers), wire.MarkRestorePoint(bytes(32), rng.randbytes(40))
 
 
 def set_renewing(w: World, rng: Random) -> Attempt | None:
     living = living_contracts(w)
-    if not living or w.state.rules < 2:
+    if not living:
         return None
     name, found = rng.choice(living)
     return w.keys[found.publisher], wire.SetRenewing(name, rng.random() < 0.3)
 
 
 def set_renewal_budget(w: World, rng: Random) -> Attempt | None:
-    if w.state.rules < Rules.V8:
-        return None
     return rng.choice(w.publishers), wire.SetRenewalBudget(rng.choice((0, 10**3, 10**6, 10**12, 10**12)))
 
 
@@ -325,11 +319,3 @@ def endow(w: World, rng: Random) -> Attempt | None:
     chosen, key = _some_contract(w, rng), rng.choice([*w.publishers, *w.readers])
     amount = rng.randint(1, 10**8)
     return (key, wire.Endow(chosen[0], amount)) if chosen and w.balance(key.public) >= amount else None
-
-
-def spend_endowment(w: World, rng: Random) -> Attempt | None:
-    if w.state.rules >= 2:
-        return None  # it pays by itself
-    living = dict(living_contracts(w))
-    due = [name for name, each in w.all(ENDOWMENTS) if name in living and each.spent_through < w.epoch]
-    return (rng.choice(w.readers), wire.SpendEndowment(rng.choice(due))) if due else None

@@ -9,7 +9,6 @@ from dds.ledger import rent
 from dds.ledger.read_records import RUNNING, edge_subject, read_fund_id
 from dds.ledger.records import READ_FUNDS, READ_OFFERS, SEGMENTS, Holding
 from dds.ledger.rules.sponsored_reads import OFFERS_MAX
-from dds.ledger.versions import Rules
 from dds.primitives.cid import cid_of
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_moves_money import Attempt, node_of, nodes_of
@@ -21,7 +20,7 @@ CONTENTS = [cid_of(bytes([number])) for number in range(3)]
 
 def _parts(w: World, rng: Random) -> list[wire.ContentPart]:
     parts = []
-    for name, segment in sorted(islice(_living_segments(w, rng), rng.randint(1, 2) * (w.state.rules >= Rules.V7))):
+    for name, segment in sorted(islice(_living_segments(w, rng), rng.randint(1, 2))):
         there = ((1 << rent.stripe_count(segment.stripes)) - 1) & ~segment.released
         parts.append(wire.ContentPart(name, (there & rng.randint(1, there) or there).to_bytes(8, "little")))
     return parts

@@ -8,7 +8,6 @@ from typing import Final
 from msgspec.structs import astuple
 
 from dds.ledger.rules.rates import rent_of
-from dds.ledger.versions import Rules
 from dds.primitives.money import TOKEN
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_moves_money import Attempt
@@ -21,15 +20,15 @@ PURCHASES: Final = (reserve, reserve, register_segments, reencode, sponsor, seal
 
 def pay(w: World, rng: Random) -> Attempt | None:
     """Any purchase that an escrow could make, with an end, a term, both or neither."""
-    for move in rng.sample(PURCHASES, len(PURCHASES)) if w.state.rules >= Rules.V10 else ():
+    for move in rng.sample(PURCHASES, len(PURCHASES)):
         if (attempt := move(w, rng)) is None:
             continue
         key, purchase = attempt
         if isinstance(purchase, wire.Sponsor):
             purchase = wire.Prepay(purchase.contract, [wire.ContentPart(purchase.segment_id, purchase.stripes)])
-        elif w.state.rules >= Rules.V11 and isinstance(purchase, wire.Reserve) and w.state.epoch % 2:
+        elif isinstance(purchase, wire.Reserve) and w.state.epoch % 2:
             purchase = wire.ReserveUpkeep(*astuple(purchase), is_repack=purchase.width % 2 == 0)
-        elif w.state.rules >= Rules.V11 and isinstance(purchase, wire.RegisterSegments) and w.state.epoch % 2:
+        elif isinstance(purchase, wire.RegisterSegments) and w.state.epoch % 2:
             purchase = wire.RegisterDrafts(purchase.segments)
         class_name = rng.choice((None, None, "standard", "archive")) if move is reserve else None
         end = rng.choice((0, max(0, rent_of(w.state).clock + rng.randint(-2, 15))))
@@ -39,10 +38,10 @@ def pay(w: World, rng: Random) -> Attempt | None:
 
 
 def set_notice(w: World, rng: Random) -> Attempt | None:
-    found = unsponsor(w, rng) if w.state.rules >= Rules.V10 else None
+    found = unsponsor(w, rng)
     return found and (found[0], wire.SetNotice(rng.randint(0, 6)))
 
 
 def erase_segments(w: World, rng: Random) -> Attempt | None:
-    found = unsponsor(w, rng) if w.state.rules >= Rules.V10 else None
+    found = unsponsor(w, rng)
     return found and (found[0], wire.EraseSegments(found[1].segments))

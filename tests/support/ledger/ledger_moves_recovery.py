@@ -7,7 +7,6 @@ from random import Random
 from dds.ledger import rent
 from dds.ledger.records import ENDED, NODES, OPERATORS, ROLLBACKS, SEGMENTS, Holding, NumberOf, recovery_id, room_of
 from dds.ledger.rules.recovery import is_open
-from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
@@ -18,7 +17,7 @@ from tests.support.ledger.ledger_world import World
 
 def report_rollback(w: World, rng: Random) -> Attempt | None:
     able = [key for key, found in w.all(OPERATORS) if found.bond > 0 and w.get(ROLLBACKS, key) != NumberOf(w.epoch)]
-    return (w.keys[rng.choice(able)], wire.ReportRollback()) if able and w.state.rules >= Rules.V7 else None
+    return (w.keys[rng.choice(able)], wire.ReportRollback()) if able else None
 
 
 def register_held(w: World, rng: Random) -> Attempt | None:

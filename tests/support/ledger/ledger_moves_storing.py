@@ -9,15 +9,12 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any, Final
 
-import msgspec
-
 from dds.content.anchors import find_anchor
 from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
 from dds.ledger.pins import pins_of
 from dds.ledger.records import (
     CONTRACTS,
-    ENDOWMENTS,
     OPERATORS,
     RESERVATIONS,
     SEGMENTS,
@@ -33,11 +30,9 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.holding import could_have_passed
 from dds.ledger.rules.locations import crowding_indices
-from dds.ledger.rules.settlement import closed_before
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.seals import seal_cost
 from dds.ledger.turns import repairer
-from dds.ledger.versions import Rules
 from dds.placement.roles import storage_role
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
@@ -137,7 +132,7 @@ def _fitting(w: World, rng: Random) -> Iterator[tuple[bytes, Reservation, Contra
 def _entry(w: World, rng: Random, name: bytes, reservation: Reservation, stripes: Any) -> wire.SegmentEntry:
     segment = sha256(f"segment {w.name()}".encode()), sha256(name)
     room = None
-    if w.has_anchors and w.state.rules >= Rules.V8 and name[0] % 2:  # the anchor of a head: its filler, or a room
+    if w.has_anchors and name[0] % 2:  # the anchor of a head: its filler, or a room
         anchor, is_room = Room(name), name[1] % 3 == 0 and rent.width(stripes) > 1
         room = anchor if is_room else None
         segment = find_anchor(anchor).segment, blank_root(name, stripes) if is_room else segment[1]
@@ -153,7 +148,7 @@ def blank_root(key: bytes, stripes: Any) -> bytes:
 
 def convert_anchor(w: World, rng: Random) -> Attempt | None:
     """An anchor's key is its first reservation. Now and then the claim is false."""
-    for name, segment in _living_segments(w, rng) if w.state.rules >= Rules.V8 else ():
+    for name, segment in _living_segments(w, rng):
         holders = [each.node for each in segment.assignments if each.state == Holding.ACTIVE]
         room = Room(segment.reservation)
         if holders and segment.room is None and (find_anchor(room).segment == name or rng.random() < 0.2):
@@ -184,7 +179,7 @@ def reencode(w: World, rng: Random) -> Attempt | None:
     for segment_id, segment in _living_segments(w, rng):
         contracts = {name: w.get(CONTRACTS, name) for name in (entry.contract for entry in segment.sponsors)}
         owners = {found.publisher for found in contracts.values() if found}
-        if len(owners) != 1 or segment.released or segment.registered_epoch == w.epoch or _unpaid(segment, w.epoch):
+        if len(owners) != 1 or segment.released or segment.registered_epoch == w.epoch:
             continue
         for name, reservation, contract, stripes in _fitting(w, rng):
             if contract.publisher in owners and reservation.contract not in contracts:
@@ -195,16 +190,6 @@ def reencode(w: World, rng: Random) -> Attempt | None:
                     entry = wire.SegmentEntry(name, *names, sha256(names[1]), list(stripes), receipts)
                     return w.keys[contract.publisher], wire.Reencode(entry)
     return None
-
-
-def _unpaid(segment: Segment, epoch: int) -> int:
-    """The stripes (bits) for which nobody pays in `epoch`."""
-    if segment.charged >= 0:
-        return 0
-    unpaid = (1 << rent.stripe_count(segment.stripes)) - 1
-    for entry in segment.sponsors:
-        unpaid &= ~(entry.stripes if entry.start_epoch <= epoch < entry.end_epoch else 0)
-    return unpaid
 
 
 def _newcomers(w: World, segment: Segment, reservation: Reservation, stripes: Any) -> dict[int, Node]:
@@ -251,7 +236,7 @@ def add_receipts(w: World, rng: Random) -> Attempt | None:
 
 def hand_over(w: World, rng: Random) -> Attempt | None:
     """By a holder, its operator, or a sponsor whom a holder's last audit gives the right to; by anybody in a crowded subnet."""
-    for name, segment in _living_segments(w, rng) if w.state.rules >= Rules.V3 else ():
+    for name, segment in _living_segments(w, rng):
         coming = awaited(segment)
         held = [at for at, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE and at not in coming]
         if not held:
@@ -285,40 +270,20 @@ def take_up(w: World, rng: Random) -> Attempt | None:
     return None
 
 
-def _affordable(w: World, contract: Contract, segment: Segment, entry: Any, end: int) -> int | None:
-    """What `entry`, paid until `end`, takes from the escrow; None: more than is free."""
-    since = max(entry.start_epoch, closed_before(w.state))
-    cost = rent.rent(rent.sponsored_bytes(segment.stripes, entry.stripes), entry.price, end - since)
-    total = rent.quote_rent(w.params, max(0, cost - entry.prepaid)).total
-    return total if total <= free_escrow(contract) else None
-
-
 def sponsor(w: World, rng: Random) -> Attempt | None:
     for name, segment in _living_segments(w, rng):
         there = ((1 << rent.stripe_count(segment.stripes)) - 1) & ~segment.released
         stripes = there & rng.choice((there, rng.randint(1, there))) or there
         for contract_name, contract in rng.sample(living_contracts(w), len(living_contracts(w))):
             old = next((entry for entry in segment.sponsors if entry.contract == contract_name), None)
-            if segment.charged >= 0:
-                if contract.price_max >= w.chain.lane(segment.role).price and (
-                    old or len(segment.sponsors) < w.params.sponsors_max
-                ):
-                    begins = segment.charged + 1
-                    entry = old or SponsorEntry(contract_name, 0, 1, begins, begins, 0, 0)
-                    end = max(entry.end_epoch, begins + contract.term_epochs)
-                    if _has_for_more(w, contract, segment, entry, entry.stripes | stripes, end):
-                        return w.keys[contract.publisher], wire.Sponsor(contract_name, name, stripes.to_bytes(8, "little"))
-                continue
-            begins = w.epoch + 1
-            entry = old or msgspec.structs.replace(
-                segment.sponsors[0], contract=contract_name, stripes=0, start_epoch=begins, end_epoch=begins, prepaid=0
-            )
-            price = max(segment.price, w.chain.lane(segment.role).price)
-            wanted = msgspec.structs.replace(entry, stripes=entry.stripes | stripes, price=max(entry.price, price))
-            end = max(entry.end_epoch, begins + contract.term_epochs)
-            cheap = price <= contract.price_max and _affordable(w, contract, segment, wanted, end) is not None
-            if cheap and (old or len(segment.sponsors) < w.params.sponsors_max):
-                return w.keys[contract.publisher], wire.Sponsor(contract_name, name, stripes.to_bytes(8, "little"))
+            if contract.price_max >= w.chain.lane(segment.role).price and (
+                old or len(segment.sponsors) < w.params.segment_sponsors_max
+            ):
+                begins = segment.charged + 1
+                entry = old or SponsorEntry(contract_name, 0, 1, begins, begins, 0, 0)
+                end = max(entry.end_epoch, begins + contract.term_epochs)
+                if _has_for_more(w, contract, segment, entry, entry.stripes | stripes, end):
+                    return w.keys[contract.publisher], wire.Sponsor(contract_name, name, stripes.to_bytes(8, "little"))
     return None
 
 
@@ -340,7 +305,7 @@ def _sponsored(w: World, rng: Random) -> tuple[bytes, Contract, list[tuple[bytes
 
 
 def seal_stripes(w: World, rng: Random) -> Attempt | None:
-    found = _sponsored(w, rng) if w.state.rules >= Rules.V6 else None
+    found = _sponsored(w, rng)
     if found is None:
         return None
     name, contract, own = found
@@ -363,7 +328,7 @@ def unsponsor(w: World, rng: Random) -> Attempt | None:
 
 
 def _known_pins(w: World, rng: Random) -> tuple[bytes, list[wire.KnownPins]] | None:
-    found = _sponsored(w, rng) if w.state.rules >= Rules.V9 else None
+    found = _sponsored(w, rng)
     if found is None:
         return None
     publisher, (key, segment, _) = found[1].publisher, rng.choice(found[2])
@@ -387,19 +352,9 @@ def extend_segments(w: World, rng: Random) -> Attempt | None:
     name, contract, own = found
     epochs = rng.randint(1, 6)
     for key, segment, entry in own:
-        if segment.charged >= 0:
-            end = entry.end_epoch + epochs
-            if contract.price_max >= w.chain.lane(segment.role).price and _has_for_more(
-                w, contract, segment, entry, entry.stripes, end
-            ):
-                return w.keys[contract.publisher], wire.ExtendSegments(name, [key], epochs)
-            continue
-        price = max(entry.price, w.chain.lane(segment.role).price)
-        longer = msgspec.structs.replace(entry, price=price)
-        if price <= contract.price_max and _affordable(w, contract, segment, longer, entry.end_epoch + epochs) is not None:
-            anyone = w.get(ENDOWMENTS, name) is not None and rng.random() < 0.5
-            sender = rng.choice(w.readers) if anyone else w.keys[contract.publisher]
-            return sender, wire.ExtendSegments(name, [key], epochs)
+        is_cheap = contract.price_max >= w.chain.lane(segment.role).price
+        if is_cheap and _has_for_more(w, contract, segment, entry, entry.stripes, entry.end_epoch + epochs):
+            return w.keys[contract.publisher], wire.ExtendSegments(name, [key], epochs)
     return None
 
 

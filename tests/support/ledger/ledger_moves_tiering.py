@@ -21,7 +21,6 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.turns import repairer
-from dds.ledger.versions import Rules
 from dds.placement.roles import ASN
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
@@ -32,8 +31,6 @@ from tests.support.ledger.ledger_world import World
 
 def set_move_budget(w: World, rng: Random) -> Attempt | None:
     """Mostly of a publisher that has none."""
-    if w.state.rules < Rules.V7:
-        return None
     without = [key for key in w.publishers if (found := w.get(MOVE_BUDGETS, key.public)) is None or found.pool < 10**6]
     key = rng.choice(without or w.publishers)
     amount = min(w.balance(key.public), rng.choice((0, 10**5, 10**7, 10**8, 10**8, 10**8)))
@@ -41,7 +38,7 @@ def set_move_budget(w: World, rng: Random) -> Attempt | None:
 
 
 def allow_moves(w: World, rng: Random) -> Attempt | None:
-    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= Rules.V7 else ():
+    for segment_id, segment in _living_segments(w, rng):
         name = segment.sponsors[0].contract
         contract = w.get(CONTRACTS, name)
         if contract is None or contract.cancelled_epoch >= 0 or contract.publisher == name:
@@ -57,7 +54,7 @@ def allow_moves(w: World, rng: Random) -> Attempt | None:
 
 
 def allow_widening(w: World, rng: Random) -> Attempt | None:
-    for segment_id, segment in _living_segments(w, rng) if w.state.rules >= Rules.V8 else ():
+    for segment_id, segment in _living_segments(w, rng):
         name = segment.sponsors[0].contract
         contract = w.get(CONTRACTS, name)
         if contract is None or contract.cancelled_epoch >= 0 or contract.publisher == name:
@@ -147,7 +144,7 @@ def report_refusals(w: World, rng: Random) -> Attempt | None:
     """All witnesses of an epoch agree on one node, and each has a grudge of its own."""
     record, said = w.epoch_record(w.epoch), w.get(REFUSALS, number_key(w.epoch)) or Refusals()
     silent = [number for at, number in enumerate(record.committee) if not said.reported >> at & 1] if record else []
-    if record is None or not silent or w.state.rules < Rules.V7:
+    if record is None or not silent:
         return None
     nodes = sorted({w.epoch // 8 % record.node_count, rng.randrange(record.node_count)})
     return w.keys[node_of(w, rng.choice(silent)).node_id], wire.ReportRefusals(w.epoch, nodes)

@@ -18,7 +18,6 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.rules.witnesses import abstention, beacon_commitment
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256, tagged_hash
 from dds.wire import ledger as wire
 from dds.wire.audit import LeafStatement, open_message, sign_answer
@@ -64,7 +63,7 @@ def report_of(w: World, rng: Random, number: int, epoch: int, absent: frozenset[
     reveal = secret_of(node_id, w.epoch - 2) if _may_reveal(w, number) and rng.random() < 0.9 else b""
     if not (passed or commit or not reveal):
         passed = b"\x00"
-    if w.state.rules >= Rules.V11 and (epoch + number) % ABSTAINING_EVERY == 0:
+    if (epoch + number) % ABSTAINING_EVERY == 0:
         passed = abstention(record)
     return w.keys[node_id], WitnessReport(epoch, passed, [], commit, reveal)
 
@@ -79,8 +78,6 @@ def _may_reveal(w: World, number: int) -> bool:
 
 def heartbeat(w: World, rng: Random) -> Attempt | None:
     """Mostly by one of those that were silent longest."""
-    if w.state.rules < Rules.V7:
-        return None
     nodes = sorted(nodes_of(w), key=lambda node: -(w.get(STANDINGS, number_key(node.number)) or Standing()).silent)
     return w.keys[rng.choice(nodes[: rng.choice((2, 2, len(nodes)))]).node_id], wire.Heartbeat()
 

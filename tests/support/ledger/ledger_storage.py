@@ -51,10 +51,9 @@ class Storage(Ledger):
         *,
         params: Params | None = None,
         storing_roles: tuple[str, ...] = ("ssn",),
-        rules: int = 1,
         witnesses: int = 4,
     ) -> None:
-        super().__init__(witnesses, storers, params=params, storing_roles=storing_roles, rules=rules)
+        super().__init__(witnesses, storers, params=params, storing_roles=storing_roles)
         self.bert = self.operators[0]  # any funded account
         self.storing = range(witnesses, witnesses + storers)
         self.events: list[Event] = []

@@ -20,17 +20,20 @@ from dds.ledger.records import (
     ACCOUNTS,
     CHAIN,
     CONTRACTS,
+    EARNINGS,
     EPOCHS,
     NODES,
     PARAMS,
     SEGMENTS,
+    STANDINGS,
     TRAFFIC,
     Account,
     Assignment,
+    Earning,
     Holding,
     NodeStatus,
     Segment,
-    SponsorEntry,
+    Standing,
     Table,
     V,
     number_key,
@@ -39,7 +42,7 @@ from dds.wire.ledger import AnyBody, Pay
 
 Changed = Mapping[bytes, tuple[Any, Any]]  # by key: the record before and after
 Place = tuple[bytes, int]  # segment id, index
-Life = tuple[int, int, int]  # a serial number, the node, the first epoch
+NUMERATORS = 840 << 20  # in a base unit
 
 
 class Watch:
@@ -52,10 +55,6 @@ class Watch:
         self.slashed: Counter[Place] = Counter()  # in all, since everything was given to somebody
         self.losers: dict[Place, int] = {}  # whose that was
         self.back: dict[Place, int] = {}  # the epoch in which its last holder took it up again
-        self.paid: Counter[Life] = Counter()
-        self.lives: dict[Place, Life] = {}  # the active one
-        self.worth: dict[Life, tuple[int, int]] = {}  # most bytes, and most price, that it was ever worth
-        self.born = 0
         self.votes: dict[int, Counter[int]] = defaultdict(Counter)  # epoch -> node -> votes
         self.backing: dict[tuple[int, int], Fraction] = defaultdict(Fraction)  # by epoch and node: the votes that passed it
         self.reports: dict[int, list[Fraction]] = defaultdict(list)  # by epoch: each witness's part of the votes
@@ -77,20 +76,19 @@ class Watch:
         elif isinstance(body, Pay):
             self._payment(body, result, changed)
         self._balances(result.events, changed)
-        self._fair_pay(result.events, changed)
         self._events(result.events)
         self._segments(result.events, changed)
 
     def boundary(self, events: Iterable[Event], changed: Changed) -> None:
         events = list(events)
         self._balances(events, changed)
-        self._close(changed)
+        self._earned_for_passes(self._close(changed), changed)
         self._events(events)
         self._segments(events, changed)
         self._epochs_only_grow()
 
     def vote(self, epoch: int, passed: bytes, seats: int, audited: bytes, part: Fraction) -> None:
-        """`part`: the witness's part of the earned votes; all before rules 10."""
+        """`part`: the witness's part of the earned votes."""
         for number in _numbers(passed):
             self.backing[epoch, number] += part
         self.reports[epoch].append(part)
@@ -104,9 +102,12 @@ class Watch:
         for number in nodes:
             self.refusals[epoch, number].append(part)
 
-    def _close(self, changed: Changed) -> None:
-        """Verdicts, counted anew: a quorum of passes, no quorum on a loss, readable, and not caught before."""
-        now = self.tables[CHAIN.prefix][b""].epoch
+    def _close(self, changed: Changed) -> Counter[int]:
+        """Verdicts, counted anew: a quorum of passes, no quorum on a loss, readable, and not caught before.
+
+        Returns the passes by node.
+        """
+        now, passes = self.tables[CHAIN.prefix][b""].epoch, Counter[int]()
         for epoch in sorted(epoch for epoch in self.open if epoch <= now - 2):
             seats, audited = self.open.pop(epoch)
             reports, abstentions = self.reports[epoch], self.abstentions[epoch]
@@ -116,6 +117,28 @@ class Watch:
                 fit = {number for number in fit if 2 * self.backing[epoch, number] > 1 - sum(abstentions)}
                 fit = {number for number in fit if not self._was_unread(number, epoch, seats)}
                 self.passed[epoch] = {each for each in fit - self.lost[epoch] if not self._was_caught(each, epoch, changed)}
+                passes.update(self.passed[epoch])
+        return passes
+
+    def _earned_for_passes(self, passes: Counter[int], changed: Changed) -> None:
+        """A node earns its rate for each epoch that a quorum saw it pass, and nothing for any other."""
+        for key in self.tables[NODES.prefix]:
+            standings = self._before_and_after(STANDINGS, key, Standing(), changed)
+            earnings = self._before_and_after(EARNINGS, key, Earning(), changed)
+            count = passes[int.from_bytes(key, "big")]
+            assert standings[1].passed - standings[0].passed == count, f"{count} passes: {standings}"
+            rates = [each.rate + Fraction(each.rate_part, NUMERATORS) for each in earnings]
+            before, after = (
+                each.due + Fraction(each.due_part, NUMERATORS) + rate * (standing.passed - each.passed)
+                for each, standing, rate in zip(earnings, standings, rates, strict=True)
+            )
+            if count < 2:  # between two epochs that close in one block, the rate may have changed
+                assert after - before == count * rates[0], f"{count} passes: {earnings}"
+
+    def _before_and_after(self, table: Table[V], key: bytes, absent: V, changed: Changed) -> tuple[V, V]:
+        now = self.find(table, key)
+        before, after = changed.get(table.key(key), (now, now))
+        return before or absent, after or absent
 
     def _quorum(self, seats: int) -> int:
         return -(-seats * int(self.tables[PARAMS.prefix][b""].quorum_ppm) // 10**6)
@@ -191,8 +214,6 @@ class Watch:
                 self.collateral[place] += event.amount
             elif event.name == "freed" or (event.name == "slash" and event.index >= 0):
                 self.collateral[place] -= event.amount
-            elif event.name == "pay":
-                self._pay(place, event)
 
     def _forfeit(self, place: Place, event: Event) -> None:
         """What a holder lost by its fault goes to others once, and to none of its own for the repair; or back to it."""
@@ -221,91 +242,11 @@ class Watch:
         found: bytes = self.tables[NODES.prefix][number_key(node)].operator
         return found
 
-    def _pay(self, place: Place, event: Event) -> None:
-        """Never more than its bytes cost in the epochs that a quorum saw it pass."""
-        if not event.segment:  # by rate: check_state compares it with what sponsors are charged
-            return
-        life = self.lives[place]
-        assert life[1] == event.node, f"{event} pays another than {life}"
-        self.paid[life] += event.delta
-        size, price = self.worth[life]
-        closed = range(life[2], self.tables[CHAIN.prefix][b""].epoch - 1)
-        passed = sum(self._has_passed(epoch, event.node) for epoch in closed)
-        if event.detail.endswith(
-            "not judged yet, in full"
-        ):  # a segment that is re-encoded: its last epochs, the present one too
-            passed += len(range(max(life[2], closed.stop), closed.stop + 2))
-        assert self.paid[life] << 20 <= size * price * passed, f"{event}: {passed} of {closed} passed, {self.paid[life]} paid"
-
-    def _fair_pay(self, events: Iterable[Event], changed: Changed) -> None:
-        """Who is settled gets all of what its sponsors owe, but for less than a base unit, which it gets the next time."""
-        paid: Counter[Place] = Counter()
-        for event in events:
-            if event.name == "pay" and event.segment:
-                paid[event.segment, event.index] += event.delta
-        for key, (before, after) in changed.items():
-            if key[:1] == SEGMENTS.prefix and before is not None and before.charged < 0:
-                self._settled(key[1:], before, after, paid)
-        assert not +paid, f"paid beside what is due: {paid}"
-
-    def _settled(self, segment_id: bytes, before: Segment, after: Segment | None, paid: Counter[Place]) -> None:
-        closed = max(0, self.tables[CHAIN.prefix][b""].epoch - 1)
-        ends = {entry.contract: self._end_of(entry) for entry in before.sponsors}
-        staying = {entry.contract for entry in after.sponsors} if after else set()
-        anew = after is not None and after.former is not None and after.former != before.former
-        gone = [contract for contract in ends if contract not in staying]
-        assert anew or all(ends[contract] <= closed for contract in gone), "a sponsor left too early"
-        for index, was in enumerate(before.assignments):
-            now = after.assignments[index] if after and index < len(after.assignments) else Assignment()
-            same = not anew and (was.node, was.draw) == (now.node, now.draw)
-            if was.state != Holding.ACTIVE or (same and now.settled_epoch == was.settled_epoch):
-                continue
-            epochs = [epoch for epoch in range(was.settled_epoch, closed) if self._has_passed(epoch, was.node)]
-            # Whoever ends it early pays for what no verdict is known of; under rules 2 that is the node's, not paid at once.
-            if anew and after is not None and after.charged < 0 and not self._is_caught(was.node):
-                epochs += range(max(was.settled_epoch, closed), closed + 2)
-            due = _carried(before, index)
-            for epoch in epochs:
-                for contract, amount in self._due(before, ends, index, epoch).items():
-                    due[contract] += amount
-            got = paid.pop((segment_id, index), 0)
-            assert got == sum(int(each) for each in due.values()), f"{due} due, {got} paid: {index} of {before}"
-            if after is not None and after.charged >= 0:
-                continue  # what was carried is the node's
-            left, stays = _carried(after, index) if after else {}, same and now.state == Holding.ACTIVE
-            begun = {entry.contract: entry.start_epoch for entry in before.sponsors}
-            again = (
-                {entry.contract for entry in after.sponsors if entry.start_epoch != begun.get(entry.contract)}
-                if after
-                else set()
-            )
-            for each in left.keys() & due.keys() - again:
-                assert left[each] == (due[each] % 1 if stays else 0), f"{due} due, {left} carried"
-
-    def _is_caught(self, node: int) -> bool:
-        return bool(self.tables[NODES.prefix][number_key(node)].status == NodeStatus.FAULTED)
-
-    def _end_of(self, entry: SponsorEntry) -> int:
-        cancelled: int = self.tables[CONTRACTS.prefix][entry.contract].cancelled_epoch
-        return entry.end_epoch if cancelled < 0 else min(entry.end_epoch, max(entry.start_epoch, cancelled) + 1)
-
-    def _due(self, segment: Segment, ends: Mapping[bytes, int], index: int, epoch: int) -> dict[bytes, Fraction]:
-        """For one epoch, by sponsor: its part of each stripe's bytes, at its own price."""
-        paying = [entry for entry in segment.sponsors if entry.start_epoch <= epoch < ends[entry.contract]]
-        due, stripe = {entry.contract: Fraction() for entry in paying}, 0
-        for run in segment.stripes:
-            for _ in range(run.count):
-                payers = [entry for entry in paying if entry.stripes >> stripe & 1]
-                for entry in payers if index < run.k + run.m else ():
-                    due[entry.contract] += Fraction(run.slot_bytes * entry.price, len(payers) << 20)
-                stripe += 1
-        return due
-
     def _has_passed(self, epoch: int, node: int) -> bool:
         return node in self.passed[epoch]
 
     def _segments(self, events: Iterable[Event], changed: Changed) -> None:
-        """Keep the lives of assignments: each is let go once, and said to be."""
+        """Each assignment is freed once, with an event."""
         events, freed = list(events), Counter[Place]()
         ended = {(event.segment, event.index) for event in events if event.name == "successor-ended"}
         for key, (before, after) in changed.items():
@@ -327,11 +268,6 @@ class Watch:
             now = new[index] if index < len(new) else Assignment()
             same = encoded_as_before and (was.node, was.draw) == (now.node, now.draw)
             freed[place] += was.state != Holding.FREED and not same
-            if was.state == Holding.ACTIVE and not same:
-                del self.lives[place]
-            if now.state == Holding.ACTIVE:
-                assert after is not None
-                self._live(place, now, max([after.price, *(entry.price for entry in after.sponsors)]))
             if same:
                 assert was.settled_epoch <= now.settled_epoch, f"{place} is settled again"
         return freed
@@ -346,14 +282,6 @@ class Watch:
             waits = after is not None and any(other.index == each.index for other in after.successors)
             gone[place] += place not in ended and not waits and (seated.node, seated.draw) != taker
         return gone
-
-    def _live(self, place: Place, assignment: Assignment, price: int) -> None:
-        if place not in self.lives:
-            self.born += 1
-            self.lives[place] = self.born, assignment.node, assignment.first_epoch
-        life = self.lives[place]
-        size, most = self.worth.get(life, (0, 0))
-        self.worth[life] = max(size, assignment.bytes), max(most, price)
 
     def _collateral_is_what_events_say(self, segments: Mapping[bytes, Segment]) -> None:
         held: Counter[Place] = Counter()
@@ -392,12 +320,6 @@ def _numbers(bitmap: bytes) -> list[int]:
     return [number for number in range(bits.bit_length()) if bits >> number & 1]
 
 
-def _carried(segment: Segment, index: int) -> dict[bytes, Fraction]:
-    """By sponsor: what it owes the holder of `index` since earlier, less than a base unit."""
-    owed = {entry.contract: entry.carries[index] if index < len(entry.carries) else 0 for entry in segment.sponsors}
-    return {contract: Fraction(numerators, 840 << 20) for contract, numerators in owed.items()}
-
-
 def _taken_ppm(reason: str) -> int:
     """Of an assignment's collateral, by the spec's table of faults."""
     shares = {
@@ -413,16 +335,12 @@ def _taken_ppm(reason: str) -> int:
     return next((ppm for begins, ppm in shares.items() if reason.startswith(begins)), 0)
 
 
-def _settled_until(segment: Segment, entry: SponsorEntry, assignment: Assignment) -> int:
-    return max(entry.start_epoch, segment.charged if segment.charged >= 0 else assignment.settled_epoch)
-
-
 def _every_sponsor_can_pay(segment: Segment) -> None:
     """All that may still be earned, each sponsor alone: escrow >= claimable + remaining."""
     for entry in segment.sponsors:
-        owed = Fraction(sum(entry.carries) + entry.part, 840)
+        owed = Fraction(entry.part, 840)
         for index, each in enumerate(segment.assignments):
             if each.state == Holding.ACTIVE:
                 size = rent.stripes_bytes(segment.stripes, index, ~entry.stripes)
-                owed += size * entry.price * max(0, entry.end_epoch - _settled_until(segment, entry, each))
+                owed += size * entry.price * max(0, entry.end_epoch - max(entry.start_epoch, segment.charged))
         assert owed <= entry.prepaid << 20, f"{entry} owes {float(owed / (1 << 20))}"

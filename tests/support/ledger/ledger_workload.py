@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount, GenesisNode, GenesisOperator
+from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import devnet_params
 from dds.ledger.records import contract_id
 from dds.primitives.keys import SigningKey
@@ -35,6 +35,7 @@ from dds.wire.ledger import (
     sign_tx,
 )
 from tests.support.effort import repeats
+from tests.support.ledger.ledger_kit import sealed_name
 
 NETWORK: Final = "agree"
 EPOCH_MS: Final = 30 * 24 * 3_600_000  # nobody crosses it
@@ -48,8 +49,7 @@ CLASS: Final = "standard"
 def busy_genesis(genesis_ms: int) -> Genesis:
     """Every sender has 1,000 tokens, a bond and a node with a pool."""
     accounts = [key.public for key in SENDERS]
-    return Genesis(
-        version=GENESIS_VERSION,
+    return new_genesis(
         network=NETWORK,
         params=devnet_params(genesis_ms, EPOCH_MS),
         accounts=tuple(GenesisAccount(account, 1_000 * TOKEN) for account in accounts),
@@ -58,10 +58,11 @@ def busy_genesis(genesis_ms: int) -> Genesis:
     )
 
 
-def rounds() -> list[list[bytes]]:
+def rounds(genesis: Genesis) -> list[list[bytes]]:
     """All transactions, ROUND_TXS at a time."""
+    network = sealed_name(genesis)
     return [
-        [sign_tx(key, NETWORK, nonce, body_of(sender, nonce)) for nonce in nonces for sender, key in enumerate(SENDERS)]
+        [sign_tx(key, network, nonce, body_of(sender, nonce)) for nonce in nonces for sender, key in enumerate(SENDERS)]
         for nonces in (range(first, first + NONCES_A_ROUND) for first in range(0, TXS_EACH, NONCES_A_ROUND))
     ]
 

@@ -1,7 +1,7 @@
 """A small living ledger: operators, nodes, publishers and readers with real keys, whose every transaction is watched.
 
 Decides who there is, how blocks are made and written down, and what must hold after every transaction and block
-(`watch.py` has the models). What is done in it is chosen in `ledger_moves.py`.
+(`ledger_watch.py` has the models). What is done in it is chosen in `ledger_moves.py`.
 """
 
 from __future__ import annotations
@@ -14,14 +14,13 @@ from typing import Any
 import msgspec
 
 from dds.ledger.genesis import (
-    GENESIS_VERSION,
-    RULED_GENESIS_VERSION,
     Genesis,
     GenesisAccount,
     GenesisNode,
     GenesisOperator,
     apply_genesis,
     hash_of,
+    new_genesis,
 )
 from dds.ledger.machine import Context, TxResult, apply_block, apply_raw, begin_block
 from dds.ledger.params import Params
@@ -29,7 +28,6 @@ from dds.ledger.records import ACCOUNTS, BY_PREFIX, CHAIN, EPOCHS, Account, Chai
 from dds.ledger.rules.holding import touch
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import AnyBody, ReportRefusals, WitnessReport, sign_tx
@@ -89,9 +87,9 @@ def world_params(**changes: Any) -> Params:
 class World:
     """Nodes 0 to 4 are witnesses (0 and 1 store too, 2 to 4 are edges), the others store. A block is open until `end_block`."""
 
-    def __init__(self, params: Params | None = None, rules: int = 1) -> None:
+    def __init__(self, params: Params | None = None) -> None:
         self.params = params or world_params()
-        self.has_anchors = True  # among its segments, from rules 8 on
+        self.has_anchors = True  # among its segments
         self.operators = [key_of(f"operator {at}") for at in range(OPERATORS)]
         self.newcomers = [key_of(f"newcomer {at}") for at in range(NEWCOMERS)]
         self.publishers = [key_of(f"publisher {at}") for at in range(PUBLISHERS)]
@@ -104,7 +102,7 @@ class World:
         self.tables: dict[bytes, dict[bytes, Any]] = {prefix: {} for prefix in BY_PREFIX}
         self.written: dict[bytes, bytes | None] = {}  # by the open block, so far
         self.state = State(self.base)
-        self.genesis = self._genesis(rules)
+        self.genesis = self._genesis()
         apply_genesis(self.state, self.genesis)
         self.watch = Watch(self.tables)
         self.time_ms = 0
@@ -115,16 +113,14 @@ class World:
         self._absorb()
         self._durable()
 
-    def _genesis(self, rules: int) -> Genesis:
+    def _genesis(self) -> Genesis:
         rich = [*self.operators, *self.newcomers, *self.publishers, *self.readers]
-        return Genesis(
-            GENESIS_VERSION if rules == 1 else RULED_GENESIS_VERSION,
+        return new_genesis(
             NETWORK,
             self.params,
             tuple(GenesisAccount(key.public, FUNDS) for key in rich),
             tuple(GenesisOperator(key.public, (2 + at) * BOND_MIN, REGIONS[:1]) for at, key in enumerate(self.operators)),
             tuple(self._genesis_node(number, key) for number, key in enumerate(self.nodes)),
-            rules,
         )
 
     def _genesis_node(self, number: int, key: SigningKey) -> GenesisNode:
@@ -195,7 +191,7 @@ class World:
             self.done[type(body).__name__] += 1
             if isinstance(body, WitnessReport):
                 self._note_votes(key.public, body)
-            elif isinstance(body, ReportRefusals) and self.state.rules >= Rules.V11:
+            elif isinstance(body, ReportRefusals):
                 self.watch.refuse(body.epoch, body.nodes, self._part(key.public, body.epoch))
         else:
             self.refused[result.code] += 1

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Sequence
+from functools import partial
 from pathlib import Path
 
 from dds.engines.replica import Replica
 from dds.ledger_host.keeping import Keeper
 from dds.primitives.keys import SigningKey
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory
-from tests.support.ledger.ledger_kit import START_MS, small_genesis, transfer
+from tests.support.ledger import ledger_kit
+from tests.support.ledger.ledger_kit import START_MS, sealed_name, small_genesis
 
 DAY_MS = 86_400_000
 DAYS = 365
@@ -19,6 +21,8 @@ TXS_A_BLOCK = 8
 HOST_KEY = SigningKey(b"h" * 32)
 GENESIS = small_genesis(epoch_ms=3_600_000)  # 8,760 epochs
 HEIGHT = DAYS * BLOCKS_A_DAY
+
+transfer = partial(ledger_kit.transfer, network=sealed_name(GENESIS))
 
 
 def block(height: int) -> tuple[int, Sequence[bytes]]:

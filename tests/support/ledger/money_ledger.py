@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount, GenesisNode, GenesisOperator, apply_genesis
+from dds.ledger.genesis import GenesisAccount, GenesisNode, GenesisOperator, apply_genesis, new_genesis
 from dds.ledger.machine import Context, TxResult, apply_block
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, BY_PREFIX, CONTRACTS, SEGMENTS, Contract, Segment, SponsorEntry, contract_id
@@ -60,8 +60,7 @@ class MoneyLedger:
         self.epoch = 0
         bonded = {operator.account for operator in operators}
         missing = sorted({node.operator for node in nodes} - bonded)
-        genesis = Genesis(
-            GENESIS_VERSION,
+        genesis = new_genesis(
             NETWORK,
             params or Params(),
             tuple(GenesisAccount(key.public, balance * TOKEN) for key in (ANNA, BERT, CARL)),
@@ -88,7 +87,7 @@ class MoneyLedger:
         account = self.state.find(ACCOUNTS, key.public)
         assert account is not None
         time_ms = self.epoch * self.state.params.epoch_ms
-        done = apply_block(self.state, [sign_tx(key, NETWORK, account.nonce, body)], Context(1, time_ms))
+        done = apply_block(self.state, [sign_tx(key, self.state.chain.network, account.nonce, body)], Context(1, time_ms))
         self.commit()
         self.events += [*done.events, *(event for result in done.results for event in result.events)]
         return done.results[0]

@@ -1,4 +1,4 @@
-"""A stored segment under rules 2, where nodes earn by rate: for tests of what is earned, charged and renewed."""
+"""A stored segment: for tests of what is earned, charged and renewed."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ EACH = 2 * SLOT * PRICE / (1 << 20)  # base units that an index of two stripes p
 
 def stored(**params: Any) -> Storage:
     """One segment of three indices, put in epoch 1."""
-    ledger = Storage(params=replace(small_params(), **params) if params else None, rules=2)
+    ledger = Storage(params=replace(small_params(), **params) if params else None)
     ledger.to_epoch(1)
     ledger.open()
     ledger.store()

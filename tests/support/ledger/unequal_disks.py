@@ -30,7 +30,6 @@ from dds.ledger.records import (
 )
 from dds.ledger.rules.reservations import INDEX_BYTES_MAX as SHARE_BYTES
 from dds.ledger.rules.weights import TIB
-from dds.ledger.versions import Rules
 from dds.ledger_client.disks import disk_of
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
@@ -105,7 +104,7 @@ class UnequalDisks:
     Puts go at a pace that would fill the largest disk in `fill_days`.
     """
 
-    def __init__(self, offers: list[Offer], newcomers: int = 0, rules: int = Rules.V11, fill_days: int = LINE_DAYS) -> None:
+    def __init__(self, offers: list[Offer], newcomers: int = 0, fill_days: int = LINE_DAYS) -> None:
         self.offers = dict(enumerate(offers, start=1))  # by node number
         self.scale = LARGEST_BYTES // (max(each.capacity_bytes for each in offers))
         self.stored_bytes = 0  # of content, at full scale
@@ -114,7 +113,7 @@ class UnequalDisks:
         self._passed = 0  # a bit for each node that passed the last epoch's audit
         self._fill_epochs = fill_days * VETTED_EPOCHS // VETTED_DAYS
         founders = len(offers) - newcomers
-        self.ledger = self._found(offers[:founders], rules)
+        self.ledger = self._found(offers[:founders])
         for each in offers[founders:]:
             account = each.operator.public
             consent = each.key.sign_tagged(CONSENT_TAG, self.ledger.chain.network, account)
@@ -122,7 +121,7 @@ class UnequalDisks:
             self._send(each.operator, RegisterNode(each.key.public, consent, ["ssn"], each.region, each.subnet, *terms))
         self._turn()
 
-    def _found(self, founders: list[Offer], rules: int) -> Ledger:
+    def _found(self, founders: list[Offer]) -> Ledger:
         usual = Params()
         params = Params(
             capacity_bytes_min=usual.capacity_bytes_min // self.scale,
@@ -142,7 +141,7 @@ class UnequalDisks:
             nodes.append(GenesisNode(each.key.public, account, account, ("ssn",), each.region, each.subnet, *terms))
         accounts = tuple(GenesisAccount(each, 10_000 * TOKEN) for each in (PUBLISHER.public, *bonds))
         operators = tuple(GenesisOperator(account, bond, ()) for account, bond in bonds.items())
-        return Ledger(new_genesis("unequal", params, accounts, operators, tuple(nodes), rules=rules))
+        return Ledger(new_genesis("unequal", params, accounts, operators, tuple(nodes)))
 
     def _send(self, sender: SigningKey, body: AnyBody) -> None:
         result = self.ledger.send(sender.public, body)

@@ -7,7 +7,6 @@ from collections.abc import Sequence
 from msgspec.structs import replace
 
 from dds.ledger.genesis import Genesis
-from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.money import TOKEN
 from dds.protocol.ask_price import default_range, joining_range, next_price
 from dds.wire.ledger import CONSENT_TAG, Bond, RegisterNode, SetAsk
@@ -20,9 +19,9 @@ TERM_MAX = 10_000
 class UnequalMarket(Storage):
     """Node 0 is the witness. Nodes from 1 on store, each with an operator of its own."""
 
-    def __init__(self, sizes: Sequence[int], rules: int = NEWEST) -> None:
+    def __init__(self, sizes: Sequence[int]) -> None:
         self._sizes = [1 << 40, *sizes]
-        super().__init__(len(sizes), rules=rules, witnesses=1)
+        super().__init__(len(sizes), witnesses=1)
         self.ranges = dict.fromkeys(self.storing, default_range(PRICE, 0, 1))
 
     def _genesis(self) -> Genesis:

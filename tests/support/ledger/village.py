@@ -9,7 +9,6 @@ from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOper
 from dds.ledger.host_records import Ballot, digest_of, endorse, starts_engine
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, BALLOT, CHAIN, Account
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger_host.roster import changes_in
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
@@ -28,7 +27,7 @@ HOSTS = [SigningKey(bytes([3, number]) * 16) for number in range(9)]
 FOUNDER = HOSTS[0]
 
 
-def village_genesis(operators: int = 4, genesis_ms: int = START_MS, rules: int = NEWEST) -> Genesis:
+def village_genesis(operators: int = 4, genesis_ms: int = START_MS) -> Genesis:
     """All four have money; the first `operators` have a bond and a node."""
     return new_genesis(
         NETWORK,
@@ -39,7 +38,6 @@ def village_genesis(operators: int = 4, genesis_ms: int = START_MS, rules: int =
             GenesisNode(node.public, key.public, key.public, ("ssn", "witness"), "here", "here", 1 << 40, 1, 1000, BOND)
             for key, node in zip(OPERATORS[:operators], NODES, strict=False)
         ),
-        rules=rules,
     )
 
 
@@ -50,8 +48,8 @@ def entries(keys):
 
 
 class Village:
-    def __init__(self, path: Path, operators: int = 4, engine: str = "embedded", founders=(FOUNDER,), rules=NEWEST) -> None:
-        self.replica = Replica.open(path, village_genesis(operators, rules=rules), engine=engine)
+    def __init__(self, path: Path, operators: int = 4, engine: str = "embedded", founders=(FOUNDER,)) -> None:
+        self.replica = Replica.open(path, village_genesis(operators), engine=engine)
         self.founders = wire.HostSet(self.replica.genesis_hash, 0, 0, b"", engine, entries(founders))
         self.now_ms = START_MS
 
