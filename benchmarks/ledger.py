@@ -26,7 +26,7 @@ from benchmarks.rows import Row
 from dds.engines.checkpoints import begin_with, believed, take
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount, GenesisNode, GenesisOperator, genesis_bytes
+from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOperator, genesis_bytes, hash_of, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, SEGMENTS, Account, Assignment, Holding, Segment, SponsorEntry
 from dds.ledger.state import State
@@ -40,6 +40,7 @@ from dds.storage.ledger_state.checkpoint_file import CheckpointFile, written
 from dds.wire.codec import encode
 from dds.wire.ledger import TX_TAG, StripeRun, Transfer, sign_tx
 from dds.wire.ledger_api import BLOCK_TXS_MAX, BUCKET_COUNT, sign_head
+from dds.wire.seal import seal
 from dds.wire.signed import open_signed
 
 NETWORK: Final = "bench"
@@ -65,29 +66,30 @@ def run() -> Iterator[Row]:
 
 def _throughput() -> Iterator[Row]:
     keys = [SigningKey(number.to_bytes(32, "big")) for number in range(SENDERS)]
+    accounts = tuple(GenesisAccount(key.public, TOKEN) for key in keys)
+    genesis = new_genesis(NETWORK, Params(genesis_ms=wall_clock_ms()), accounts)
+    network = seal(NETWORK, hash_of(genesis))
     raws = [
-        sign_tx(keys[number % SENDERS], NETWORK, number // SENDERS, Transfer(keys[number * 7 % SENDERS].public, 1))
+        sign_tx(keys[number % SENDERS], network, number // SENDERS, Transfer(keys[number * 7 % SENDERS].public, 1))
         for number in range(TRANSFERS)
     ]
-    verify_s = _verify_s(raws)
+    verify_s = _verify_s(raws, network)
     with tempfile.TemporaryDirectory() as scratch:
-        batched_s, single_s = asyncio.run(_submit(Path(scratch), keys, raws))
+        batched_s, single_s = asyncio.run(_submit(Path(scratch), genesis, keys, raws))
     per_s, bare_per_s = len(raws) / batched_s, len(raws) / verify_s
     yield Row("ledger: signed transfers in blocks of 500 / bare verify", per_s, "tx/s", bare_per_s, per_s / bare_per_s, 0.3)
     yield Row("ledger: signed transfers, one after another", 1 / single_s, "tx/s")
 
 
-def _verify_s(raws: Sequence[bytes]) -> float:
+def _verify_s(raws: Sequence[bytes], network: str) -> float:
     began = time.perf_counter()
     for raw in raws:
-        open_signed(raw, TX_TAG, NETWORK, max_bytes=len(raw))
+        open_signed(raw, TX_TAG, network, max_bytes=len(raw))
     return time.perf_counter() - began
 
 
-async def _submit(scratch: Path, keys: Sequence[SigningKey], raws: Sequence[bytes]) -> tuple[float, float]:
+async def _submit(scratch: Path, genesis: Genesis, keys: Sequence[SigningKey], raws: Sequence[bytes]) -> tuple[float, float]:
     """Seconds for all of `raws`, and for one transfer alone."""
-    accounts = tuple(GenesisAccount(key.public, TOKEN) for key in keys)
-    genesis = Genesis(GENESIS_VERSION, NETWORK, Params(genesis_ms=wall_clock_ms()), accounts)
     engine = EmbeddedEngine(Replica.open(scratch / "ledger.sqlite", genesis))
     await engine.start()
     began = time.perf_counter()
@@ -96,7 +98,8 @@ async def _submit(scratch: Path, keys: Sequence[SigningKey], raws: Sequence[byte
         assert all(outcome.ok for outcome in outcomes)
     batched_s = time.perf_counter() - began
     nonce = len(raws) // len(keys)
-    singles = [sign_tx(keys[0], NETWORK, nonce + number, Transfer(keys[1].public, 1)) for number in range(SINGLES)]
+    network = seal(NETWORK, hash_of(genesis))
+    singles = [sign_tx(keys[0], network, nonce + number, Transfer(keys[1].public, 1)) for number in range(SINGLES)]
     began = time.perf_counter()
     for raw in singles:
         (outcome,) = await engine.submit([raw])
@@ -192,7 +195,7 @@ def genesis_with_nodes() -> Genesis:
         )
         for number in range(NODES)
     )
-    return Genesis(GENESIS_VERSION, NETWORK, Params(), operators=operators, nodes=nodes)
+    return new_genesis(NETWORK, Params(), operators=operators, nodes=nodes)
 
 
 def _id(kind: bytes, number: int) -> bytes:

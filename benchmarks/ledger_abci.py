@@ -17,10 +17,11 @@ from dds.engines.abci_app import Application
 from dds.engines.abci_pb2 import Request, RequestCheckTx
 from dds.engines.abci_server import AbciServer
 from dds.engines.replica import Replica
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount
+from dds.ledger.genesis import GenesisAccount, hash_of, new_genesis
 from dds.ledger.params import Params
 from dds.primitives.keys import SigningKey, verify
 from dds.wire.ledger import Transfer, sign_tx
+from dds.wire.seal import seal
 from tests.support.engines.abci_client import AbciClient, Recorder, connected
 
 BLOCK_TXS = 500
@@ -36,8 +37,9 @@ def run() -> list[Row]:
 
 
 async def _measure() -> list[Row]:
-    genesis = Genesis(GENESIS_VERSION, NETWORK, Params(), tuple(GenesisAccount(key.public, 10**9) for key in KEYS))
-    blocks = [[_transfer(at, nonce) for at in range(BLOCK_TXS)] for nonce in range(2 * BLOCKS)]
+    genesis = new_genesis(NETWORK, Params(), tuple(GenesisAccount(key.public, 10**9) for key in KEYS))
+    network = seal(NETWORK, hash_of(genesis))
+    blocks = [[_transfer(network, at, nonce) for at in range(BLOCK_TXS)] for nonce in range(2 * BLOCKS)]
     verify_s = _bare_verify_s()
     with tempfile.TemporaryDirectory() as home:
         replica = Replica.open(Path(home) / "ledger", genesis, engine="abci")
@@ -66,8 +68,8 @@ async def _block_s(client: AbciClient, height: int, txs: list[bytes]) -> tuple[f
     return finalized - started, time.perf_counter() - started
 
 
-def _transfer(at: int, nonce: int) -> bytes:
-    return sign_tx(KEYS[at], NETWORK, nonce, Transfer(KEYS[(at + 1) % BLOCK_TXS].public, 1))
+def _transfer(network: str, at: int, nonce: int) -> bytes:
+    return sign_tx(KEYS[at], network, nonce, Transfer(KEYS[(at + 1) % BLOCK_TXS].public, 1))
 
 
 def _bare_verify_s() -> float:

@@ -101,7 +101,7 @@ def witnessing(directory: Path) -> Row:
 
 async def beside_puts(store: FragmentStore) -> Row:
     """The share of a store's CPU that goes to sealing while fragments arrive continuously."""
-    ledger, share = Storage(rules=5), [os.urandom(MIB // 32) for _ in range(64)]
+    ledger, share = Storage(), [os.urandom(MIB // 32) for _ in range(64)]
     ledger.open()
     ledger.store()
     encoding = replace(segment_of(share), index_offset=2 * MIB - 100, index_bytes=100)

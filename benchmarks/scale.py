@@ -1,8 +1,7 @@
 """How the ledger's costs grow with the network: each measured from 20 to 20,000 nodes, with a fitted exponent.
 
 A cost that grows like nodes^1 doubles with the network; at exponent 0 it is constant. Times are this process's CPU, since rules
-do no I/O. Run `python -m benchmarks scale`; `python -m benchmarks.scale 100000` adds that size, and `--rules 1` measures older
-rules.
+do no I/O. Run `python -m benchmarks scale`; `python -m benchmarks.scale 100000` adds that size.
 
 To measure another cost, write a function that takes a `World` and yields the milliseconds of each run, and add it to COSTS.
 """
@@ -26,7 +25,6 @@ from dds.ledger.genesis import Genesis, GenesisAccount, GenesisNode, GenesisOper
 from dds.ledger.machine import Context, apply_tx, begin_block
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, STANDINGS, Run, Standing, contract_id, number_key
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.rules.witnesses import committee_of
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
@@ -58,11 +56,11 @@ class Cost:
 class World:
     """A ledger in memory in which every node stores something, passes most audits and may be a witness."""
 
-    def __init__(self, nodes: int, rules: int = NEWEST) -> None:
+    def __init__(self, nodes: int) -> None:
         self.count, self.epoch = nodes, JUDGED
         self.tree = BucketTree()
         self.state = State(self.tree)
-        apply_genesis(self.state, _genesis(nodes, rules))
+        apply_genesis(self.state, _genesis(nodes))
         self.state.set_chain(epoch=self.epoch)
         rng = Random(nodes)
         for number in range(nodes):
@@ -139,10 +137,10 @@ COSTS: Final = (
 )
 
 
-def run(sizes: Sequence[int] = SIZES, rules: int = NEWEST) -> Iterator[Row]:
+def run(sizes: Sequence[int] = SIZES) -> Iterator[Row]:
     took: dict[str, list[float]] = {cost.name: [] for cost in COSTS}
     for nodes in sizes:
-        world = World(nodes, rules)
+        world = World(nodes)
         for cost in COSTS:
             ms = median(cost.runs(world))
             took[cost.name].append(ms)
@@ -163,7 +161,7 @@ def exponent(sizes: Sequence[int], values: Sequence[float]) -> float:
 # -- the network ------------------------------------------------------------------------------------------------------------
 
 
-def _genesis(nodes: int, rules: int) -> Genesis:
+def _genesis(nodes: int) -> Genesis:
     rng = Random(nodes)
     operators = [sha256(b"operator %d" % number) for number in range(max(10, nodes // NODES_AN_OPERATOR))]
     return new_genesis(
@@ -186,7 +184,6 @@ def _genesis(nodes: int, rules: int) -> Genesis:
             )
             for number in range(nodes)
         ),
-        rules=rules,
     )
 
 
@@ -206,7 +203,6 @@ def _standing(rng: Random) -> Standing:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(prog="python -m benchmarks.scale")
     parser.add_argument("more", nargs="*", type=int, help="further numbers of nodes")
-    parser.add_argument("--rules", type=int, default=NEWEST, help="the ledger's rules version")
     options = parser.parse_args()
-    for row in run((*SIZES, *options.more), options.rules):
+    for row in run((*SIZES, *options.more)):
         print(f"{row.name:58} {row.value:10.3f} {row.unit}", flush=True)

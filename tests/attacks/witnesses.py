@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from math import comb
 
 from dds.ledger.rules.standing import passes_in, standing_of
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.rules.witnesses import committee_of
 from dds.wire.ledger import WitnessReport
 from tests.attacks.rate import Rate
@@ -23,7 +22,7 @@ def seated(liars: int, least: int) -> float:
 
 
 def rates(liars: int, trials: int) -> Iterator[Rate]:
-    ledger = Storage(3, params=small_params(committee_max=SEATS), rules=NEWEST, witnesses=WITNESSES)
+    ledger = Storage(3, params=small_params(committee_max=SEATS), witnesses=WITNESSES)
     ledger.open(term=trials + 10)
     _, (cheat, victim, other) = ledger.store()
     epochs = range(ledger.epoch + 1, ledger.epoch + 1 + trials)

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.replica import Replica
 from dds.ledger import inventory
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOperator, new_genesis
+from dds.ledger.genesis import Genesis, GenesisNode, GenesisOperator, new_genesis
 from dds.ledger.params import devnet_params
 from dds.ledger.records import EPOCHS, SEGMENTS, STANDINGS, Assignment, EpochRecord, Holding, Segment, Standing, number_key
 from dds.ledger_client.client import ledger_at
@@ -50,8 +50,7 @@ def genesis(storers: list[Site]) -> Genesis:
     now_ms = time.time_ns() // 1_000_000
     keys = [*(site.key for site in storers), *WITNESS_KEYS]
     operators = [SigningKey(bytes([number + 1]) * 32).public for number in range(len(keys))]
-    return Genesis(
-        GENESIS_VERSION,
+    return new_genesis(
         NETWORK,
         devnet_params(now_ms, EPOCH_MS),
         operators=tuple(GenesisOperator(account, 1000 * TOKEN, ("r",)) for account in operators),

@@ -26,6 +26,7 @@ from dds.storage.ledger_state.ledger_home import LedgerConfig
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.wire.ledger import Transfer, sign_tx
 from tests.support.engines.comet_net import KEYS, NETWORK, Member, comet_net, genesis_now, needs_cometbft, wait_until
+from tests.support.ledger.ledger_kit import sealed_name
 from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.xdist_group("ledger-engines"), needs_cometbft]
@@ -52,10 +53,10 @@ async def ready(holds: Callable[[], bool], what: str) -> None:
     await asyncio.to_thread(wait_until, holds, what)
 
 
-def transfers(first: int, count: int) -> list[bytes]:
+def transfers(genesis: Genesis, first: int, count: int) -> list[bytes]:
     """Of every key `count`, from nonce `first` on."""
     return [
-        sign_tx(key, NETWORK, nonce, Transfer(KEYS[(at + 1) % len(KEYS)].public, 1 + at))
+        sign_tx(key, sealed_name(genesis), nonce, Transfer(KEYS[(at + 1) % len(KEYS)].public, 1 + at))
         for nonce in range(first, first + count)
         for at, key in enumerate(KEYS)
     ]
@@ -85,7 +86,7 @@ async def test_a_validator_whose_application_diverges_halts_until_it_replays_and
             for member in members:
                 member.start_comet()
             await ready(lambda: honest[0].height >= 8, "blocks behind the divergence")
-            assert all(outcome.ok for outcome in await engine.submit(transfers(0, 2)))
+            assert all(outcome.ok for outcome in await engine.submit(transfers(genesis, 0, 2)))
             await ready(lambda: "CONSENSUS FAILURE" in liar.log_text(), "the liar to halt")
             assert "wrong Block.Header.AppHash" in liar.log_text()
             assert liar.height < 8 and await common_root(honest)
@@ -106,7 +107,7 @@ async def test_a_new_validator_begins_with_a_snapshot_after_the_others_have_let_
             for member in (first, second, third):
                 member.start_comet()
             await ready(lambda: first.height > 0, "the first block")
-            assert all(outcome.ok for outcome in await engine.submit(transfers(0, 2)))
+            assert all(outcome.ok for outcome in await engine.submit(transfers(genesis, 0, 2)))
             keeper = Keeper(engine.replica, genesis, SigningKey(b"h" * 32), shelf, 1)
             await asyncio.to_thread(keeper.take_due)
             (height,) = shelf.heights()
@@ -119,7 +120,7 @@ async def test_a_new_validator_begins_with_a_snapshot_after_the_others_have_let_
             new.start_app()
             new.start_comet()
             await ready(lambda: new.height > height, "the new validator to follow")
-            assert all(outcome.ok for outcome in await engine.submit(transfers(2, 2)))
+            assert all(outcome.ok for outcome in await engine.submit(transfers(genesis, 2, 2)))
             assert await common_root(members)
         assert "Snapshot restored" in new.log_text()
 
@@ -130,7 +131,7 @@ async def test_an_application_killed_between_finalize_and_commit_replays_to_the_
         member.start_app("die", 2)
         member.start_comet()
         await ready(lambda: member.height > 0, "the first block")
-        in_the_block, *later = transfers(0, 1)
+        in_the_block, *later = transfers(genesis, 0, 1)
         rpc = CometRpc(member.node.rpc)
         await rpc.broadcast([in_the_block])
         await rpc.close()
@@ -167,10 +168,10 @@ async def test_outcomes_say_what_became_of_each_transaction() -> None:
         async with engine_of(member, genesis) as engine:
             member.start_comet()
             await ready(lambda: member.height > 0, "the first block")
-            good = sign_tx(KEYS[0], NETWORK, 0, Transfer(KEYS[1].public, 5))
-            too_much = sign_tx(KEYS[0], NETWORK, 1, Transfer(KEYS[1].public, 10**9))
-            after = sign_tx(KEYS[0], NETWORK, 2, Transfer(KEYS[1].public, 5))
-            gap = sign_tx(KEYS[0], NETWORK, 9, Transfer(KEYS[1].public, 5))
+            good = sign_tx(KEYS[0], sealed_name(genesis), 0, Transfer(KEYS[1].public, 5))
+            too_much = sign_tx(KEYS[0], sealed_name(genesis), 1, Transfer(KEYS[1].public, 10**9))
+            after = sign_tx(KEYS[0], sealed_name(genesis), 2, Transfer(KEYS[1].public, 5))
+            gap = sign_tx(KEYS[0], sealed_name(genesis), 9, Transfer(KEYS[1].public, 5))
             outcomes = await engine.submit([good, too_much, after, gap, b"garbage"])
             assert [outcome.code for outcome in outcomes] == ["", "insufficient-balance", "", "bad-nonce", "format"]
             assert [outcome.height > 0 for outcome in outcomes] == [True, True, True, False, False]
@@ -183,7 +184,7 @@ async def test_the_same_bytes_count_once_and_one_sender_is_told_so() -> None:
         async with engine_of(member, genesis) as engine:
             member.start_comet()
             await ready(lambda: member.height > 0, "the first block")
-            raw = sign_tx(KEYS[0], NETWORK, 0, Transfer(KEYS[1].public, 5))
+            raw = sign_tx(KEYS[0], sealed_name(genesis), 0, Transfer(KEYS[1].public, 5))
             at_once = [outcome for (outcome,) in await asyncio.gather(*(engine.submit([raw]) for _ in range(5)))]
             (later,) = await engine.submit([raw])
             assert [outcome for outcome in at_once if outcome.ok] == [engine.replica.outcome_of(raw)]
@@ -213,7 +214,7 @@ async def test_without_cometbft_submit_says_so_and_reads_go_on() -> None:
     with comet_net(1, genesis) as (member,):
         async with engine_of(member, genesis, submit_timeout_s=5) as engine:
             with pytest.raises(UnavailableError, match="does not answer"):
-                await engine.submit(transfers(0, 1))
+                await engine.submit(transfers(genesis, 0, 1))
             assert engine.head().height == 0 and engine.replica.find(ACCOUNTS, KEYS[0].public) is not None
 
 

@@ -57,6 +57,7 @@ class Ledger:
 
     def __init__(self, cluster: Cluster, network: str, directory: Path, stack: AsyncExitStack) -> None:
         self.cluster, self.network, self.directory, self._stack = cluster, network, directory, stack
+        self.genesis = small_genesis(network, STARTED_MS)
 
     @property
     def subject(self) -> str:
@@ -82,7 +83,7 @@ class Ledger:
         return engine
 
     def transfers(self, first: int, count: int, sender: SigningKey = ANNA) -> list[bytes]:
-        return [transfer(self.network, nonce, sender=sender) for nonce in range(first, first + count)]
+        return [transfer(self.genesis, nonce, sender=sender) for nonce in range(first, first + count)]
 
 
 @pytest.fixture
@@ -134,7 +135,7 @@ async def test_the_embedded_engine_makes_the_same_root_of_the_same_transactions(
     anna = await ledger.host(0)
     for first in range(0, 30, 3):
         await anna.submit(ledger.transfers(first, 3))
-    genesis = small_genesis(ledger.network, STARTED_MS)
+    genesis = ledger.genesis
     embedded = EmbeddedEngine(Replica.open(ledger.directory / "embedded.db", genesis))
     await embedded.start()
     try:
@@ -149,7 +150,7 @@ async def test_a_configured_host_takes_part(ledger: Ledger) -> None:
     sequencers = tuple(id_text(key.public) for key in KEYS)
     config = LedgerConfig(engine="nats", nats_servers=(ledger.cluster.address,), nats_sequencers=sequencers)
     anna = await ledger.host(0)
-    other = open_engine(config, ledger.directory / "other.db", small_genesis(ledger.network, STARTED_MS), KEYS[1])
+    other = open_engine(config, ledger.directory / "other.db", ledger.genesis, KEYS[1])
     await other.start()
     try:
         (outcome,) = await other.submit(ledger.transfers(0, 1))
@@ -341,7 +342,7 @@ async def test_a_transaction_that_meets_a_bug_never_gets_into_the_log(ledger: Le
         rule(state, tx, body)
 
     monkeypatch.setitem(RULES, Transfer, broken)
-    bad = transfer(ledger.network, 1, 13)
+    bad = transfer(ledger.genesis, 1, 13)
     first, second, third = await anna.submit([*ledger.transfers(0, 1), bad, *ledger.transfers(0, 1, BERT)])
     assert (first.ok, third.ok) == (True, True)
     assert (second.code, second.height) == ("internal", 0)
@@ -361,7 +362,7 @@ async def test_an_epoch_ends_without_any_transaction(ledger: Ledger) -> None:
 async def test_entries_of_strangers_are_empty_blocks_for_everyone(ledger: Ledger) -> None:
     anna, bert = await ledger.host(0), await ledger.host(1)
     await anna.submit(ledger.transfers(0, 1))
-    moved = transfer(ledger.network, 1, 500)
+    moved = transfer(ledger.genesis, 1, 500)
     stranger, root, now = SigningKey(b"s" * 32), anna.replica.root, anna.replica.time_ms
     await ledger.cluster.publish_raw(ledger.subject, b"\x00 no block")
     await ledger.cluster.publish_raw(ledger.subject, sign_block(stranger, ledger.network, 3, now, root, [moved]))
@@ -416,7 +417,7 @@ async def test_a_host_with_another_state_stops_instead_of_going_on_beside_the_lo
 
 
 async def test_a_key_that_is_no_sequencers_is_refused_at_once(ledger: Ledger) -> None:
-    genesis = small_genesis(ledger.network, STARTED_MS)
+    genesis = ledger.genesis
     replica = Replica.open(ledger.directory / "ledger.db", genesis, engine="nats")
     try:
         with pytest.raises(ConfigError, match="sequencers"):

@@ -20,21 +20,16 @@ from dds.engines.nats import NatsEngine
 from dds.engines.nats_log import NatsLog
 from dds.engines.port import Engine
 from dds.engines.replica import Replica
-from dds.ledger.genesis import Genesis, hash_of
-from dds.ledger.rules.upgrade import NEWEST
+from dds.ledger.genesis import Genesis
 from dds.primitives.keys import SigningKey
-from dds.wire.ledger import AcceptRules, sign_tx
-from dds.wire.seal import seal
 from tests.e2e.test_engine_abci import engine_of, ready
 from tests.support.engines.comet_net import Member, comet_net, needs_cometbft, wait_until
 from tests.support.engines.nats_cluster import Cluster, nats_cluster
 from tests.support.ledger.ledger_workload import (
     NETWORK,
-    NONCES_A_ROUND,
     ROUND_TXS,
     SENDERS,
     TXS_EACH,
-    body_of,
     busy_genesis,
     rounds,
 )
@@ -56,7 +51,8 @@ class Expected:
 
 @pytest.fixture(scope="module")
 def expected(tmp_path_factory: pytest.TempPathFactory) -> Expected:
-    genesis, sent = busy_genesis(time.time_ns() // 1_000_000), rounds()
+    genesis = busy_genesis(time.time_ns() // 1_000_000)
+    sent = rounds(genesis)
     assert len({raw for txs in sent for raw in txs}) == len(SENDERS) * TXS_EACH
     path = tmp_path_factory.mktemp("embedded") / "ledger.db"
     return Expected(genesis, sent, asyncio.run(embedded_root(path, genesis, sent)))
@@ -170,34 +166,28 @@ def roots(members: Sequence[Member]) -> set[bytes]:
     return {member.committed()[1] for member in members}
 
 
-# -- a rule that is activated in the middle -----------------------------------------------------------------------------------
+# -- an epoch that ends in the middle -----------------------------------------------------------------------------------------
 
 EPOCHS_MS = (12_000, 40_000, 120_000)  # the first in which all engines have begun and done half of it
 
 
 @needs_cometbft
-async def test_rules_that_change_in_the_middle_give_one_root_on_all_engines(cluster: Cluster, tmp_path: Path) -> None:
+async def test_an_epoch_that_ends_in_the_middle_gives_one_root_on_all_engines(cluster: Cluster, tmp_path: Path) -> None:
     for epoch_ms in EPOCHS_MS:
         genesis = busy_genesis(time.time_ns() // 1_000_000)
-        genesis = replace(genesis, params=replace(genesis.params, epoch_ms=epoch_ms, unbonding_epochs=0, evidence_epochs=0))
+        genesis = replace(genesis, params=replace(genesis.params, epoch_ms=epoch_ms))
         home = tmp_path / str(epoch_ms)
         home.mkdir()
-        found = await changed_in_the_middle(genesis, cluster, home)
+        found = await across_an_epoch(genesis, cluster, home)
         if found is not None:
             assert len(found) == 1, "all engines make one root of it"
             return
     raise AssertionError(f"no engine does {ROUND_TXS} transactions in {EPOCHS_MS[-1]} ms")
 
 
-async def changed_in_the_middle(genesis: Genesis, cluster: Cluster, home: Path) -> set[bytes] | None:
-    """The roots when a round under rules 1 and one under the newest are final; None: the epoch was over too soon."""
-    accept = [sign_tx(key, NETWORK, NONCES_A_ROUND, AcceptRules(NEWEST)) for key in SENDERS]
-    sealed = seal(NETWORK, hash_of(genesis))
-    second = [
-        sign_tx(key, sealed, nonce + 1, body_of(sender, nonce))
-        for nonce in range(NONCES_A_ROUND, 2 * NONCES_A_ROUND)
-        for sender, key in enumerate(SENDERS)
-    ]
+async def across_an_epoch(genesis: Genesis, cluster: Cluster, home: Path) -> set[bytes] | None:
+    """The roots when a round in epoch 0 and one in epoch 1 are final; None: the epoch was over too soon."""
+    first, second, *_ = rounds(genesis)
     async with AsyncExitStack() as stack:
         (member,) = stack.enter_context(comet_net(1, genesis))
         comet = await stack.enter_async_context(engine_of(member, genesis))
@@ -210,8 +200,7 @@ async def changed_in_the_middle(genesis: Genesis, cluster: Cluster, home: Path) 
         )
         engines: list[Engine] = [embedded, nats, comet]
         await asyncio.to_thread(wait_until, lambda: member.height > 0, "the first block")
-        for txs in (rounds()[0], accept):
-            await asyncio.gather(*(engine.submit(txs) for engine in engines))
+        await asyncio.gather(*(all_succeed(engine, first) for engine in engines))
         if any(engine.head().epoch for engine in engines):
             return None
         async with asyncio.timeout(HANG_S):

@@ -15,7 +15,7 @@ from dds.engines.embedded import EmbeddedEngine
 from dds.engines.outcome import Outcome
 from dds.engines.replica import Replica
 from dds.ledger import machine
-from dds.ledger.records import ACCOUNTS, PARAMS, Account
+from dds.ledger.records import ACCOUNTS, CHAIN, PARAMS, Account
 from dds.ledger.state import State
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.ledger_client.failover import HostLink
@@ -114,7 +114,7 @@ async def test_those_behind_one_that_left_its_nonce_unused_are_done_once(
 
 
 async def test_the_same_bytes_sent_again_happen_once(ledger: LedgerClient) -> None:
-    raw = sign_tx(ANNA, NETWORK, 0, Transfer(BERT.public, 5))
+    raw = sign_tx(ANNA, (await ledger.find(CHAIN)).network, 0, Transfer(BERT.public, 5))
     replies = [
         await HostLink(ledger._peers, ledger.host).call(
             "/v1/ledger/txs", SubmitRequest([raw], again), SubmitReply, 1 << 20, HANG_S

@@ -12,7 +12,7 @@ from random import Random
 
 import pytest
 
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisNode, GenesisOperator, apply_genesis
+from dds.ledger.genesis import GenesisNode, GenesisOperator, apply_genesis, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.state import State
@@ -94,8 +94,7 @@ def a_network(sybil_nodes: int, *, regions: int) -> State:
         )
         for at, (name, region, size) in enumerate([*honest, *sybil])
     )
-    genesis = Genesis(
-        GENESIS_VERSION,
+    genesis = new_genesis(
         "sybil",
         Params(bond_need_per_tib=50 * TOKEN),
         (),

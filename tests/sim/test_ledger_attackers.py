@@ -28,7 +28,6 @@ from dds.wire.audit import LeafStatement, open_message, sign_answer
 from dds.wire.codec import encode
 from dds.wire.evidence import InvalidAnswer, encode_evidence
 from dds.wire.ledger import (
-    AcceptRules,
     AnnounceAbsence,
     CancelContract,
     CollectPay,
@@ -107,26 +106,21 @@ def test_who_stores_on_its_own_nodes_loses_most_of_the_fee(term: int, kept: int,
     assert profit(deal, MALLORY, owners=ALL_HERS) <= -paid * SELF_DEAL_LOSS_PPM // MILLION
 
 
-@pytest.mark.parametrize("began_under", [6, 7])
-def test_junk_earns_the_full_capacity_reward_and_still_loses_when_every_node_and_witness_is_ones_own(began_under: int) -> None:
-    """With rules 6 first, the junk is prepaid when less of the fee was burned, and rewarded at the higher rate."""
+def test_junk_earns_the_full_capacity_reward_and_still_loses_when_every_node_and_witness_is_ones_own() -> None:
     owners = dict.fromkeys(range(WITNESSES + 6), "publisher 0")
-    arena = Arena(owners=owners, rules=began_under)
+    arena = Arena(owners=owners)
     arena.tick()
     before, rent = arena.wealth(MALLORY), 4 * 3 * PRICE * 40
     arena.open(MALLORY, term=40)
     arena.ok(MALLORY, SetRenewing(arena.contract_id(MALLORY), False))
     arena.store(MALLORY, 4)
-    arena.do(MALLORY, AcceptRules(7))
     arena.turn(50)
     for number in arena.storing:
         arena.do(MALLORY, CollectPay(number))
     arena.close_out(MALLORY)
     arena.assert_sound()
-    assert arena.state.rules == 7
-    assert arena.state.chain.minted == pytest.approx(rent * (0.0144 if began_under == 7 else 0.009), rel=0.001)
-    loss_ppm = WITH_WITNESSES_LOSS_PPM if began_under == 7 else 1_000
-    assert arena.wealth(MALLORY) + arena.state.chain.treasury - before <= -rent * loss_ppm // MILLION
+    assert arena.state.chain.minted == pytest.approx(rent * 0.0144, rel=0.001)
+    assert arena.wealth(MALLORY) + arena.state.chain.treasury - before <= -rent * WITH_WITNESSES_LOSS_PPM // MILLION
 
 
 @pytest.mark.parametrize(("term", "pause", "reserve_only"), list(product((1, 3, 30), (0, 1, 3), (False, True))))

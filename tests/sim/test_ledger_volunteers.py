@@ -31,9 +31,9 @@ AS_IN_PRODUCTION = (
 )
 
 
-def network(storers=6, segments=8, rules=9):
+def network(storers=6, segments=8):
     params = arena_params(**{name: getattr(Params(), name) for name in AS_IN_PRODUCTION})
-    arena = Arena(storers, owners={MINE: "publisher 0"}, params=params, rules=rules)
+    arena = Arena(storers, owners={MINE: "publisher 0"}, params=params)
     arena.tick()
     arena.open(HONEST, term=3000)
     for _ in range(segments):
@@ -79,17 +79,16 @@ def wide(monkeypatch):
         monkeypatch.setattr(ledger_arena, name, value)
 
 
-@pytest.mark.parametrize("rules", [8, 9])
-def test_a_suspension_ends_by_the_stated_epoch_and_from_rules_9_within_two_days(rules):
-    stay_off(arena := network(rules=rules), 60)
+def test_a_suspension_ends_by_the_stated_epoch_and_within_two_days():
+    stay_off(arena := network(), 60)
     arena.turn(6)
     standing = standing_of(arena.state, MINE)
     assert is_suspended(standing, arena.params, arena.epoch)
-    wait = suspended_until(standing, arena.params, arena.epoch, rules) - arena.epoch
-    assert (6 + wait <= 2 * DAY) == (rules == 9)
+    wait = suspended_until(standing, arena.params, arena.epoch, arena.state.rules) - arena.epoch
+    assert 6 + wait <= 2 * DAY
     arena.turn(wait)
     assert not is_suspended(standing_of(arena.state, MINE), arena.params, arena.epoch)
-    assert is_selectable(arena) or rules == 8
+    assert is_selectable(arena)
 
 
 def test_an_announced_fortnight_costs_only_its_pay(wide):

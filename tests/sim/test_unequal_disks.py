@@ -6,7 +6,6 @@ from collections.abc import Callable
 
 import pytest
 
-from dds.ledger.versions import Rules
 from dds.protocol.space import Layout
 from tests.support.ledger.unequal_disks import LINE_DAYS, UnequalDisks, apart, mix
 
@@ -67,7 +66,6 @@ def test_the_largest_put_that_fits_finds_nodes_to_its_end(number: int, segments:
     assert disks.put(free_bytes)
 
 
-@pytest.mark.parametrize("rules", [Rules.V10, Rules.V11])
-def test_only_rules_11_fill_large_disks_among_many_small_ones(rules: int) -> None:
-    disks = UnequalDisks(apart([60] * 3 + [6] * 20), rules=rules)
-    assert disks.put(disks.shown().free_bytes) == (rules == Rules.V11)
+def test_puts_fill_large_disks_among_many_small_ones() -> None:
+    disks = UnequalDisks(apart([60] * 3 + [6] * 20))
+    assert disks.put(disks.shown().free_bytes)

@@ -1,4 +1,4 @@
-"""Rules 6: what it costs to have stripes sealed, who gets that, and for how long they are scanned."""
+"""What it costs to have stripes sealed, who gets that, and for how long they are scanned."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from dds.ledger.seals import due_stripes, following_sponsors
 from dds.primitives.money import TOKEN
 from dds.wire.codec import encode
 from dds.wire.ledger import CancelContract, Endow, ExtendSegments, SealStripes, SetContract, Settle
-from tests.integration.node.test_scans import ledger_under, scans
+from tests.integration.node.test_scans import scanned_soon, scans
 from tests.support.ledger.ledger_storage import ALL, SLOT, STRIPES, TERM
 from tests.support.ledger.rated_ledger import holders
 from tests.unit.ledger.test_ledger_reencoding import ONE, Archive, done
@@ -38,7 +38,7 @@ def today(ledger: Archive) -> int:
 
 
 def test_holders_are_paid_for_sealing_once_and_a_quarter_more_rent() -> None:
-    ledger = ledger_under(6)
+    ledger = scanned_soon()
     _, chosen = ledger.store(without=[2])
     work, reserve = rent.rent(2 * SLOT, today(ledger), 1_440), ledger.state.chain.repair_reserve
     ledger.open(ledger.bert)
@@ -50,13 +50,12 @@ def test_holders_are_paid_for_sealing_once_and_a_quarter_more_rent() -> None:
     ledger.assert_sound()
 
 
-def test_only_a_sponsor_asks_for_its_own_stripes_under_rules_6() -> None:
+def test_only_a_sponsor_asks_for_its_own_stripes() -> None:
     assert (
         encode(SealStripes(b"c" * 32, b"s" * 32, FIRST))
         == b"\x945\xc4 " + b"c" * 32 + b"\xc4 " + b"s" * 32 + b"\xc4\x08" + FIRST
     )
-    assert sealing(ledger_under(5)) == "rules-to-come"
-    ledger = ledger_under(6)
+    ledger = scanned_soon()
     ledger.stored_at(3)
     ledger.open(ledger.bert)
     ledger.sponsor(ledger.bert, 0b01)
@@ -73,7 +72,7 @@ def test_only_a_sponsor_asks_for_its_own_stripes_under_rules_6() -> None:
 
 @pytest.mark.parametrize("by", ["escrow", "endowment", "extending"])
 def test_more_time_is_sealed_and_as_dear(by: str) -> None:
-    ledger = ledger_under(6)
+    ledger = scanned_soon()
     ledger.stored_at(3)
     assert sealing(ledger, 0b01) == ""
     end = ledger.segment().sponsors[0].end_epoch
@@ -91,7 +90,7 @@ def test_more_time_is_sealed_and_as_dear(by: str) -> None:
 
 
 def test_each_stripe_has_its_own_time_and_is_scanned_to_the_end_of_its_sponsors_last_epoch() -> None:
-    ledger = ledger_under(6)
+    ledger = scanned_soon()
     ledger.stored_at(3)
     ledger.open(ledger.bert)
     ledger.sponsor(ledger.bert)

@@ -17,7 +17,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from msgspec.structs import replace as changed
 
-from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, Seal, Upgrade
+from dds.ledger.records import PARAMS, SEGMENTS, UPGRADE, Seal
 from dds.ledger.scans import challenge_of
 from dds.ledger_client.watch import EpochClock
 from dds.node.audit.auditor import Auditor
@@ -153,8 +153,8 @@ def test_released_stripes_and_those_without_the_index_are_not_scanned() -> None:
 # -- the ledger's part
 
 
-def ledger_under(rules: int, **params: int) -> Archive:
-    ledger = Archive(rules=rules)
+def scanned_soon(**params: int) -> Archive:
+    ledger = Archive()
     ledger.state.put(PARAMS, b"", changed(ledger.state.params, seal_epochs=2, **params))
     ledger.state.keep()
     return ledger
@@ -165,9 +165,8 @@ def scans(ledger: Archive) -> dict[int, tuple]:
     return {each.number: (each.scan, each.segments) for each in asked if each.scan}
 
 
-@pytest.mark.parametrize("rules", [4, 5])
-def test_archive_shares_are_scanned_when_they_had_time_and_a_move_changes_nothing_within_an_epoch(rules: int) -> None:
-    ledger = ledger_under(rules)
+def test_archive_shares_are_scanned_when_they_had_time_and_a_move_changes_nothing_within_an_epoch() -> None:
+    ledger = scanned_soon()
     ledger.stored_at(5)
     assert not scans(ledger)
     done(ledger.reencode())
@@ -175,19 +174,19 @@ def test_archive_shares_are_scanned_when_they_had_time_and_a_move_changes_nothin
         assert not scans(ledger)
         ledger.pass_until(epoch)
     due = scans(ledger)
-    assert set(due) == {each.node for each in ledger.segment().assignments if rules == 5}
-    assert len(msgspec.msgpack.decode(ledger.base[SEGMENTS.key(STORED)])[12]) == (4 if rules == 5 else 3)
+    assert set(due) == {each.node for each in ledger.segment().assignments}
+    assert len(msgspec.msgpack.decode(ledger.base[SEGMENTS.key(STORED)])[12]) == 4
     opened = ledger.send(ledger.anna, OpenContract("hot", 3, 1, 50, PRICE_MAX, DEPOSIT))
     reservation = ledger.drawn(opened.events[0].contract)
     ledger.ok(ledger.anna, ledger.anew(reservation, ledger.newcomers(reservation)))
     assert scans(ledger) == due
-    ledger.state.put(UPGRADE, b"", Upgrade(5, since_epoch=6))
+    ledger.state.put(UPGRADE, b"", changed(ledger.state.find(UPGRADE), since_epoch=6))
     assert not scans(ledger), "the time counts from the new rules on"
 
 
 @pytest.mark.parametrize(("scan_epochs", "most", "shares"), [(336, 32, 1), (99, 32, 2), (1, 3, 3), (1, 0, 0)])
 def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most: int, shares: int) -> None:
-    ledger = ledger_under(5, scan_epochs=scan_epochs, scan_shares_max=most)
+    ledger = scanned_soon(scan_epochs=scan_epochs, scan_shares_max=most)
     for name in range(100):
         segment_id = assign(ledger, bytes([name]), 0)
         ledger.state.put(SEGMENTS, segment_id, changed(ledger.state.find(SEGMENTS, segment_id), role="asn"))
@@ -196,10 +195,10 @@ def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most:
     assert len(challenge_of(ledger.state, NODE, ledger.epoch).scan) == shares
 
 
-@pytest.mark.parametrize(("rules", "scan_epochs", "shares"), [(6, 1, 2), (7, 1, 32), (7, 40, 5)])
-def test_from_rules_7_small_shares_fill_a_scan_up_to_its_bytes(rules: int, scan_epochs: int, shares: int) -> None:
+@pytest.mark.parametrize(("scan_epochs", "shares"), [(1, 32), (40, 5)])
+def test_small_shares_fill_a_scan_up_to_its_bytes(scan_epochs: int, shares: int) -> None:
     """Two full shares are 128 MiB, or 32 of these; one that is drawn twice counts once."""
-    ledger = ledger_under(rules, scan_epochs=scan_epochs, scan_shares_max=2)
+    ledger = scanned_soon(scan_epochs=scan_epochs, scan_shares_max=2)
     for name in range(200):
         segment_id = assign(ledger, bytes([name]), 0)
         ledger.state.put(SEGMENTS, segment_id, changed(ledger.state.find(SEGMENTS, segment_id), role="asn"))
@@ -210,13 +209,13 @@ def test_from_rules_7_small_shares_fill_a_scan_up_to_its_bytes(rules: int, scan_
 
 
 @pytest.mark.parametrize(
-    ("rules", "role", "seals", "left"),
-    [(4, "asn", (), 3), (5, "ssn", (), 3), (5, "asn", (), 1), (6, "ssn", (Seal(0b100, 1), Seal(0b11, 0, 1)), 2)],
+    ("role", "seals", "left"),
+    [("ssn", (), 3), ("asn", (), 1), ("ssn", (Seal(0b100, 1), Seal(0b11, 0, 1)), 2)],
 )
 async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
-    tmp_path: Path, rules: int, role: str, seals: tuple, left: int
+    tmp_path: Path, role: str, seals: tuple, left: int
 ) -> None:
-    ledger = ledger_under(rules)
+    ledger = scanned_soon()
     ledger.store()
 
     async def find_many(keys: list) -> list:
@@ -237,7 +236,7 @@ async def test_a_node_seals_what_will_be_scanned_and_goes_on_behind_damage(
 
 @pytest.mark.parametrize("is_rebuilt", [True, False])
 async def test_a_scan_waits_for_a_repair_and_is_sent_again_late_in_the_epoch(tmp_path: Path, is_rebuilt: bool) -> None:
-    ledger, machine, damaged, sent = ledger_under(5), watching(), [], []
+    ledger, machine, damaged, sent = scanned_soon(), watching(), [], []
     ledger.to_epoch(EPOCH)
     now_ms = EPOCH * 1_000 + 300
 

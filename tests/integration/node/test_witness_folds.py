@@ -46,9 +46,9 @@ HOLDERS = tuple(Assignment(number, int(Holding.ACTIVE)) for number in range(5))
 SEGMENT = Segment(b"", b"", b"", 1, 2, ONE.facts().stripes, 0, HOLDERS, (), 0, charged=0, seals=(Seal(0b11, 0),))
 
 
-async def lost(held: Held, what: Sample = ONE, rules: int = 6, meanwhile: Callable[[], object] = list) -> set[tuple[int, ...]]:
+async def lost(held: Held, what: Sample = ONE, meanwhile: Callable[[], object] = list) -> set[tuple[int, ...]]:
     """(index, stripe, leaf) of each loss that a witness would vote for, and (index,) of each holder that loses its vote."""
-    ledger, found = Storage(1, params=small_params(seal_epochs=1, epoch_ms=HOUR_MS), rules=rules), set()
+    ledger, found = Storage(1, params=small_params(seal_epochs=1, epoch_ms=HOUR_MS)), set()
     ledger.to_epoch(1)
     ledger.state.put(SEGMENTS, what.segment_id, replace(SEGMENT, segment_root=what.encoding.root()))
     for node in held.nodes:
@@ -76,7 +76,7 @@ async def test_whole_shares_are_not_read_and_a_rotten_one_is_lost_unless_it_is_r
     raw = bytearray(pack.read_bytes())
     raw[raw.index(ONE.fragments[1][3]) + 5] ^= 1
     pack.write_bytes(raw)
-    assert await lost(held) == {(3, 1, 0)} and await lost(held, rules=5) == set()
+    assert await lost(held) == {(3, 1, 0)}
     assert await lost(held, meanwhile=lambda: (Upkeep(store).scrub_step(), fill(store, ONE, 3))) == set()
     empty(held.nodes[0].store)
     assert await lost(held) == {(0, 0, 0)}
@@ -112,21 +112,21 @@ async def busy(_request: Request) -> Response:
 async def test_a_holder_that_is_always_busy_loses_its_vote_and_one_that_recovers_loses_nothing(held: Held) -> None:
     evader = held.nodes[3]
     evader.lies |= {FOLDS: busy, LEAVES: busy}
-    assert await lost(held, rules=6) == set() and await lost(held, rules=7) == {(3,)}
+    assert await lost(held) == {(3,)}
     for route in (FOLDS, LEAVES):  # either answer is enough, and at the second attempt
-        assert await lost(held, rules=7, meanwhile=partial(evader.lies.pop, route)) == set()
+        assert await lost(held, meanwhile=partial(evader.lies.pop, route)) == set()
         evader.lies[route] = busy
     cheat(evader, lambda asked: asyncio.sleep(0, bytes(64)))
-    assert await lost(held, rules=7) == {(3,)}, "a false fold is no way out"
+    assert await lost(held) == {(3,)}, "a false fold is no way out"
     await evader.stop()
-    assert await lost(held, rules=7) == {(3,)}, "nor is hanging up"
+    assert await lost(held) == {(3,)}, "nor is hanging up"
 
 
 async def test_liars_cannot_make_an_overloaded_holder_owe_its_leaves(held: Held) -> None:
     held.nodes[0].lies[LEAVES] = busy
     for node in held.nodes[1:4]:
         cheat(node, lambda asked: asyncio.sleep(0, os.urandom(64)))
-    assert await lost(held, rules=7) == set()
+    assert await lost(held) == set()
 
 
 async def test_strangers_cannot_fill_the_queue_of_a_witness(held: Held, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,7 +186,6 @@ async def test_nor_by_a_wrong_encoding(tmp_path: Path) -> None:
         for node in nodes:
             fill(node.store, misencoded(), node.number)
         assert await lost(Held(nodes, network), misencoded()) == set() and network.client.total().received_bytes > 40_000
-        assert await lost(Held(nodes, network), misencoded(), rules=7) == set()
 
 
 def test_a_round_knows_what_is_scanned_and_votes_for_what_was_found() -> None:

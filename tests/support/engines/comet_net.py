@@ -19,7 +19,7 @@ from typing import Any
 import pytest
 
 from dds.engines.comet_net import CometNode, Timing, find_binary, lay_out, start
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount, genesis_bytes
+from dds.ledger.genesis import Genesis, GenesisAccount, genesis_bytes, new_genesis
 from dds.ledger.params import devnet_params
 from dds.primitives.keys import SigningKey
 from dds.runtime.ports import free_ports
@@ -38,7 +38,7 @@ STEP_S = 0.05
 def genesis_now(epoch_ms: int = 2_000) -> Genesis:
     """KEYS have a million units each; epoch 0 begins now."""
     params = devnet_params(time.time_ns() // 1_000_000, epoch_ms)
-    return Genesis(GENESIS_VERSION, NETWORK, params, tuple(GenesisAccount(key.public, 10**6) for key in KEYS))
+    return new_genesis(NETWORK, params, tuple(GenesisAccount(key.public, 10**6) for key in KEYS))
 
 
 @dataclass

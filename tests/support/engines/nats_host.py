@@ -18,10 +18,11 @@ from typing import ClassVar
 from dds.engines.nats import NatsEngine
 from dds.engines.nats_log import NatsLog
 from dds.engines.replica import Replica
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount
+from dds.ledger.genesis import Genesis, GenesisAccount, new_genesis
 from dds.ledger.params import devnet_params
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import Transfer, sign_tx
+from tests.support.ledger.ledger_kit import sealed_name
 
 KEYS = tuple(SigningKey(bytes([number]) * 32) for number in (1, 2, 3))  # of the ledger's hosts
 EPOCH_MS = 3_600_000
@@ -31,13 +32,13 @@ FUNDS = 1_000_000
 
 def small_genesis(network: str, genesis_ms: int, epoch_ms: int = EPOCH_MS) -> Genesis:
     funded = tuple(GenesisAccount(account.public, FUNDS) for account in (ANNA, BERT))
-    return Genesis(GENESIS_VERSION, network, devnet_params(genesis_ms, epoch_ms), funded)
+    return new_genesis(network, devnet_params(genesis_ms, epoch_ms), funded)
 
 
-def transfer(network: str, nonce: int, amount: int = 1, sender: SigningKey = ANNA) -> bytes:
+def transfer(genesis: Genesis, nonce: int, amount: int = 1, sender: SigningKey = ANNA) -> bytes:
     """From one of the two to the other."""
     to = BERT if sender is ANNA else ANNA
-    return sign_tx(sender, network, nonce, Transfer(to.public, amount))
+    return sign_tx(sender, sealed_name(genesis), nonce, Transfer(to.public, amount))
 
 
 class MortalReplica(Replica):
@@ -56,7 +57,7 @@ async def run(address: str, network: str, genesis_ms: int, directory: Path, dies
     engine = NatsEngine(replica, KEYS[2], [key.public for key in KEYS], NatsLog([address], network))
     await engine.start()
     for nonce in range(dies_at):
-        (outcome,) = await engine.submit([transfer(network, nonce)])
+        (outcome,) = await engine.submit([transfer(genesis, nonce)])
         print(outcome.height, flush=True)
 
 

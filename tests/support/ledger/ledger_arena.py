@@ -102,8 +102,10 @@ class Arena:
         params: Params | None = None,
         capacity: dict[int, int] | None = None,
         witnesses: int = WITNESSES,
+        ask_percent: int = 90,
     ) -> None:
         self.params, self.owners, self.capacity = params or arena_params(), owners or {}, capacity or {}
+        self.ask_price = self.params.price_start * ask_percent // 100
         self.storing = range(witnesses, witnesses + storers)
         self.events: list[Event] = []
         self.state, self.epoch, self.made = State({}), 0, 0
@@ -139,7 +141,7 @@ class Arena:
             region=f"r{number % 3}",
             subnet=f"net-{number}",
             capacity_bytes=self.capacity.get(number, 1 << 34),
-            ask_price=self.params.price_start * 9 // 10,
+            ask_price=self.ask_price,
             term_epochs_max=10_000,
             pool=POOL,
         )

@@ -15,7 +15,6 @@ from dds.ledger.machine import Context, TxResult, apply_block
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, BY_PREFIX, CONTRACTS, SEGMENTS, Contract, Segment, SponsorEntry, contract_id
 from dds.ledger.state import State
-from dds.placement.roles import SSN
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
@@ -99,12 +98,6 @@ class MoneyLedger:
         self.commit()
         self.events += done.events
 
-    def demand(self, demand_bytes: int, price_max: int, role: str = SSN) -> None:
-        """What reservations of the present epoch would leave behind."""
-        self.state.set_lane(role, demand_bytes=demand_bytes, demand_price_max=price_max)
-        self.state.keep()
-        self.commit()
-
     def contract(self, publisher: SigningKey, mib: int = 0, price_max: int = 10**6) -> bytes:
         """A contract that sponsors a segment of so many fragments of 1 MiB, as its own rules would have left it."""
         name = contract_id(publisher.public, "standard")
@@ -113,7 +106,7 @@ class MoneyLedger:
         if mib:
             sponsor = SponsorEntry(name, 1, price=1, start_epoch=0, end_epoch=1, prepaid=0, reserve=0)
             stripes = (StripeRun(1, 1, mib - 1, MIB),)
-            segment = Segment(bytes(32), bytes(32), bytes(32), 1, 0, stripes, 0, (), (sponsor,), 0)
+            segment = Segment(bytes(32), bytes(32), bytes(32), 1, 0, stripes, 0, (), (sponsor,), 0, charged=0)
             self.state.put(SEGMENTS, bytes(32), segment)
         self.state.keep()
         self.commit()

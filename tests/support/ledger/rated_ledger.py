@@ -19,6 +19,7 @@ def stored(**params: Any) -> Storage:
     """One segment of three indices, put in epoch 1."""
     ledger = Storage(params=replace(small_params(), **params) if params else None)
     ledger.to_epoch(1)
+    set_price(ledger, PRICE)
     ledger.open()
     ledger.store()
     return ledger
@@ -31,6 +32,13 @@ def holders(ledger: Storage) -> list[int]:
 def collect(ledger: Storage, number: int, name: str = "pay") -> int:
     """What a node is paid now, or minted where `name` is "subsidy"."""
     return sum(event.delta for event in ledger.ok(ledger.nodes[number], CollectPay(number)) if event.name == name)
+
+
+def collected(ledger: Storage) -> dict[int, int]:
+    """Every node collects its pay; all that each has been paid so far, if anything."""
+    for number in ledger.storing:
+        assert ledger.send(ledger.nodes[number], CollectPay(number)).code in ("", "nothing-to-pay")
+    return {number: amount for number, amount in ledger.earned().items() if amount}
 
 
 def is_stored(ledger: Storage) -> bool:

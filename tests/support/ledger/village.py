@@ -141,8 +141,8 @@ class Village:
             NETWORK, self.replica.genesis_hash, Signers.of(self.founders), self.changes, open_voters(self.voters(), NETWORK)
         )
 
-    def enrol(self, number: int) -> None:
-        key, node = OPERATORS[number], NODES[number]
+    def enrol(self, number: int, node: SigningKey | None = None) -> None:
+        key, node = OPERATORS[number], node or NODES[number]
         assert not self.send(key, wire.Bond(BOND, ["here"]))
         consent = node.sign_tagged(wire.CONSENT_TAG, self.replica.find(CHAIN).network, key.public)
         assert not self.send(

@@ -23,7 +23,7 @@ from dds.engines.abci_pb2 import (
 from dds.engines.abci_server import AbciServer
 from dds.engines.abci_wire import FRAME_BYTES_MAX
 from dds.engines.replica import Replica
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount
+from dds.ledger.genesis import GenesisAccount, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS
 from dds.ledger.tree import verify_proof
@@ -34,15 +34,16 @@ from dds.wire.codec import decode
 from dds.wire.ledger import Transfer, sign_tx
 from dds.wire.ledger_api import Proof
 from tests.support.engines.abci_client import AbciClient, Recorder, connected, request_frame, serving
+from tests.support.ledger.ledger_kit import sealed_name
 
 ANNA, BERT = SigningKey(b"a" * 32), SigningKey(b"b" * 32)
 NETWORK = "test"
-GENESIS = Genesis(GENESIS_VERSION, NETWORK, Params(), (GenesisAccount(ANNA.public, 1000), GenesisAccount(BERT.public, 1000)))
+GENESIS = new_genesis(NETWORK, Params(), (GenesisAccount(ANNA.public, 1000), GenesisAccount(BERT.public, 1000)))
 ACCEPT, REJECT = 1, 2
 
 
 def pay(nonce: int, amount: int = 1, key: SigningKey = ANNA) -> bytes:
-    return sign_tx(key, NETWORK, nonce, Transfer(BERT.public, amount))
+    return sign_tx(key, sealed_name(GENESIS), nonce, Transfer(BERT.public, amount))
 
 
 def check(raw: bytes) -> Request:

@@ -13,7 +13,7 @@ from dds.engines.ledger_time import DAY_MS, LEAP_MS_MAX, STILL_MS_MAX, LedgerTim
 from dds.engines.replica import Replica
 from dds.primitives.errors import ConfigError
 from dds.storage.disk.clock import wall_clock_ms
-from tests.support.ledger.ledger_kit import small_genesis, transfer
+from tests.support.ledger.ledger_kit import sealed_name, small_genesis, transfer
 from tests.support.patience import HANG_S
 
 HOUR_MS = 3_600_000
@@ -113,14 +113,14 @@ def test_the_clock_of_1970_is_got_over() -> None:
 async def test_a_ledger_with_a_block_of_next_year_goes_on(tmp_path: Path) -> None:
     genesis = small_genesis(genesis_ms=wall_clock_ms(), epoch_ms=100)
     replica = Replica.open(tmp_path / "ledger.sqlite", genesis)
-    replica.apply(1, wall_clock_ms() + 365 * DAY_MS, [transfer(0)])
+    replica.apply(1, wall_clock_ms() + 365 * DAY_MS, [transfer(0, network=sealed_name(genesis))])
     replica.commit()
     engine, epoch = EmbeddedEngine(replica), replica.epoch
     await engine.start()
     async with asyncio.timeout(HANG_S):
         while engine.head().epoch < epoch + 3:
             await asyncio.sleep(0.01)
-    (outcome,) = await engine.submit([transfer(1)])
+    (outcome,) = await engine.submit([transfer(1, network=sealed_name(genesis))])
     assert outcome.ok
     await engine.stop()  # or it would add blocks while they are replayed
     replica, again = (Replica.open(tmp_path / name, genesis) for name in ("ledger.sqlite", "again.sqlite"))
@@ -140,6 +140,6 @@ async def test_an_engine_writes_no_block_by_a_clock_that_is_far_ahead(tmp_path: 
     assert replica.height == 0
     engine = EmbeddedEngine(replica, today=datetime.now(UTC).date())
     await engine.start()
-    (outcome,) = await engine.submit([transfer(0)])
+    (outcome,) = await engine.submit([transfer(0, network=sealed_name(genesis))])
     assert outcome.ok and engine.head().epoch == 183 * 24
     await engine.stop()

@@ -61,7 +61,7 @@ def test_the_challenge_is_what_beacon_node_and_inventory_draw(ledger: Ledger) ->
     found, state = asked(ledger, 2), ledger.state
     record = state.find(EPOCHS, number_key(2))
     assert record is not None and found.beacon == record.beacon and found.number == NODE
-    assert found.node_id == ledger.nodes[NODE].public and found.network == "test"
+    assert found.node_id == ledger.nodes[NODE].public and found.network == state.chain.network
     seed = audit_seed(record.beacon, found.node_id, inventory.inventory_root(state, NODE))
     drawn = [target_of(STRIPES, segment_id, 3, leaf, 0) for leaf in drawn_leaves(seed, 1060, 20)]
     assert list(found.targets) == drawn and len(drawn) <= 20

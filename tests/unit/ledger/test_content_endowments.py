@@ -1,4 +1,4 @@
-"""Rules 7: the endowment of one content, an endowment's money after a cancellation, and segments with many sponsors."""
+"""The endowment of one content, an endowment's money after a cancellation, and segments with many sponsors."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from dds.wire.ledger import (
     Transfer,
     Unsponsor,
 )
-from tests.support.ledger.ledger_arena import PRICE, Arena, arena_params, key_of
+from tests.support.ledger.ledger_arena import EPOCH_MS, PRICE, Arena, arena_params, key_of
 
 CONTENT = cid_of(b"an essay")
 PUBLISHER, GIVER, OTHER = (key_of(f"publisher {number}") for number in range(3))
@@ -33,8 +33,8 @@ TERM = 4
 STRIPE_TERM = 3 * PRICE // 2 * TERM * 112 // 100  # one of a segment's two stripes, with fee and reserve
 
 
-def stored(count: int = 1, *, rules: int = 7, term: int = 6) -> tuple[Arena, list[bytes]]:
-    arena = Arena(params=arena_params(endowed_term_epochs=TERM), rules=rules)
+def stored(count: int = 1, *, term: int = 6) -> tuple[Arena, list[bytes]]:
+    arena = Arena(params=arena_params(endowed_term_epochs=TERM, grace_ms=EPOCH_MS), ask_percent=100)
     arena.tick()
     arena.open(PUBLISHER, term=term)
     arena.ok(PUBLISHER, SetRenewing(arena.contract_id(PUBLISHER), False))
@@ -82,40 +82,33 @@ def test_nobody_can_spend_it_on_anything_else_or_end_it() -> None:
 
 @pytest.mark.parametrize("extends_first", [False, True])
 def test_a_publisher_who_cancels_cannot_take_its_contracts_endowment_or_burn_it_in_fees(extends_first: bool) -> None:
-    """Under rules 2 to 6, each Settle refunds to the publisher the term that the pool has just paid."""
-    lost = {}
-    for rules in (6, 7):
-        arena, (name,) = stored(rules=rules, term=8)
-        contract = arena.contract_id(PUBLISHER)
-        arena.ok(GIVER, Endow(contract, TOKEN))
-        arena.turn(11)
-        before, spent = arena.wealth(PUBLISHER), pool(arena, contract).spent
-        assert spent
-        if extends_first:
-            arena.ok(PUBLISHER, ExtendSegments(contract, [name], 1))
-        arena.ok(PUBLISHER, CancelContract(contract))
-        for _ in range(10):
-            arena.ok(PUBLISHER, Settle([name]))
-        lost[rules] = arena.wealth(PUBLISHER) - before, (pool(arena, contract).spent - spent) / spent
-        assert arena.segment(name).sponsors
-        arena.assert_sound()
-    assert lost[6][0] > 9 * 3 * PRICE * 8 and lost[6][1] > 9
-    assert lost[7][0] <= 0 and lost[7][1] < 0.5
+    arena, (name,) = stored(term=8)
+    contract = arena.contract_id(PUBLISHER)
+    arena.ok(GIVER, Endow(contract, TOKEN))
+    arena.turn(11)
+    before, spent = arena.wealth(PUBLISHER), pool(arena, contract).spent
+    assert spent
+    if extends_first:
+        arena.ok(PUBLISHER, ExtendSegments(contract, [name], 1))
+    arena.ok(PUBLISHER, CancelContract(contract))
+    for _ in range(10):
+        arena.ok(PUBLISHER, Settle([name]))
+    assert arena.wealth(PUBLISHER) <= before and pool(arena, contract).spent < 1.5 * spent
+    arena.assert_sound()
     end = arena.segment(name).sponsors[0].end_epoch
     arena.turn(2)
     arena.ok(PUBLISHER, Settle([name]))
     assert arena.segment(name).sponsors[0].end_epoch == end, "the term that the pool has paid runs to its end"
 
 
-@pytest.mark.parametrize(("rules", "code"), [(6, ""), (7, "not-the-publisher")])
-def test_a_strangers_dust_cannot_undo_a_removal_with_the_publishers_prepaid_rent(rules: int, code: str) -> None:
-    arena, (name,) = stored(rules=rules, term=20)
+def test_a_strangers_dust_cannot_undo_a_removal_with_the_publishers_prepaid_rent() -> None:
+    arena, (name,) = stored(term=20)
     contract = arena.contract_id(PUBLISHER)
     arena.ok(GIVER, Endow(contract, 1))
     arena.ok(PUBLISHER, Unsponsor(contract, [name]))
-    assert arena.do(GIVER, ExtendSegments(contract, [name], 15)).code == code
+    assert arena.do(GIVER, ExtendSegments(contract, [name], 15)).code == "not-the-publisher"
     arena.turn(8)
-    assert (arena.segment(name) is None) == bool(code)
+    assert arena.segment(name) is None
     arena.assert_sound()
 
 
@@ -127,9 +120,9 @@ def test_a_publisher_who_cancels_gets_its_own_rent_back_on_every_segment() -> No
     assert refunds == [3 * PRICE * 50 * 110 // 100] * 3
 
 
-@pytest.mark.parametrize(("rules", "most"), [(6, 8), (7, 64)])
-def test_many_sponsors_share_a_segment_and_its_holders_earn_exactly_its_rent(rules: int, most: int) -> None:
-    arena, (name,) = stored(rules=rules, term=50)
+def test_many_sponsors_share_a_segment_and_its_holders_earn_exactly_its_rent() -> None:
+    most = 64
+    arena, (name,) = stored(term=50)
     for number in range(most):
         key = key_of(f"sponsor {number}")
         arena.ok(GIVER, Transfer(key.public, TOKEN))

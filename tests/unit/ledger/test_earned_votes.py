@@ -1,4 +1,4 @@
-"""Verdicts need witnesses with most of the earned votes (rules 10). Source: docs/spec/ledger.md, "Earned votes"."""
+"""Verdicts need witnesses with most of the earned votes. Source: docs/spec/ledger.md, "Earned votes"."""
 
 import pytest
 from msgspec.structs import replace
@@ -9,7 +9,6 @@ from dds.ledger.records import EPOCHS, PASSED, STANDINGS, Holding, number_key
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.seats import schedule_lapses
 from dds.ledger.rules.standing import standing_of
-from dds.ledger.rules.upgrade import NEWEST
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_arena import BOND, Arena, key_of
 
@@ -18,11 +17,9 @@ DAY = 24  # epochs
 PENALTIES = {"slash", "slash-bond", "unseated", "node-offline", "withheld"}
 
 
-def network(witnesses, storers=0, *, days=(), owners="", rules=NEWEST, **changes):
+def network(witnesses, storers=0, *, days=(), owners="", **changes):
     """`days` of passed audits and the letters of `owners` are by node number."""
-    arena = Arena(
-        storers, params=replace(Params(), **changes), witnesses=witnesses, owners=dict(enumerate(owners)), rules=rules
-    )
+    arena = Arena(storers, params=replace(Params(), **changes), witnesses=witnesses, owners=dict(enumerate(owners)))
     for number, count in enumerate(days):
         set_standing(arena, number, passed=count * DAY)
     arena.tick()
@@ -79,15 +76,11 @@ def runs_after(arena, epochs):
     return {0: False, 4: True}[rent_of(arena.state).clock - before]
 
 
-@pytest.mark.parametrize("rules", [9, 10])
-def test_a_host_that_hears_only_its_own_witness_ends_no_term(rules):
-    arena = network(4, 3, rules=rules)
+def test_a_host_that_hears_only_its_own_witness_ends_no_term():
+    arena = network(4, 3)
     name = stored(arena, term=DAY)
     arena.down = set(range(1, 7))
     arena.turn(35 * DAY)
-    if rules == 9:
-        assert arena.seats() == (0,) and arena.segment(name) is None
-        return
     arena.down = set()
     assert runs_after(arena, 1) and is_held(arena, name)
     assert not PENALTIES & {event.name for event in arena.events}
@@ -216,18 +209,3 @@ def test_witnesses_that_do_not_follow_the_survivors_stop_counting_until_they_do(
     assert runs_after(arena, DAY // 2) and arena.seats() == (0,)
     arena.down = set()
     assert runs_after(arena, 6) and len(arena.seats()) == 4
-
-
-def test_the_upgrade_skips_no_verdict_and_limits_newcomers_from_its_first_epoch():
-    arena = network(4, 3, rules=9, unbonding_epochs=4, evidence_epochs=4)
-    name = stored(arena)
-    for number in range(7):
-        arena.ok(arena.operator(number), wire.AcceptRules(10))
-    bought = join(arena, 8)
-    behind = arena.epoch - rent_of(arena.state).clock
-    arena.turn(3)
-    assert (arena.state.rules, len(arena.seats())) == (9, 12)
-    arena.turn()
-    assert (arena.state.rules, len(arena.seats())) == (10, 5)
-    lie(arena, bought, name, 4)
-    assert is_held(arena, name) and arena.epoch - rent_of(arena.state).clock == behind

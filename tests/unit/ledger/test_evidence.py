@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from dds.ledger.facts import LedgerFacts
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, apply_genesis
+from dds.ledger.genesis import apply_genesis, new_genesis
 from dds.ledger.params import Params
 from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger.state import State
@@ -209,8 +209,8 @@ def test_saying_that_nobody_passed_is_a_vote_too() -> None:
 def test_the_ledgers_facts_are_its_entries() -> None:
     base: dict[bytes, bytes] = {}
     state = State(base)
-    apply_genesis(state, Genesis(GENESIS_VERSION, NETWORK, replace(Params(), evidence_epochs=4)))
-    state.set_chain(epoch=EPOCH)
+    apply_genesis(state, new_genesis(NETWORK, replace(Params(), evidence_epochs=4)))
+    state.set_chain(epoch=EPOCH, network=NETWORK)  # the name that the answers here are signed for
     segment = Segment(ONE.encoding.root(), bytes(32), bytes(32), 1, 2, runs_of(ONE.encoding), 0, (), (), 2)
     state.put(SEGMENTS, ONE.segment_id, segment)
     facts = LedgerFacts(state)

@@ -20,9 +20,9 @@ from dds.ledger.explain import (
     line_of,
 )
 from dds.primitives.money import TOKEN
-from dds.wire.ledger import Deposit, Endow, RedeemVouchers, RequestWithdrawal, SpendEndowment, Transfer, Withdraw
+from dds.wire.ledger import Deposit, Endow, RedeemVouchers, RequestWithdrawal, Transfer, Withdraw
 from dds.wire.vouchers import Voucher, sign_voucher
-from tests.support.ledger.money_ledger import ANNA, BERT, CARL, NETWORK, MoneyLedger, genesis_node, key_of
+from tests.support.ledger.money_ledger import ANNA, BERT, CARL, MoneyLedger, genesis_node, key_of
 
 EMITTERS = {"emit", "credit", "debit", "burn", "mint"}
 RULES = sorted((Path(dds.ledger.__file__).parent / "rules").glob("*.py"))
@@ -61,7 +61,7 @@ def busy_ledger() -> MoneyLedger:
     """Some of everything that moves money here."""
     ledger = MoneyLedger(genesis_node("node", BERT))
     contract = ledger.contract(ANNA, mib=100)
-    voucher = sign_voucher(ANNA, Voucher(1, NETWORK, ANNA.public, key_of("node").public, 30 * TOKEN, 0))
+    voucher = sign_voucher(ANNA, Voucher(1, ledger.state.chain.network, ANNA.public, key_of("node").public, 30 * TOKEN, 0))
     assert ledger.do(ANNA, Transfer(CARL.public, 5)).ok
     assert ledger.do(ANNA, Transfer(ANNA.public, 7)).ok
     assert ledger.do(ANNA, Deposit(100 * TOKEN)).ok
@@ -71,7 +71,6 @@ def busy_ledger() -> MoneyLedger:
     assert ledger.do(ANNA, Endow(contract, 9)).ok
     ledger.go_to(24)
     assert ledger.do(ANNA, Withdraw()).ok
-    assert ledger.do(CARL, SpendEndowment(contract)).ok
     return ledger
 
 
@@ -114,7 +113,7 @@ def test_totals_are_by_name() -> None:
 def test_a_contract_is_told_what_was_given_to_it() -> None:
     ledger = busy_ledger()
     told = explain_contract(ledger.events, next(event.contract for event in ledger.events if event.contract))
-    assert [line.name for line in told.lines] == ["endowed"]  # nine base units allow less than one an epoch
+    assert [line.name for line in told.lines] == ["endowed"]
 
 
 def test_a_line_reads_as_one_sentence_with_money_reason_place_and_evidence() -> None:

@@ -5,10 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION, TOKEN
 from dds.wire.ledger import BoostSegment, ForbidMoves, SetMoveBudget
-from tests.support.ledger.ledger_storage import Storage
 from tests.unit.ledger.test_ledger_tiering import COLD, ONE, WARM
 from tests.unit.ledger.test_ledger_widening import WIDE, WIDER, Widened
 
@@ -68,5 +66,3 @@ def test_only_the_payer_boosts_and_only_to_a_wider_encoding() -> None:
     assert ledger.send(ledger.anna, replace(ledger.order, other=WIDER)).code == "other-encoding"
     ledger.ok(ledger.anna, ForbidMoves([ONE]))
     assert {ledger.send(ledger.anna, replace(ledger.order, other=wrong)).code for wrong in (WARM, COLD)} == {"bad-geometry"}
-    older = Storage(rules=Rules.V7)
-    assert older.send(older.anna, ledger.order).code == "rules-to-come"

@@ -9,7 +9,6 @@ from dds.ledger import rent
 from dds.ledger.awaited import awaited
 from dds.ledger.danger import is_endangered, replaceable_at_once
 from dds.ledger.records import RoomEntry, receipt_contract
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.protocol.neighbours import row_of
@@ -26,8 +25,8 @@ STRIPES = [StripeRun(1, 2, 4, SLOT)]  # endangered with 2 or 3 of 6 left
 class Outage(Storage):
     """The holders of the first `silent` indices have missed one audit."""
 
-    def __init__(self, silent: int, rules: int = Rules.V8) -> None:
-        super().__init__(12, params=small_params(down_epochs=24, gone_epochs=720, reservation_epochs=24), rules=rules)
+    def __init__(self, silent: int) -> None:
+        super().__init__(12, params=small_params(down_epochs=24, gone_epochs=720, reservation_epochs=24))
         self.to_epoch(1)
         self.open(term=200)
         (name,) = self.reserve(size=SLOT, width=6)
@@ -74,9 +73,9 @@ def test_silent_holders_are_replaced_at_once_and_no_money_changes_hands() -> Non
     ledger.assert_sound()
 
 
-@pytest.mark.parametrize(("silent", "rules"), [(2, Rules.V8), (5, Rules.V8), (3, Rules.V7)])
-def test_they_are_waited_for_if_the_segment_is_safe_or_cannot_be_rebuilt_and_under_older_rules(silent: int, rules: int) -> None:
-    ledger = Outage(silent, rules)
+@pytest.mark.parametrize("silent", [2, 5])
+def test_they_are_waited_for_if_the_segment_is_safe_or_cannot_be_rebuilt(silent: int) -> None:
+    ledger = Outage(silent)
     assert ledger.send(ledger.nodes[ledger.first[5]], HandOver(ONE, [0])).code == "not-the-holder"
 
 

@@ -5,18 +5,17 @@ import pytest
 from dds.ledger.pins import pins_of
 from dds.ledger.records import SEGMENTS
 from dds.ledger.rules.rates import rent_of
-from dds.ledger.versions import Rules
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_committee import small_params
 from tests.support.ledger.ledger_storage import ALL, Storage
 from tests.unit.ledger.test_ledger_notice import NOTICE, YEAR, discarded, join, wait
-from tests.unit.ledger.test_ledger_payments import ONE, buy, code, reserve, uploaded
+from tests.unit.ledger.test_ledger_payments import ONE, buy, reserve, uploaded
 
 PIN = [wire.KnownPins(ONE, [])]
 
 
-def opened(rules=Rules.V11):
-    ledger = Storage(params=small_params(grace_ms=7 * small_params().epoch_ms), rules=rules)
+def opened():
+    ledger = Storage(params=small_params(grace_ms=7 * small_params().epoch_ms))
     ledger.open()
     return ledger
 
@@ -78,11 +77,3 @@ def test_an_expired_segment_that_nodes_still_keep_does_not_come_back_as_a_draft(
     assert ledger.state.find(SEGMENTS, ONE) is None
     register(ledger, wire.RegisterDrafts)
     assert notice_of_release(ledger) == NOTICE
-
-
-def test_earlier_rules_know_neither_drafts_nor_upkeep():
-    ledger = opened(Rules.V10)
-    entry = uploaded(ledger, reserve(ledger))
-    assert code(ledger, wire.RegisterDrafts([entry])) == "rules-to-come"
-    assert code(ledger, wire.ReserveUpkeep(ledger.contract_id(), 1, 3, 1, 1, False)) == "rules-to-come"
-    assert ledger.send(ledger.anna, wire.PinDrafts(b"a laptop", PIN)).code == "rules-to-come"

@@ -11,12 +11,11 @@ from dds.ledger.machine import Context, apply_block
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, ENDOWMENTS, OPERATORS, LossVotes, Operator, SponsorEntry
 from dds.ledger.rules.emission import released
-from dds.ledger.rules.endowments import epoch_cost
 from dds.ledger.state import State
 from dds.placement.roles import SSN
 from dds.primitives.errors import ConfigError, FormatError, UnsupportedVersion
 from dds.primitives.hashing import sha256
-from dds.primitives.money import TOKEN, share_ppm
+from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.wire.codec import decode, encode
 from dds.wire.ledger import (
@@ -27,14 +26,16 @@ from dds.wire.ledger import (
     DrainPool,
     Endow,
     ExtendSegments,
+    Loss,
     OpenContract,
     RegisterSegments,
+    ReportLoss,
     Reserve,
     SetAsk,
     Settle,
-    SpendEndowment,
     Transfer,
     TxPayload,
+    WithdrawEscrow,
     open_tx,
     sign_tx,
 )
@@ -42,6 +43,7 @@ from dds.wire.signed import sign
 from tests.support.ledger.ledger_committee import EPOCH_MS, NETWORK
 from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, small_genesis
 from tests.support.ledger.ledger_storage import PRICE, SLOT, TERM, Storage
+from tests.support.ledger.rated_ledger import collected
 
 ONE = sha256(b"one")
 BODY = Transfer(BERT.public, 1)
@@ -167,26 +169,25 @@ def test_no_committee_is_larger_than_its_votes_have_bits() -> None:
 # -- money --------------------------------------------------------------------------------------------------------------------
 
 
-def test_epochs_before_a_contract_stored_anything_cost_its_endowment_nothing(ledger: Storage) -> None:
+def test_an_endowment_pays_nothing_before_a_term_is_over(ledger: Storage) -> None:
     contract = ledger.contract_id()
     ledger.ok(ledger.bert, Endow(contract, TOKEN))
-    ledger.to_epoch(4)
+    ledger.pass_until(4)
     ledger.store()
-    ledger.to_epoch(5)
-    ledger.ok(ledger.bert, SpendEndowment(contract))
-    endowment = ledger.state.find(ENDOWMENTS, contract)
-    assert endowment is not None
-    assert endowment.spent == epoch_cost(ledger.params, ledger.contract(), ledger.state.chain.lane(SSN).reference) > 0
+    ledger.ok(ledger.anna, WithdrawEscrow(contract, ledger.contract().escrow))
+    ledger.pass_until(4 + TERM)
+    assert ledger.state.find(ENDOWMENTS, contract).spent == 0
+    ledger.pass_until(4 + TERM + 1)
+    assert ledger.state.find(ENDOWMENTS, contract).spent > 0
 
 
 def test_what_is_minted_in_an_epoch_is_gone_from_its_budget(ledger: Storage) -> None:
     ledger.store()
     ledger.pass_until(5)
     budget = ledger.state.chain.emission_budget
-    ledger.ok(ledger.bert, Settle([ONE]))
+    collected(ledger)
     minted = sum(ledger.earned("subsidy").values())
     assert ledger.state.chain.emission_budget == budget - minted < budget
-    assert entry_of(ledger).subsidy + minted == share_ppm(ledger.state.chain.burned_for_subsidy, ledger.params.subsidy_ppm)
     ledger.to_epoch(6)
     assert ledger.state.chain.emission_budget == released(ledger.params, ledger.state.chain.genesis_supply, 6) - minted
 
@@ -231,14 +232,16 @@ def test_a_spare_without_room_stands_in_for_nobody(ledger: Storage) -> None:
         assert ledger.send(ledger.anna, register).code == code
 
 
-def test_a_node_with_other_proofs_is_not_paid_for_the_epoch_of_its_receipt(ledger: Storage) -> None:
+def test_a_node_with_other_proofs_is_paid_for_as_many_epochs_as_it_held_a_share(ledger: Storage) -> None:
+    """The two open epochs at its receipt count, and the two at its end do not."""
     ledger.give_leaves(*ledger.storing)
     _, chosen = ledger.store(without=[1])
     ledger.pass_until(3)
     ledger.ok(ledger.bert, AddReceipts(ONE, [ledger.late_receipt(1)]))
     ledger.pass_until(6)
-    ledger.ok(ledger.bert, Settle([ONE]))
-    assert ledger.earned()[chosen[1]] == PRICE // 2  # for epoch 4 alone; 5 is not closed
+    ledger.ok(ledger.nodes[chosen[1]], ReportLoss([Loss(ONE, 1)]))
+    ledger.pass_until(9)
+    assert collected(ledger)[chosen[1]] == PRICE * (6 - 3) // 2
 
 
 # -- settling and extending ---------------------------------------------------------------------------------------------------
@@ -249,21 +252,22 @@ def test_segments_to_settle_stand_in_ascending_order(ledger: Storage) -> None:
         assert ledger.send(ledger.anna, Settle(order)).code == "not-ascending"
 
 
-def test_extending_takes_the_last_clearing_price_where_that_is_higher(ledger: Storage) -> None:
+def test_extending_buys_only_the_new_epochs_at_the_last_clearing_price(ledger: Storage) -> None:
     ledger.store()
     ledger.state.set_lane(SSN, price=2 * PRICE)
     ledger.state.keep()
     ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1))
     entry = entry_of(ledger)
-    assert (entry.price, entry.prepaid) == (2 * PRICE, 3 * PRICE * (TERM + 1))
+    mean = -(-(TERM * PRICE + 2 * PRICE) // (TERM + 1))
+    assert (entry.price, entry.prepaid) == (mean, 3 * mean * (TERM + 1) // 2)
 
 
-def test_joining_anew_takes_the_last_clearing_price_where_that_is_higher(ledger: Storage) -> None:
+def test_joining_takes_the_last_clearing_price_and_what_is_paid_keeps_its_own(ledger: Storage) -> None:
     ledger.store()
     ledger.state.set_lane(SSN, price=2 * PRICE)
     ledger.state.keep()
     for key in (ledger.anna, ledger.bert):
         ledger.sponsor(key)
-    assert [entry.price for entry in ledger.segment().sponsors] == [2 * PRICE] * 2
+    assert [entry.price for entry in ledger.segment().sponsors] == [PRICE, 2 * PRICE]
     assert ledger.segment().price == 2 * PRICE
     ledger.assert_sound()

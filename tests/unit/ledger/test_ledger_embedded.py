@@ -6,6 +6,7 @@ import asyncio
 import sqlite3
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +21,12 @@ from dds.primitives.errors import LimitError, StorageError, UnavailableError
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import Transfer, Tx
 from dds.wire.ledger_api import BLOCK_TXS_MAX
-from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, START_MS, small_genesis, transfer
+from tests.support.ledger import ledger_kit
+from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, START_MS, sealed_name, small_genesis
 from tests.support.patience import HANG_S
+
+GENESIS = small_genesis(epoch_ms=200)
+transfer = partial(ledger_kit.transfer, network=sealed_name(GENESIS))
 
 
 class Clock:
@@ -45,7 +50,7 @@ class FailingDisk(sqlite3.Connection):
 
 @asynccontextmanager
 async def running(path: Path, clock: Clock | None = None) -> AsyncIterator[EmbeddedEngine]:
-    replica = Replica.open(path / "ledger.sqlite", small_genesis(epoch_ms=200), factory=FailingDisk)
+    replica = Replica.open(path / "ledger.sqlite", GENESIS, factory=FailingDisk)
     engine = EmbeddedEngine(replica, now_ms=clock or Clock())
     await engine.start()
     try:
@@ -59,7 +64,7 @@ async def test_an_answer_means_that_it_is_durable(tmp_path: Path) -> None:
         (outcome,) = await engine.submit([transfer(0, 5)])
         assert outcome.ok and outcome.height == 1 == engine.head().height
         assert [event.delta for event in outcome.events] == [-5, 5]
-    again = Replica.open(tmp_path / "ledger.sqlite", small_genesis(epoch_ms=200))
+    again = Replica.open(tmp_path / "ledger.sqlite", GENESIS)
     assert again.height == 1 and again.recompute_root() == again.root
     again.close()
 

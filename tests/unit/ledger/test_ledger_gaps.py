@@ -1,4 +1,4 @@
-"""What is paid for is repaired and handed over when asks have risen, under production parameters (rules 7)."""
+"""What is paid for is repaired and handed over when asks have risen, under production parameters."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ PRICE = Params().price_start  # an index has 1 MiB, so a price is also what its 
 class Market(Arena):
     """One segment of three indices, put at the first price."""
 
-    def __init__(self, *, term: int = 720, rules: int = 7, storers: int = 6) -> None:
-        super().__init__(storers, params=Params(), witnesses=1, rules=rules)
+    def __init__(self, *, term: int = 720, storers: int = 6) -> None:
+        super().__init__(storers, params=Params(), witnesses=1, ask_percent=100)
         self.tick()
         self.open(ANNA, term=term, price_max=10 * PRICE)
         (self.name,) = self.store(ANNA)
@@ -84,9 +84,8 @@ class Market(Arena):
 
 
 @pytest.mark.parametrize("story", ["mid-term", "renewed twice", "endowed"])
-@pytest.mark.parametrize("rules", [6, 7])
-def test_a_dead_holder_is_replaced_after_all_asks_rose_and_the_new_one_earns_its_ask(rules: int, story: str) -> None:
-    market = Market(term=720 if story == "mid-term" else 24, rules=rules)
+def test_a_dead_holder_is_replaced_after_all_asks_rose_and_the_new_one_earns_its_ask(story: str) -> None:
+    market = Market(term=720 if story == "mid-term" else 24)
     if story == "endowed":
         market.ok(BERT, Endow(market.contract_id(ANNA), TOKEN))
         market.ok(ANNA, SetRenewing(market.contract_id(ANNA), False))
@@ -96,9 +95,6 @@ def test_a_dead_holder_is_replaced_after_all_asks_rose_and_the_new_one_earns_its
     assert len(market.named("renewed")) == (0 if story == "mid-term" else 2)
     results = [market.do(BERT, Redraw(market.name, [0]))]
     results += [market.do(market.node_key(market.stored.assignments[1].node), HandOver(market.name, [1]))]
-    if rules == 6:
-        assert all("asking more than the price" in result.message for result in results)
-        return
     assert [result.code for result in results] == ["", ""]
     assert [market.pay_an_epoch(market.receive(index)) for index in (0, 1)] == [1_338, 1_338]
     assert (market.stored.sponsors[0].price == 1_338) == (story == "renewed twice")

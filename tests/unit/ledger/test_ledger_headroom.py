@@ -1,6 +1,5 @@
 """New content cannot take the last of a node's capacity: repairs and upkeep need it."""
 
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_storage import SLOT, Storage
@@ -18,9 +17,9 @@ def how_many(ledger, purchase):
     return count
 
 
-def nearly_full(rules, storers, free):
+def nearly_full(storers, free):
     """Open reservations hold all but `free` indices of every node."""
-    ledger = Storage(storers, rules=rules)
+    ledger = Storage(storers)
     ledger.open()
     for number in ledger.storing:
         node = ledger.node(number)
@@ -31,20 +30,15 @@ def nearly_full(rules, storers, free):
 
 
 def test_content_leaves_room_for_repacks_and_those_for_upkeep():
-    ledger = nearly_full(Rules.V11, 3, free=10)
+    ledger = nearly_full(3, free=10)
     shape = ledger.contract_id(), 1, 3, 1, SIZE
     assert code(ledger, wire.Reserve(ledger.contract_id(), 7, 3, 1, SIZE)) == "not-enough-nodes"
     purchases = wire.Reserve(*shape), wire.ReserveUpkeep(*shape, is_repack=True), wire.ReserveUpkeep(*shape, is_repack=False)
     assert [how_many(ledger, each) for each in purchases] == [6, 2, 2]
 
 
-def test_before_rules_11_content_takes_everything():
-    ledger = nearly_full(Rules.V10, 3, free=10)
-    assert how_many(ledger, wire.Reserve(ledger.contract_id(), 1, 3, 1, SIZE)) == 10
-
-
 def test_the_repair_of_an_endangered_segment_may_take_all():
-    ledger = nearly_full(Rules.V11, 4, free=5)
+    ledger = nearly_full(4, free=5)
     put(ledger)  # 2 + 1, so one loss endangers it
     assert code(ledger, wire.ReserveUpkeep(ledger.contract_id(), 1, 4, 1, 4 * SIZE, is_repack=False)) == ""
     ledger.ok(ledger.nodes[ledger.segment().assignments[0].node], wire.ReportLoss([wire.Loss(sha256(b"one"), 0)]))

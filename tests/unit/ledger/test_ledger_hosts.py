@@ -14,11 +14,12 @@ from dds.engines.port import Instance
 from dds.ledger.records import HOSTING, NODES, ROLLBACKS, VOTERS, NodeStatus, number_key
 from dds.ledger.rules import hosts as rules
 from dds.ledger.rules.presence import count_silence
-from dds.ledger.rules.voters import recount
+from dds.ledger.rules.voters import day_votes, recount
 from dds.ledger.state import State
 from dds.ledger_client.heads import TrustedHeads
 from dds.primitives.errors import IntegrityError, PeerRefused
 from dds.primitives.hashing import sha256
+from dds.primitives.keys import SigningKey
 from dds.protocol.host_chain import LAPSE_MS, checked_nomination, follow
 from dds.wire import ledger as wire
 from dds.wire.codec import decode, encode
@@ -28,7 +29,7 @@ from tests.support.engines.abci_client import Recorder
 from tests.support.ledger import village as kit
 from tests.support.ledger.village import BOND, FOUNDER, HOSTS, NETWORK, OPERATORS, Village
 
-BY_BOND = pytest.mark.parametrize("village", [{"rules": 8}], indirect=True)
+WITHOUT_OPERATORS = pytest.mark.parametrize("village", [{"operators": 0}], indirect=True)
 
 
 @pytest.fixture
@@ -87,13 +88,16 @@ def test_an_operator_has_one_vote_and_others_have_none(village):
     assert village.send(HOSTS[8], wire.VoteHosts(second)) == "not-an-operator"  # it has no node
 
 
-@BY_BOND
-def test_a_proposal_with_little_bond_makes_room_and_an_old_one_expires(village, monkeypatch):
+@WITHOUT_OPERATORS
+def test_a_proposal_with_few_votes_makes_room_and_an_old_one_expires(village, monkeypatch):
     monkeypatch.setattr(rules, "PROPOSALS_MAX", 1)
+    for number in range(4):
+        village.enrol(number)
     village.propose("nats", HOSTS[:3], OPERATORS[:1])
     other = wire.ProposeHosts(village.next_hosts("nats", HOSTS[1:4]), village.founders)
     assert village.send(OPERATORS[1], other) == "too-many-proposals"
-    assert not village.send(OPERATORS[1], wire.Bond(1, [])) and not village.send(OPERATORS[1], other)
+    village.enrol(1, SigningKey(b"n" * 32))  # a second founder doubles its votes
+    assert not village.send(OPERATORS[1], other)
     (proposal,) = village.proposals
     village.now_ms += rules.PROPOSAL_EPOCHS * 3_600_000
     assert (
@@ -144,17 +148,20 @@ def test_an_appointment_needs_two_thirds_and_opens_recovery(village):
     assert village.present == [HOSTS[1]] and village.replica.find(ROLLBACKS)
 
 
-@BY_BOND
 def test_a_silent_node_retires_with_its_vote_and_both_return(village):
     state = State(village.replica)
     for _ in range(state.params.gone_epochs):
         assert state.node(3).status == NodeStatus.ACTIVE
         count_silence(state, (0, 1, 2), 4)
     recount(state)
-    assert (state.node(3).status, state.find(VOTERS).total, state.find(HOSTING).nodes) == (NodeStatus.FAULTED, 3 * BOND, 3)
+    assert (state.node(3).status, state.find(VOTERS).total, state.find(HOSTING).nodes) == (
+        NodeStatus.FAULTED,
+        3 * day_votes(BOND),
+        3,
+    )
     count_silence(state, (0, 1, 2, 3), 4)
     recount(state)
-    assert state.node(3) == village.replica.find(NODES, number_key(3)) and state.find(VOTERS).total == 4 * BOND
+    assert state.node(3) == village.replica.find(NODES, number_key(3)) and state.find(VOTERS).total == 4 * day_votes(BOND)
 
 
 # -- following --------------------------------------------------------------------------------------------------------------
@@ -202,7 +209,7 @@ def test_no_minority_appoints_a_host(village):
             assert followed(village.member(), HostsOffer(village.appointment(HOSTS[1], signers))) == {chosen.public}
 
 
-@pytest.mark.parametrize("village", [{"operators": 0, "rules": 8}, {"operators": 0}], indirect=True)
+@WITHOUT_OPERATORS
 @pytest.mark.parametrize("after_ms", [1, 10 * LAPSE_MS])
 def test_an_operator_that_once_held_all_the_bond_cannot_appoint_from_that_state(village, after_ms):
     village.enrol(0)
@@ -223,13 +230,15 @@ def test_an_operator_that_once_held_all_the_bond_cannot_appoint_from_that_state(
     assert followed(village.stranger(), old, village.offer()) == followed(village.member(), old) == keys_of(HOSTS[1:4])
 
 
-@BY_BOND
+@WITHOUT_OPERATORS
 def test_a_former_host_cannot_take_members_back(village, tmp_path):
+    for number in range(4):
+        village.enrol(number)
     village.change("nats", HOSTS[1:4])
-    forged = Village(tmp_path / "forged.sqlite", rules=8)
+    forged = Village(tmp_path / "forged.sqlite", operators=0)
     with closing(forged.replica):
         forged.now_ms += 100 * LAPSE_MS
-        assert not forged.send(OPERATORS[0], wire.Bond(50 * BOND, []))
+        forged.enrol(0)  # in its history no other operator exists
         appointed = HostsOffer(forged.appointment(HOSTS[8], OPERATORS[:1]), forged.voters())
         for host in HOSTS[6:9]:
             forged.change("embedded", [host], OPERATORS[:1])
@@ -315,19 +324,16 @@ def test_an_unnamed_server_is_removed_only_once_it_cannot_be_a_host():
     assert next_step(found, "ABD", [unnamed]) == Step(expel=unnamed)
 
 
-@pytest.mark.parametrize("village", [{"rules": 8}, {"rules": 9}], indirect=True)
 def test_survivors_without_two_thirds_are_followed_only_by_those_who_accept_them(village):
     village.block()
     member, stranger = village.member(), village.stranger()
     assert village.block(own=[wire.AppointHost(village.appointment(HOSTS[1], OPERATORS[:2])[-1], village.founders)])
     chain = village.appointment(HOSTS[1], [*OPERATORS[:2], HOSTS[1]])
-    refusal = village.block(own=[wire.AppointHost(chain[-1], village.founders)])
-    assert refusal == ("not-approved" if village.replica.genesis.rules == 8 else "")
+    assert not village.block(own=[wire.AppointHost(chain[-1], village.founders)])
     assert followed(member, HostsOffer(chain)) == followed(stranger, HostsOffer(chain)) == {FOUNDER.public}
-    if not refusal:
-        village.change("nats", HOSTS[1:4])
-        assert followed(dataclasses.replace(member, changes=chain), village.offer()) == keys_of(HOSTS[1:4])
-        assert followed(member, village.offer()) == {FOUNDER.public}
+    village.change("nats", HOSTS[1:4])
+    assert followed(dataclasses.replace(member, changes=chain), village.offer()) == keys_of(HOSTS[1:4])
+    assert followed(member, village.offer()) == {FOUNDER.public}
 
 
 def test_a_founder_that_appoints_itself_is_not_followed_by_its_members_unasked(village):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dds.ledger import inventory
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, apply_genesis
+from dds.ledger.genesis import apply_genesis, new_genesis
 from dds.ledger.inventory import (
     PAGE_ENTRIES_MAX,
     find_held,
@@ -30,7 +30,7 @@ def state() -> State:
 
 def fresh() -> State:
     state = State({})
-    apply_genesis(state, Genesis(GENESIS_VERSION, "test", Params()))
+    apply_genesis(state, new_genesis("test", Params()))
     return state
 
 

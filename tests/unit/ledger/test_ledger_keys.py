@@ -159,7 +159,7 @@ def test_the_heir_gets_the_settings_from_before_the_theft_even_after_a_flood():
 
 def test_a_thiefs_sponsorships_and_pins_do_not_burden_the_heir():
     ledger = protected()
-    for name in map(str, range(ledger.state.params.sponsors_limit(ledger.state.rules) - 1)):
+    for name in map(str, range(ledger.params.segment_sponsors_max - 1)):
         ledger.ok(KEY, wire.OpenContract(name, 1, 1, 10, PRICE_MAX, 100_000))
         ledger.ok(KEY, wire.Pay(wire.Prepay(contract_id(KEY.public, name), PARTS), PRICE_MAX, TOKEN, term_epochs=2))
     ledger.ok(KEY, wire.PinSegments(b"a thief!", [wire.KnownPins(ONE, [])]))

@@ -6,11 +6,18 @@ import pytest
 
 from dds.ledger import rent
 from dds.ledger.records import CONTRACTS, Contract, contract_id, reservation_id
-from dds.ledger.rules.endowments import epoch_cost
 from dds.placement.roles import ASN, SSN
 from dds.primitives.hashing import sha256
 from dds.primitives.units import MIB
-from dds.wire.ledger import Endow, ExtendSegments, OpenContract, RegisterSegments, Reserve, SpendEndowment, Sponsor
+from dds.wire.ledger import (
+    Endow,
+    ExtendSegments,
+    OpenContract,
+    RegisterSegments,
+    Reserve,
+    Sponsor,
+    WithdrawEscrow,
+)
 from tests.support.ledger.ledger_storage import ALL, DEPOSIT, PRICE, PRICE_MAX, SLOT, TERM, Storage
 
 ARCHIVE_PRICE = 2 * PRICE
@@ -70,6 +77,8 @@ def test_what_is_reserved_is_demand_in_its_own_lane_only(ledger: Lanes) -> None:
     standard, archive = ledger.state.chain.lanes
     assert (standard.demand_bytes, standard.demand_price_max) == (0, 0)
     assert (archive.demand_bytes, archive.demand_price_max) == (2 * 3 * MIB, PRICE_MAX)
+    ledger.to_epoch(1)
+    assert [lane.demand_bytes for lane in ledger.state.chain.lanes] == [0, 0]
 
 
 def test_joining_and_extending_cost_what_the_lane_of_the_segment_costs(ledger: Lanes) -> None:
@@ -80,18 +89,19 @@ def test_joining_and_extending_cost_what_the_lane_of_the_segment_costs(ledger: L
     assert [entry.price for entry in ledger.segment().sponsors] == [ARCHIVE_PRICE, ARCHIVE_PRICE + 7]
     ledger.set_price(ASN, ARCHIVE_PRICE + 11)
     ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1))
-    assert ledger.segment().sponsors[1].price == ARCHIVE_PRICE + 11
+    assert ledger.segment().sponsors[1].price == ARCHIVE_PRICE + 8  # ten epochs at 7 more and one at 11 more, rounded up
     ledger.assert_sound()
 
 
-def test_an_endowment_spends_by_the_reference_of_its_classs_lane(ledger: Lanes) -> None:
+def test_an_endowment_renews_at_the_price_of_its_segments_lane(ledger: Lanes) -> None:
     ledger.store_archive()
-    ledger.ok(ledger.bert, Endow(ledger.archive, 1_000 * DEPOSIT))
-    ledger.to_epoch(1)
-    ledger.set_price(ASN, ARCHIVE_PRICE)
-    before = ledger.archived().escrow
-    ledger.ok(ledger.bert, SpendEndowment(ledger.archive))
-    assert ledger.archived().escrow - before == epoch_cost(ledger.params, ledger.archived(), ARCHIVE_PRICE)
+    ledger.ok(ledger.bert, Endow(ledger.archive, DEPOSIT))
+    ledger.ok(ledger.anna, WithdrawEscrow(ledger.archive, ledger.archived().escrow))
+    ledger.to_epoch(2)
+    while not ledger.named("renewed"):
+        ledger.set_price(ASN, 800)  # below the other lane's, and below the calm price
+        ledger.pass_until(ledger.epoch + 1)
+    assert ledger.named("endowment") and ledger.segment().sponsors[0].price == 800
 
 
 def test_a_reservation_keeps_its_price_when_the_lane_moves(ledger: Lanes) -> None:

@@ -11,7 +11,6 @@ from dds.ledger.awaited import awaited
 from dds.ledger.records import LOCATION_VOTES, SURVEY, number_key, receipt_contract
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.weights import Wanted
-from dds.ledger.versions import Rules
 from dds.placement.explain import redo
 from dds.placement.subnet import UNOBSERVED
 from dds.primitives.hashing import sha256
@@ -23,8 +22,8 @@ MAJORITY, MINORITY = (0, 1, 2), (3, 4)
 DATABASE = sha256(b"address database")
 
 
-def network(storers: int = 6, rules: int = Rules.V8) -> Storage:
-    ledger = Storage(storers, rules=rules, witnesses=WITNESSES)
+def network(storers: int = 6) -> Storage:
+    ledger = Storage(storers, witnesses=WITNESSES)
     ledger.open(term=500)
     ledger.pass_until(1)
     return ledger
@@ -132,16 +131,15 @@ def test_regions_are_taken_only_from_the_database_that_a_majority_has() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rules", "sender", "nodes", "code"),
+    ("sender", "nodes", "code"),
     [
-        (Rules.V7, 0, [NODE], "rules-to-come"),
-        (Rules.V8, NODE, [NODE], "not-a-witness"),
-        (Rules.V8, 0, [NODE, NODE], "not-ascending"),
-        (Rules.V8, 0, [99], "no-such-node"),
+        (NODE, [NODE], "not-a-witness"),
+        (0, [NODE, NODE], "not-ascending"),
+        (0, [99], "no-such-node"),
     ],
 )
-def test_bad_reports_are_refused(rules: int, sender: int, nodes: list[int], code: str) -> None:
-    ledger = network(rules=rules)
+def test_bad_reports_are_refused(sender: int, nodes: list[int], code: str) -> None:
+    ledger = network()
     assert ledger.send(ledger.nodes[sender], ReportLocations(b"", [Sighting(each, "a") for each in nodes])).code == code
 
 

@@ -4,23 +4,25 @@ from __future__ import annotations
 
 import pytest
 
-from dds.ledger.genesis import GENESIS_VERSION, Genesis, GenesisAccount, apply_genesis
+from dds.ledger.genesis import GenesisAccount, apply_genesis, new_genesis
 from dds.ledger.machine import RULES, Context, TxResult, apply_block
 from dds.ledger.money import balance
 from dds.ledger.params import Params
 from dds.ledger.state import State
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import Transfer, Tx, sign_tx
+from tests.support.ledger.ledger_kit import sealed_name
 
 ANNA, BERT = SigningKey(b"a" * 32), SigningKey(b"b" * 32)
-NETWORK = "test"
+GENESIS = new_genesis("test", Params(), (GenesisAccount(ANNA.public, 1000),))
+NETWORK = sealed_name(GENESIS)
 
 
 @pytest.fixture
 def state() -> State:
     base: dict[bytes, bytes] = {}
     fresh = State(base)
-    apply_genesis(fresh, Genesis(GENESIS_VERSION, NETWORK, Params(), (GenesisAccount(ANNA.public, 1000),)))
+    apply_genesis(fresh, GENESIS)
     base.update({key: value for key, value in fresh.changes().items() if value is not None})
     fresh.committed()
     return fresh

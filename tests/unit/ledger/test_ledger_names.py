@@ -3,7 +3,6 @@
 import pytest
 
 from dds.ledger.records import NAMES, NodeName
-from dds.ledger.versions import Rules
 from dds.ledger_client.names import shown_name
 from dds.primitives.errors import FormatError
 from dds.primitives.node_names import NAME_CHARS_MAX
@@ -17,7 +16,7 @@ def name_of(ledger, number):
 
 
 def test_only_the_node_and_its_operator_name_it():
-    ledger = Ledger(rules=Rules.V11)
+    ledger = Ledger()
     for stranger in (ledger.anna, ledger.operators[2], ledger.nodes[2]):
         assert ledger.send(stranger, NameNode(1, "mine")).code == "not-the-operator"
     assert name_of(ledger, 1) is None
@@ -30,7 +29,7 @@ def test_only_the_node_and_its_operator_name_it():
 
 
 def test_names_need_not_differ_and_an_empty_one_leaves_no_entry():
-    ledger = Ledger(rules=Rules.V11)
+    ledger = Ledger()
     before = ledger.state.node(1)
     assert all(ledger.send(ledger.nodes[each], NameNode(each, "attic")).ok for each in (1, 2))
     assert ledger.state.node(1) == before
@@ -38,15 +37,10 @@ def test_names_need_not_differ_and_an_empty_one_leaves_no_entry():
     assert (name_of(ledger, 1), name_of(ledger, 2)) == (None, NodeName("attic"))
 
 
-def test_earlier_rules_have_no_names():
-    ledger = Ledger(rules=Rules.V10)
-    assert ledger.send(ledger.nodes[1], NameNode(1, "attic")).code == "rules-to-come"
-
-
 def test_the_ledger_bounds_a_name_and_readers_ignore_one_that_no_command_accepts():
     assert decode(encode(NameNode(1, "李" * NAME_CHARS_MAX)), NameNode)
     with pytest.raises(FormatError):
         decode(encode(NameNode(1, "a" * (NAME_CHARS_MAX + 1))), NameNode)
-    ledger = Ledger(rules=Rules.V11)
+    ledger = Ledger()
     assert ledger.send(ledger.nodes[1], NameNode(1, "\x1b[2Jnode 2")).ok
     assert shown_name(name_of(ledger, 1)) == ""

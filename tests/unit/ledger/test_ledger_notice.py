@@ -9,7 +9,6 @@ from dds.ledger.notice import LAPSES_MAX, default_notice_epochs, discard_epoch, 
 from dds.ledger.params import Params
 from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Holding, Lapse
 from dds.ledger.rules.rates import rent_of
-from dds.ledger.versions import Rules
 from dds.primitives.money import TOKEN
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_committee import small_params
@@ -22,7 +21,7 @@ YEAR = 365
 
 
 def stored(term: int = YEAR, notice: int | None = None) -> Storage:
-    ledger = Storage(params=small_params(grace_ms=7 * small_params().epoch_ms), rules=Rules.V10)
+    ledger = Storage(params=small_params(grace_ms=7 * small_params().epoch_ms))
     ledger.open()
     if notice is not None:
         ledger.ok(ledger.anna, wire.SetNotice(notice))

@@ -24,7 +24,7 @@ from dds.wire.ledger import (
     Transfer,
     Unbond,
 )
-from tests.support.ledger.ledger_committee import BOND, FUNDS, NETWORK, POOL, Ledger, key_of
+from tests.support.ledger.ledger_committee import BOND, FUNDS, POOL, Ledger, key_of
 
 NODE = 0
 LEAST = 100 * TOKEN
@@ -36,8 +36,8 @@ def ledger() -> Ledger:
     return Ledger(witnesses=1, storers=1)
 
 
-def registration(operator: SigningKey, node: SigningKey = NEW_NODE, *, network: str = NETWORK) -> RegisterNode:
-    consent = node.sign_tagged(CONSENT_TAG, network, operator.public)
+def registration(ledger: Ledger, operator: SigningKey, node: SigningKey = NEW_NODE, *, network: str = "") -> RegisterNode:
+    consent = node.sign_tagged(CONSENT_TAG, network or ledger.state.chain.network, operator.public)
     return RegisterNode(node.public, consent, ["ssn", "witness"], "r", "s", 1 << 40, operator.public, 1000, 500, 5 * TOKEN)
 
 
@@ -134,7 +134,7 @@ def test_what_assignments_lock_cannot_be_drained(ledger: Ledger) -> None:
 
 def test_a_registered_node_has_an_account_of_its_own_and_can_send_with_it(ledger: Ledger) -> None:
     operator = ledger.operators[NODE]
-    assert ledger.send(operator, registration(operator)).ok
+    assert ledger.send(operator, registration(ledger, operator)).ok
     number = ledger.state.node_number(NEW_NODE.public)
     assert number == 2 and ledger.operator(NODE).nodes == (0, 2)
     assert (ledger.state.node(number).pool_free, balance(ledger.state, operator.public)) == (5 * TOKEN, FUNDS - 5 * TOKEN)
@@ -145,20 +145,20 @@ def test_a_registered_node_has_an_account_of_its_own_and_can_send_with_it(ledger
 
 def test_registering_leaves_an_account_that_the_node_had_as_it_was(ledger: Ledger) -> None:
     assert ledger.send(ledger.anna, Transfer(NEW_NODE.public, 5)).ok
-    assert ledger.send(ledger.operators[NODE], registration(ledger.operators[NODE])).ok
+    assert ledger.send(ledger.operators[NODE], registration(ledger, ledger.operators[NODE])).ok
     assert balance(ledger.state, NEW_NODE.public) == 5
 
 
 def test_nobody_registers_a_node_that_did_not_consent_to_this_operator_on_this_network(ledger: Ledger) -> None:
     operator = ledger.operators[NODE]
-    assert ledger.send(operator, registration(ledger.operators[1])).code == "no-consent"
-    assert ledger.send(operator, registration(operator, network="other")).code == "no-consent"
+    assert ledger.send(operator, registration(ledger, ledger.operators[1])).code == "no-consent"
+    assert ledger.send(operator, registration(ledger, operator, network="other")).code == "no-consent"
     assert ledger.state.node_number(NEW_NODE.public) is None
 
 
 def test_a_node_is_registered_once(ledger: Ledger) -> None:
     for operator, code in [(ledger.operators[0], ""), (ledger.operators[1], "node-known")]:
-        assert ledger.send(operator, registration(operator)).code == code
+        assert ledger.send(operator, registration(ledger, operator)).code == code
 
 
 @pytest.mark.parametrize(
@@ -166,16 +166,16 @@ def test_a_node_is_registered_once(ledger: Ledger) -> None:
 )
 def test_roles_are_a_set_of_known_ones(ledger: Ledger, roles: list[str], code: str) -> None:
     operator = ledger.operators[NODE]
-    assert ledger.send(operator, msgspec.structs.replace(registration(operator), roles=roles)).code == code
+    assert ledger.send(operator, msgspec.structs.replace(registration(ledger, operator), roles=roles)).code == code
 
 
 def test_who_is_jailed_or_not_bonded_registers_nothing(ledger: Ledger) -> None:
-    assert ledger.send(ledger.anna, registration(ledger.anna)).code == "no-such-operator"
+    assert ledger.send(ledger.anna, registration(ledger, ledger.anna)).code == "no-such-operator"
     jail(ledger.state, ledger.operators[NODE].public)
     ledger.state.keep()
-    assert ledger.send(ledger.operators[NODE], registration(ledger.operators[NODE])).code == "operator-jailed"
+    assert ledger.send(ledger.operators[NODE], registration(ledger, ledger.operators[NODE])).code == "operator-jailed"
     ledger.to_epoch(ledger.params.jail_epochs)
-    assert ledger.send(ledger.operators[NODE], registration(ledger.operators[NODE])).ok
+    assert ledger.send(ledger.operators[NODE], registration(ledger, ledger.operators[NODE])).ok
 
 
 def test_an_ask_is_changed_by_the_operator_or_the_node_and_by_nobody_else(ledger: Ledger) -> None:

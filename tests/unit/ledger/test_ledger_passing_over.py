@@ -1,4 +1,4 @@
-"""Whom a segment's later draws pass over: the same stories under rules 3, which pass nobody over, and under rules 4."""
+"""Whom a segment's later draws pass over."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from tests.support.ledger.ledger_storage import Storage
 from tests.unit.ledger.test_ledger_succession import ONE, away, bring, holders
 
 
-def stored(rules: int, storers: int = 6) -> tuple[Storage, list[int]]:
+def stored(storers: int = 6) -> tuple[Storage, list[int]]:
     """One segment of three indices, each node in a region of its own; and who holds nothing."""
-    ledger = Storage(storers, params=replace(small_params(), reservation_epochs=1, down_epochs=5, gone_epochs=500), rules=rules)
+    ledger = Storage(storers, params=replace(small_params(), reservation_epochs=1, down_epochs=5, gone_epochs=500))
     ledger.to_epoch(1)
     for number in ledger.storing:
         move(ledger, number, f"region-{number}")
@@ -52,30 +52,29 @@ def drawn_in_vain(ledger: Storage, body: Redraw | HandOver, times: int) -> list[
     return drawn
 
 
-@pytest.mark.parametrize("rules", [3, 4])
 @pytest.mark.parametrize("kind", [Redraw, HandOver])
-def test_who_did_not_come_is_drawn_again_only_after_all_others(kind, rules):
-    ledger, (dead, *others) = stored(rules)
+def test_who_did_not_come_is_drawn_again_only_after_all_others(kind):
+    ledger, (dead, *others) = stored()
     crowd(ledger, others)
+    loser = holders(ledger)[0]
     if kind is Redraw:
         lose(ledger, 0)
-    drawn = drawn_in_vain(ledger, kind(ONE, [0]), 6)
-    if rules == 3:
-        assert drawn == [dead] * 6 and not ledger.segment().drawn
-    else:
-        assert drawn[0] == dead and sorted(drawn[1:3]) == others and drawn[3:] == drawn[:3]
+    last = [loser] if kind is Redraw else []  # a failed holder comes after all others
+    turns = 3 + len(last)
+    drawn = drawn_in_vain(ledger, kind(ONE, [0]), 2 * turns)
+    assert drawn[0] == dead and sorted(drawn[1:3]) == others and drawn[3:] == last + drawn[:turns]
 
 
 def test_where_too_few_others_are_left_those_that_are_get_their_turn():
-    ledger, free = stored(4)
+    ledger, free = stored()
     crowd(ledger, free[2:])
     lose(ledger, 0, 1)
     drawn = drawn_in_vain(ledger, Redraw(ONE, [0, 1]), 2)
-    assert sorted(drawn[:2]) == free[:2] and free[2] in drawn[2:]
+    assert sorted(drawn[:2]) == free[:2] and set(drawn[2:]).isdisjoint(free[:2])
 
 
 def test_a_holder_that_died_and_was_replaced_is_not_drawn_for_the_next_loss():
-    ledger, _ = stored(4, storers=5)
+    ledger, _ = stored(storers=5)
     dead = holders(ledger)[0]
     away(ledger, dead, 8)
     ledger.ok(ledger.bert, Redraw(ONE, [0]))
@@ -91,15 +90,14 @@ def test_a_holder_that_died_and_was_replaced_is_not_drawn_for_the_next_loss():
 
 
 def test_who_lost_the_index_has_a_turn_when_the_only_other_node_did_not_come():
-    for rules in (5, 6):
-        ledger, (dead,) = stored(rules, storers=4)
-        loser = holders(ledger)[0]
-        lose(ledger, 0)
-        assert drawn_in_vain(ledger, Redraw(ONE, [0]), 2) == [dead, loser if rules == 6 else dead]
+    ledger, (dead,) = stored(storers=4)
+    loser = holders(ledger)[0]
+    lose(ledger, 0)
+    assert drawn_in_vain(ledger, Redraw(ONE, [0]), 2) == [dead, loser]
 
 
 def test_no_spread_rule_bends_for_a_missed_audit():
-    ledger, (missed, *others) = stored(4)
+    ledger, (missed, *others) = stored()
     record_miss(ledger.state, missed, ledger.epoch - 2)
     crowd(ledger, others)
     lose(ledger, 0)
@@ -108,28 +106,26 @@ def test_no_spread_rule_bends_for_a_missed_audit():
 
 def test_a_segment_remembers_so_many_and_no_more(monkeypatch):
     monkeypatch.setattr("dds.ledger.rules.skipped_nodes.REMEMBERED_MAX", 2)
-    ledger, _ = stored(4)
+    ledger, _ = stored()
     lose(ledger, 0)
     drawn = drawn_in_vain(ledger, Redraw(ONE, [0]), 3)
     assert list(ledger.segment().drawn) == drawn[1:]
 
 
-@pytest.mark.parametrize(("rules", "code"), [(3, ""), (4, "not-enough-nodes")])
-def test_a_node_that_leaves_is_not_drawn_when_the_paid_time_is_about_to_end(rules, code):
-    ledger, (leaving,) = stored(rules, storers=4)
+def test_a_node_that_leaves_is_not_drawn_when_the_paid_time_is_about_to_end():
+    ledger, (leaving,) = stored(storers=4)
     ledger.state.put_node(replace(ledger.node(leaving), term_epochs_max=0))
     ledger.state.keep()
     ledger.commit()
     ledger.pass_until(ledger.segment().sponsors[0].end_epoch)
-    assert ledger.send(ledger.nodes[holders(ledger)[0]], HandOver(ONE, [0])).code == code
+    assert ledger.send(ledger.nodes[holders(ledger)[0]], HandOver(ONE, [0])).code == "not-enough-nodes"
 
 
-@pytest.mark.parametrize(("rules", "code"), [(3, "not-enough-nodes"), (4, "")])
-def test_what_is_paid_for_longer_than_any_node_offers_is_repaired(rules, code):
-    ledger, _ = stored(rules)
+def test_what_is_paid_for_longer_than_any_node_offers_is_repaired():
+    ledger, _ = stored()
     for number in ledger.storing:
         ledger.state.put_node(replace(ledger.node(number), term_epochs_max=5))
     ledger.state.keep()
     ledger.commit()
     lose(ledger, 0)
-    assert ledger.send(ledger.bert, Redraw(ONE, [0])).code == code
+    assert ledger.send(ledger.bert, Redraw(ONE, [0])).ok

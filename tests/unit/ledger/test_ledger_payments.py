@@ -14,7 +14,6 @@ from dds.ledger.machine import apply_tx, is_used
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, SEGMENTS, TRAFFIC, Course, SponsorEntry, Traffic, reservation_id
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.room_widening import Census, Payers, next_step
-from dds.ledger.versions import Rules
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
@@ -35,10 +34,8 @@ NOTICE = 2  # epochs
 Case = tuple[Storage, Any]
 
 
-def opened(rules: int = Rules.V10, **terms: int) -> Storage:
-    ledger = Storage(
-        params=small_params(reservation_epochs=2, grace_ms=small_params().epoch_ms), storing_roles=("asn", "ssn"), rules=rules
-    )
+def opened(**terms: int) -> Storage:
+    ledger = Storage(params=small_params(reservation_epochs=2, grace_ms=small_params().epoch_ms), storing_roles=("asn", "ssn"))
     ledger.open(**terms)
     return ledger
 
@@ -147,18 +144,18 @@ def to_seal() -> Case:
 
 
 def to_recover() -> Case:
-    ledger = rollback.opened(rules=Rules.V10)
+    ledger = rollback.opened()
     return ledger, rollback.held(ledger)
 
 
 def to_revive() -> Case:
-    ledger, holders = ended.stored(Rules.V10)
+    ledger, holders = ended.stored()
     ended.run_out(ledger)
     return ledger, ended.revival(ledger, holders)
 
 
 def to_revive_a_stripe() -> Case:
-    ledger, holders = ended.stored(Rules.V10)
+    ledger, holders = ended.stored()
     ledger.open(ledger.bert, term=END)
     ledger.sponsor(ledger.bert, 0b01)
     ended.run_out(ledger)
@@ -225,13 +222,6 @@ def test_without_an_end_one_epoch_or_the_purchases_own_term_is_paid(case: Callab
     ledger, purchase = case()
     buy(ledger, purchase)
     assert sponsorship(ledger).end_epoch - sponsorship(ledger).start_epoch == epochs
-
-
-def test_older_rules_have_no_payments_and_keep_their_refusals() -> None:
-    ledger = opened(Rules.V9, price_max=1)
-    before = dict(ledger.base)
-    assert code(ledger, reserving(ledger)) == "rules-to-come" and ledger.base == before
-    assert ledger.send(ledger.anna, reserving(ledger)).message.endswith("above the contract's limit of 1")
 
 
 def test_a_put_costs_its_quote_and_needs_no_escrow() -> None:
@@ -309,7 +299,7 @@ def test_a_cancellation_refunds_a_hold_once_and_the_contract_reopens_without_it(
 
 def test_a_hold_frees_no_endowed_money_from_the_escrow() -> None:
     ledger = opened()
-    ledger.state.put(CONTRACTS, ledger.contract_id(), replace(ledger.contract(), endowed=DEPOSIT))  # as rules 1 leave it
+    ledger.state.put(CONTRACTS, ledger.contract_id(), replace(ledger.contract(), endowed=DEPOSIT))  # as in a converted ledger
     ledger.state.keep()
     before = balance(ledger)
     reservation = reserve(ledger, term_epochs=END)
@@ -318,15 +308,14 @@ def test_a_hold_frees_no_endowed_money_from_the_escrow() -> None:
     assert (balance(ledger), ledger.contract().escrow) == (before, DEPOSIT)
 
 
-def test_a_reservation_pays_the_lowest_price_at_which_enough_nodes_accept() -> None:
+def test_a_reservation_pays_the_markets_price_although_some_of_its_nodes_ask_more() -> None:
     ledger = opened()
     today = price(ledger)
     for more, number in enumerate(ledger.storing):
         ledger.ok(ledger.operators[number], wire.SetAsk(number, today + more, 1 << 40, 10_000))
-    assert ledger.send(ledger.anna, reserving(ledger)).code == "not-enough-nodes"
-    assert code(ledger, reserving(ledger), price_max=today + 1) == "not-enough-nodes"
-    put(ledger)
-    assert (sponsorship(ledger).price, price(ledger)) == (today + 2, today)
+    put(ledger, price_max=today)
+    assert sponsorship(ledger).price == today
+    assert sorted(each.price for each in ledger.segment().asks) == [today + 1, today + 2]
 
 
 @pytest.mark.parametrize(("reserved", "named", "role"), [("archive", "standard", "asn"), (None, "archive", "ssn")])
@@ -345,7 +334,7 @@ def test_held_fragments_cannot_be_paid_in_another_lane() -> None:
 
 @pytest.mark.parametrize(("how", "widest_m"), [("standard", 1), ("recovered", 1), ("archive", 0)])
 def test_a_contract_records_its_widest_segment_outside_the_archive(how: str, widest_m: int) -> None:
-    ledger = rollback.opened(rules=Rules.V10) if how == "recovered" else opened()
+    ledger = rollback.opened() if how == "recovered" else opened()
     ledger.state.put(CONTRACTS, ledger.contract_id(), replace(ledger.contract(), m=0))  # narrower than the segment
     ledger.state.keep()
     if how == "recovered":
@@ -399,13 +388,10 @@ def test_account_and_escrow_each_get_their_part_and_the_escrows_is_spent_first()
     assert account == added and 0 < escrow < first.rent + first.reserve
 
 
-def renewed(source: str, rules: int = Rules.V10) -> Storage:
+def renewed(source: str) -> Storage:
     """Early in a long term that `source` has paid, after a short first one."""
-    ledger = opened(rules)
-    if rules >= Rules.V10:
-        put(ledger, term_epochs=TERM)
-    else:
-        ledger.store()
+    ledger = opened()
+    put(ledger, term_epochs=TERM)
     ledger.ok(ledger.anna, wire.SetContract(ledger.contract_id(), END, PRICE_MAX if source == "escrow" else 1))
     ledger.ok(ledger.anna, wire.Endow(ledger.contract_id(), TOKEN) if source == "pool" else wire.SetRenewalBudget(TOKEN))
     ledger.pass_until(TERM + 4)
@@ -421,10 +407,9 @@ def test_spent_money_gives_the_account_no_claim_on_a_renewal(source: str) -> Non
     assert (escrow if source == "pool" else pool) == 0
 
 
-@pytest.mark.parametrize("rules", [Rules.V9, Rules.V10])
-def test_the_renewal_budgets_money_returns_to_the_account_from_rules_10_on(rules: int) -> None:
-    account, escrow, _ = refunds(renewed("budget", rules))
-    assert (account > 0, escrow > 0) == (rules == Rules.V10, rules == Rules.V9)
+def test_the_renewal_budgets_money_returns_to_the_account() -> None:
+    account, escrow, _ = refunds(renewed("budget"))
+    assert account > 0 and escrow == 0
 
 
 @pytest.mark.parametrize("purchase", [prepay, sealing])
@@ -452,7 +437,7 @@ def test_cancelling_refunds_a_prepayment_and_none_of_the_endowment() -> None:
 
 
 def test_rent_from_the_tiering_budget_returns_to_the_account() -> None:
-    ledger = Tiered(Rules.V10)
+    ledger = Tiered()
     ledger.move()
     account, escrow, _ = refunds(ledger)
     assert 0 < account < ledger.budget().spent and escrow > 0
@@ -478,10 +463,8 @@ def test_a_fee_above_the_limit_costs_nothing_and_enters_no_block() -> None:
     assert is_used(ledger.state, exact) and apply_tx(ledger.state, exact).ok and balance(ledger) < before - 1
 
 
-def test_earlier_rules_treat_a_fee_limit_as_a_release_that_cannot_parse_it() -> None:
-    ledger = opened(Rules.V9)
-    tx = limited(ledger, 0)
-    assert (is_used(ledger.state, tx), apply_tx(ledger.state, tx).code) == (False, "rules-to-come")
+def test_a_witness_report_has_no_fee_limit() -> None:
+    ledger = opened()
     report = wire.LimitedTxPayload(1, 0, wire.WitnessReport(1, b"", [], b"", b""), b"", 0)
     with pytest.raises(FormatError, match="canonical"):
         wire.open_tx(sign(ledger.anna, wire.TX_TAG, "net", encode(report)), "net")

@@ -1,12 +1,12 @@
 """A release ends the rent only if it knows every pin of its sender."""
 
 import pytest
+from msgspec.structs import replace
 
 from dds.ledger.pins import first_pin, pins_of
-from dds.ledger.records import Course
-from dds.ledger.versions import Rules
+from dds.ledger.records import SEGMENTS, Course
 from dds.primitives.hashing import sha256
-from dds.wire.ledger import AcceptRules, KnownPins, PinSegments, ReleaseSegments, Sponsor
+from dds.wire.ledger import KnownPins, PinSegments, ReleaseSegments, Sponsor
 from dds.wire.pins import OVERFLOW, PINS_MAX, UNRECORDED
 from tests.support.ledger.ledger_storage import ALL
 from tests.unit.ledger import test_ledger_revival as ended
@@ -16,8 +16,8 @@ from tests.unit.ledger.test_ledger_tiering import Tiered
 ONE, LAPTOP, SERVER = sha256(b"one"), b"a laptop", b"a server"
 
 
-def stored(rules=Rules.V9):
-    ledger = Archive(rules=rules)
+def stored():
+    ledger = Archive()
     ledger.store()
     return ledger, first_pin(ledger.segment().reservation)
 
@@ -78,24 +78,22 @@ def test_pins_outlast_a_new_encoding():
     assert pins_of(ledger.segment(), ledger.anna.public) == (first,)
 
 
-def test_a_sponsorship_from_before_rules_9_counts_as_a_pin():
-    ledger, _ = stored(Rules.V8)
-    assert ledger.send(ledger.anna, pin(LAPTOP)).code and not ledger.segment().pins
-    for key in ledger.operators:
-        ledger.ok(key, AcceptRules(Rules.V9))
-    ledger.pass_until(ledger.epoch + ledger.params.unbonding_epochs + 1)
+def test_a_stored_sponsorship_without_recorded_pins_counts_as_a_pin():
+    ledger, _ = stored()
+    ledger.state.put(SEGMENTS, sha256(b"one"), replace(ledger.segment(), pins=()))
+    ledger.state.keep()
     ledger.ok(ledger.anna, pin(LAPTOP))
     assert [release(ledger, each) for each in (LAPTOP, UNRECORDED)] == [[False], [True]]
 
 
 def test_pins_outlast_a_move_by_the_holders():
-    before = (ledger := Tiered(Rules.V9)).segment().pins
+    before = (ledger := Tiered()).segment().pins
     ledger.move()
     assert before and ledger.segment().pins == before
 
 
 def test_a_revived_segment_begins_without_pins():
-    ledger, holders = ended.stored(Rules.V9)
+    ledger, holders = ended.stored()
     ended.run_out(ledger)
     ledger.ok(ledger.anna, ended.revival(ledger, holders))
     assert release(ledger) == [True]

@@ -1,4 +1,4 @@
-"""Dead nodes and dead witnesses are noticed, and come back by themselves, under production parameters (rules 7)."""
+"""Dead nodes and dead witnesses are noticed, and come back by themselves, under production parameters."""
 
 from __future__ import annotations
 
@@ -14,19 +14,24 @@ from dds.ledger.rules.market import asks
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.seats import EPOCH_STEPS, steps_of
 from dds.ledger.rules.standing import is_offline, score_ppm, standing_of
+from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.rules.witnesses import beacon_commitment
 from dds.placement.explain import Reason
 from dds.placement.roles import SSN
 from dds.wire.ledger import AcceptRules, Heartbeat, LossFound, Redraw, ReportRollback, RetireNode, Tx, WitnessReport
 from tests.support.ledger.ledger_arena import BOND, Arena, key_of
+from tests.unit.ledger.test_earned_votes import set_standing
 
 ANNA = key_of("publisher 0")
 DAY = 24  # epochs
 
 
-def network(witnesses: int, storers: int = 4, *, rules: int = 7, **changes: int) -> Arena:
-    arena = Arena(storers, params=replace(Params(), **changes), witnesses=witnesses, rules=rules)
+def network(witnesses: int, storers: int = 4, *, veterans: Iterable[int] = (), **changes: int) -> Arena:
+    """`veterans` have earned 90 times the votes of the others."""
+    arena = Arena(storers, params=replace(Params(), **changes), witnesses=witnesses)
+    for number in veterans:
+        set_standing(arena, number, passed=90 * DAY)
     arena.tick()
     return arena
 
@@ -76,15 +81,6 @@ def test_a_node_that_dies_is_not_selected_after_a_day_and_is_again_when_it_retur
     assert bonds(arena, [dead]) == {BOND}
 
 
-def test_under_rules_6_a_dead_node_stays_selected_and_seated_and_heartbeats_are_refused() -> None:
-    arena = network(4, rules=6)
-    arena.down = {0, 4}
-    arena.turn(2 * DAY)
-    assert 4 in selectable(arena)
-    assert 0 in arena.seats()
-    assert arena.do(arena.node_key(4), Heartbeat()).code == "rules-to-come"
-
-
 def test_only_a_node_sends_heartbeats_and_a_crowd_does_not_keep_it_out() -> None:
     arena = network(1, traffic_free_bytes=0)
     assert arena.do(ANNA, Heartbeat()).code == "not-a-node"
@@ -113,11 +109,11 @@ def test_the_bonds_of_nodes_that_are_gone_do_not_block_new_rules() -> None:
     arena = network(1, 3, gone_epochs=30)
     arena.down = {2, 3}
     for number in (0, 1):
-        arena.ok(arena.node_key(number), AcceptRules(8))
+        arena.ok(arena.node_key(number), AcceptRules(NEWEST + 1))
     arena.turn(30)
     assert arena.state.find(UPGRADE).next_version == 0
     arena.turn(2)
-    assert arena.state.find(UPGRADE).next_version == 8
+    assert arena.state.find(UPGRADE).next_version == NEWEST + 1
 
 
 def test_the_bonds_of_nodes_that_are_gone_do_not_block_a_recovery() -> None:
@@ -132,8 +128,8 @@ def test_the_bonds_of_nodes_that_are_gone_do_not_block_a_recovery() -> None:
 # -- witnesses ----------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("dead", [1, 7, 10])
-def test_with_up_to_half_of_the_witnesses_dead_the_committee_works_again_within_a_day(dead: int) -> None:
+@pytest.mark.parametrize("dead", [1, 7, 9])
+def test_with_under_half_of_the_witnesses_dead_the_committee_works_again_within_a_day(dead: int) -> None:
     arena = network(20)
     arena.turn(3)
     arena.down = set(range(dead))
@@ -172,18 +168,16 @@ def test_a_minority_that_alone_reaches_the_ledger_for_six_days_slashes_and_evict
     assert not any(arena.state.find(SEATS, number_key(number)) for number in range(9))
 
 
-@pytest.mark.parametrize(("rules", "deaf", "is_replaced"), [(6, 7, True), (7, 7, False), (7, 10, False), (7, 11, True)])
-def test_witnesses_that_hear_no_node_have_none_replaced_unless_they_are_a_majority(
-    rules: int, deaf: int, is_replaced: bool
-) -> None:
-    arena = network(20, rules=rules)
+@pytest.mark.parametrize(("deaf", "is_replaced"), [(7, False), (10, False), (11, True)])
+def test_witnesses_that_hear_no_node_have_none_replaced_unless_they_are_a_majority(deaf: int, is_replaced: bool) -> None:
+    arena = network(20)
     arena.open(ANNA, term=720)
     (name,) = arena.store(ANNA)
     holders = [each.node for each in arena.segment(name).assignments]
     for _ in range(DAY + 4):
         for number in arena.seats():
             arena.ok(arena.node_key(number), WitnessReport(arena.epoch, b"" if number < deaf else arena.passed(), [], b"", b""))
-        for number in set(arena.storing).difference(holders) if rules == 7 else ():
+        for number in set(arena.storing).difference(holders):
             arena.ok(arena.node_key(number), Heartbeat())
         arena.tick()
     assert arena.do(ANNA, Redraw(name, [0])).ok == bool(arena.named("slash")) == is_replaced
@@ -193,9 +187,9 @@ def test_witnesses_that_hear_no_node_have_none_replaced_unless_they_are_a_majori
 
 
 @pytest.mark.parametrize(("reports", "seats", "epochs"), [(2, 5, 160), (1, 3, 720)])
-def test_a_minority_that_is_all_that_is_left_takes_over_in_the_end(reports: int, seats: int, epochs: int) -> None:
+def test_a_minority_of_the_seats_with_most_of_the_votes_takes_over_in_the_end(reports: int, seats: int, epochs: int) -> None:
     assert Params().unseat_epochs * EPOCH_STEPS == epochs * steps_of(reports, seats)
-    arena = network(seats, 0)
+    arena = network(seats, 0, veterans=range(reports))
     arena.down = set(range(reports, seats))
     assert judged_in(arena, epochs) == 0
     assert len(arena.seats()) == seats
@@ -213,7 +207,7 @@ def test_a_witness_that_sends_heartbeats_and_no_reports_waits_longer_for_each_ne
 
 
 def test_where_no_other_witness_is_left_those_that_lost_their_seats_have_them() -> None:
-    arena = network(2, 0)
+    arena = network(2, 0, veterans=[1])
     arena.down = {0}
     arena.turn(DAY)
     assert list(arena.seats()) == [1]
@@ -222,7 +216,7 @@ def test_where_no_other_witness_is_left_those_that_lost_their_seats_have_them() 
     assert list(arena.seats()) == [0]
 
 
-def test_outages_cost_a_witness_no_bond_until_its_excuses_run_out_and_a_withheld_secret_does() -> None:
+def test_outages_cost_a_witness_no_bond_even_without_excuses_and_a_withheld_secret_does() -> None:
     arena, secret = network(4, 0), bytes(32)
     down = {*range(10, 95, 5), 180, 185}  # each loses one secret: 16 are saved up, and the next is earned after a week
     arena.tick()
@@ -231,10 +225,10 @@ def test_outages_cost_a_witness_no_bond_until_its_excuses_run_out_and_a_withheld
         for number in range(arena.epoch in down, 4):
             key = arena.node_key(number)
             commit = beacon_commitment(key.public, secret)
-            tells = due is not None and commit in due.commits and (number, arena.epoch) != (1, 50)
+            tells = due is not None and commit in due.commits and (number, arena.epoch) != (1, 52)
             arena.ok(key, WitnessReport(arena.epoch - 1, b"", [], commit, secret if tells else b""))
         arena.tick()
-    assert [(event.node, event.epoch) for event in arena.named("slash-bond")] == [(1, 50), (0, 90), (0, 185)]
+    assert [(event.node, event.epoch) for event in arena.named("slash-bond")] == [(1, 52)]
 
 
 def test_the_treasury_pays_each_report_on_a_judged_epoch_and_no_more_when_others_are_silent() -> None:

@@ -19,7 +19,7 @@ from dds.storage.ledger_state.checkpoint_file import CheckpointFile, written
 from dds.storage.ledger_state.ledger_pruning import prune_piece
 from dds.wire.codec import decode
 from dds.wire.ledger_api import sign_head
-from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS, transfer
+from tests.support.ledger.ledger_kit import ANNA, BERT, FUNDS
 from tests.support.ledger.ledger_moves import play
 from tests.support.ledger.ledger_world import World
 from tests.support.ledger.ledger_year import (
@@ -32,6 +32,7 @@ from tests.support.ledger.ledger_year import (
     copied,
     keeper_of,
     make_year,
+    transfer,
 )
 
 KEPT_DAYS = 90

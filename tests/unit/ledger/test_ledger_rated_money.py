@@ -1,15 +1,14 @@
-"""Rent by rate (rules 2), to the unit: what sponsors share, what a renewal takes, what is minted, what traffic costs."""
+"""Rent by rate, to the unit: what sponsors share, what a renewal takes, what is minted, what traffic costs."""
 
 from __future__ import annotations
 
 from dds.ledger import rent
-from dds.ledger.records import ENDOWMENTS, TRAFFIC, UPGRADE, Traffic, Upgrade
+from dds.ledger.records import ENDOWMENTS, TRAFFIC, Traffic
 from dds.ledger.rules.rates import calm_price, rent_of
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN, mul_div_ceil
-from dds.wire.ledger import Endow, Loss, ReportLoss, Settle, TopUp, WithdrawEscrow
-from tests.support.ledger.ledger_committee import small_params
-from tests.support.ledger.ledger_storage import PRICE, SLOT, TERM, Storage
+from dds.wire.ledger import Endow, Loss, ReportLoss, TopUp, WithdrawEscrow
+from tests.support.ledger.ledger_storage import PRICE, SLOT
 from tests.support.ledger.rated_ledger import EACH, collect, holders, is_stored, set_price, stored
 
 ASK = 1_000  # of every node: what the market's price comes to
@@ -29,22 +28,6 @@ def test_two_sponsors_pay_half_each_from_the_epoch_after_the_second_joined() -> 
     together = rent_of(ledger.state).clock - joined - 1
     assert alone > 0 and together > 0
     assert collect(ledger, holders(ledger)[0]) == int(EACH * (alone + 2 * together))  # the mean of one and three
-    ledger.assert_sound()
-
-
-def test_a_segment_of_older_rules_is_kept_for_as_long_as_it_was_paid() -> None:
-    ledger = Storage(params=small_params(repair_reserve_ppm=0))
-    ledger.to_epoch(1)
-    ledger.open()
-    ledger.store()
-    one = holders(ledger)[0]
-    ledger.state.put(UPGRADE, b"", Upgrade(next_version=2, next_epoch=4))
-    ledger.state.keep()
-    ledger.pass_until(5)
-    ledger.ok(ledger.bert, Settle([sha256(b"one")]))
-    ledger.pass_until(20)
-    assert not is_stored(ledger)
-    assert ledger.earned()[one] + collect(ledger, one) == int(EACH * TERM)
     ledger.assert_sound()
 
 
@@ -102,7 +85,7 @@ def test_a_subsidy_is_a_share_of_what_was_burned_for_the_pay() -> None:
     number = holders(ledger)[0]
     collect(ledger, number)
     paid, minted = (sum(event.delta for event in ledger.named(name)) for name in ("pay", "subsidy"))
-    assert minted == paid * 9 // 1_000 > 0  # a fee of 2 %, half of it burned, nine tenths of that
+    assert minted == paid * 144 // 10_000 > 0  # a fee of 2 %, four fifths of it burned, nine tenths of that
 
 
 def test_pay_out_of_a_reserve_mints_nothing_for_no_fee_was_burned_for_it() -> None:
@@ -125,7 +108,7 @@ def test_subsidies_are_scaled_to_what_may_be_minted() -> None:
     number = holders(ledger)[0]
     collect(ledger, number)
     paid, minted = (sum(event.delta for event in ledger.named(name)) for name in ("pay", "subsidy"))
-    assert minted == paid * 9 // 1_000 // 4 > 0
+    assert minted == paid * 144 // 10_000 // 4 > 0
 
 
 # -- traffic ----------------------------------------------------------------------------------------------------------------

@@ -1,4 +1,4 @@
-"""Rent by rate (rules 2): what nodes earn and publishers pay, and what becomes of content as years go by."""
+"""Rent by rate: what nodes earn and publishers pay, and what becomes of content as years go by."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from dds.wire.ledger import (
     Unsponsor,
     WithdrawEscrow,
 )
+from tests.support.ledger.ledger_committee import EPOCH_MS
 from tests.support.ledger.ledger_storage import DEPOSIT, PRICE, SLOT, TERM
 from tests.support.ledger.rated_ledger import EACH, collect, holders, is_stored, set_price, stored
 
@@ -110,12 +111,14 @@ def test_who_does_not_want_it_renewed_or_at_no_such_price_is_heard():
     assert not is_stored(ledger) and not ledger.named("renewed")
 
 
-def test_what_its_publisher_removes_ends_with_the_epoch_and_the_rest_comes_back_by_itself():
-    ledger = stored()
+def test_what_its_publisher_removes_ends_after_the_notice_and_the_rest_comes_back_by_itself():
+    ledger = stored(grace_ms=EPOCH_MS)  # a notice of two epochs
     ledger.pass_until(4)
     before = ledger.contract().escrow
     ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [sha256(b"one")]))
-    ledger.pass_until(7)
+    ledger.pass_until(6)
+    assert is_stored(ledger)
+    ledger.pass_until(8)
     assert not is_stored(ledger)
     assert ledger.contract().escrow > before
     ledger.assert_sound()

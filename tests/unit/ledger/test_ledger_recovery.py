@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.records import ROLLBACKS, Holding, recovery_id
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import AddReceipts, Redraw, RegisterHeld, ReportRollback, RetireNode, SetContract
 from tests.support.ledger.ledger_committee import key_of, small_params
@@ -19,8 +18,8 @@ from tests.support.ledger.ledger_storage import DEPOSIT, RECORD, SLOT, TERM, Sto
 SPAN = 5
 
 
-def opened(reporters: Sequence[int] = (4, 5, 6), rules: int = Rules.V7) -> Storage:
-    ledger = Storage(params=small_params(recovery_epochs=SPAN, reservation_epochs=2), rules=rules)
+def opened(reporters: Sequence[int] = (4, 5, 6)) -> Storage:
+    ledger = Storage(params=small_params(recovery_epochs=SPAN, reservation_epochs=2))
     ledger.open()
     for number in reporters:
         ledger.ok(ledger.nodes[number], ReportRollback())
@@ -63,11 +62,6 @@ def test_recovery_needs_recent_reports_of_more_than_a_third_of_the_storage_bond(
     assert code(ledger, held(ledger, (4,))) == "too-few-holders"
     ledger.to_epoch(2 * SPAN)
     assert code(ledger, held(ledger)) == "no-rollback"
-
-
-def test_older_rules_know_neither_transaction() -> None:
-    ledger = opened((), rules=Rules.V6)
-    assert code(ledger, ReportRollback()) == code(ledger, held(ledger)) == "rules-to-come"
 
 
 def test_receipts_hold_for_one_payer_encoding_and_time() -> None:

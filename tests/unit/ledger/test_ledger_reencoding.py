@@ -15,15 +15,24 @@ from dds.ledger.explain import explain_contract
 from dds.ledger.facts import LedgerFacts, asked_of
 from dds.ledger.machine import TxResult, apply_tx
 from dds.ledger.params import Params
-from dds.ledger.records import ACCOUNTS, CONTRACTS, RESERVATIONS, SEGMENTS, Contract, Holding, contract_id, reservation_id
+from dds.ledger.records import (
+    ACCOUNTS,
+    CONTRACTS,
+    ENDOWMENTS,
+    RESERVATIONS,
+    SEGMENTS,
+    Contract,
+    Holding,
+    contract_id,
+    reservation_id,
+)
+from dds.ledger.rules.rates import rent_of
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import (
     AddReceipts,
     CancelContract,
-    CollectPay,
     Endow,
-    ExtendSegments,
     Loss,
     LossFound,
     OpenContract,
@@ -37,23 +46,24 @@ from dds.wire.ledger import (
     StripeRun,
     Tx,
     Unsponsor,
+    WithdrawEscrow,
     stripes_hash,
 )
 from tests.support.ledger.ledger_storage import ALL, DEPOSIT, PRICE, PRICE_MAX, SLOT, STRIPES, TERM, Storage
+from tests.support.ledger.rated_ledger import collected
 
 ONE = sha256(b"one")
 WIDE = (StripeRun(1, 3, 1, SLOT),)  # the archive's: one stripe of four fragments
 ANEW_ROOT, ANEW_RECORD = sha256(b"another root"), sha256(b"another record")
 ARCHIVE_TERM = 50
 OLD_INDEX = 2 * SLOT
-ONE_EPOCH = OLD_INDEX * PRICE >> 20  # what an old index earns
 
 
 class Archive(Storage):
     """Anna has a contract of class archive beside her standard one; every node stores for both."""
 
-    def __init__(self, storers: int = 12, *, rules: int = 1) -> None:
-        super().__init__(storers, storing_roles=("asn", "ssn"), rules=rules)
+    def __init__(self, storers: int = 12) -> None:
+        super().__init__(storers, storing_roles=("asn", "ssn"))
         self.open()
         self.archive = contract_id(self.anna.public, "archive")
         self.ok(self.anna, OpenContract("archive", 3, 1, ARCHIVE_TERM, PRICE_MAX, DEPOSIT))
@@ -135,8 +145,8 @@ def test_a_segment_gets_other_stripes_nodes_and_contract_under_the_same_id(ledge
     assert (new.segment_root, new.encoding_hash, new.stripes) == (ANEW_ROOT, ANEW_RECORD, WIDE)
     assert [each.state for each in new.assignments] == [Holding.ACTIVE] * 4
     assert not {each.node for each in new.assignments} & set(old_nodes)
-    (sponsor,) = new.sponsors
-    assert (sponsor.contract, sponsor.start_epoch, sponsor.end_epoch) == (ledger.archive, 6, 6 + ARCHIVE_TERM)
+    (sponsor,), begins = new.sponsors, rent_of(ledger.state).clock + 1
+    assert (sponsor.contract, sponsor.start_epoch, sponsor.end_epoch) == (ledger.archive, begins, begins + ARCHIVE_TERM)
     assert new.former is not None
     assert (new.former.segment_root, new.former.stripes, new.former.registered_epoch) == (old.segment_root, STRIPES, 0)
     assert new.registered_epoch == 5
@@ -195,34 +205,19 @@ def test_a_segment_comes_back_from_the_archive_to_its_first_contract() -> None:
 
 def test_old_holders_are_paid_for_closed_epochs_by_verdict_and_for_the_open_ones_in_full(ledger: Archive) -> None:
     _, chosen = ledger.store()
-    ledger.pass_until(7, missing={3: [chosen[0]], 6: [chosen[1]]})
-    done(ledger.reencode())  # closed are 1 to 5; of 6 and 7 nothing is known yet
-    earned = ledger.earned()
-    assert [earned[number] for number in chosen] == [6 * ONE_EPOCH + 3, 7 * ONE_EPOCH + 3, 7 * ONE_EPOCH + 3]
-    details = [event.detail for event in ledger.named("pay") if event.node == chosen[1]]
-    assert details == ["5 of 5 epochs passed", "2 epochs that were not judged yet, in full"]
-
-
-def test_who_earns_by_rate_is_paid_for_the_open_epochs_in_full_too() -> None:
-    ledger = Archive(rules=2)
-    ledger.pass_until(1)
-    _, chosen = ledger.store()
     ledger.pass_until(8, missing={4: [chosen[0]], 7: [chosen[1]]})
-    done(ledger.reencode())
-    for number in chosen:
-        ledger.ok(ledger.nodes[number], CollectPay(number))
-    earned = ledger.earned()
+    done(ledger.reencode())  # closed are 2 to 6; of 7 and 8 nothing is known yet
+    earned = collected(ledger)
     assert [earned[number] for number in chosen] == [epochs * OLD_INDEX * PRICE >> 20 for epochs in (6, 7, 7)]
     ledger.assert_sound()
 
 
-def test_no_subsidy_is_minted_for_epochs_without_a_verdict(ledger: Archive) -> None:
-    chosen = ledger.stored_at(7)
-    rate = ledger.segment().sponsors[0].subsidy_rate
+def test_only_the_new_encoding_counts_towards_the_subsidies_due(ledger: Archive) -> None:
+    ledger.stored_at(7)
     done(ledger.reencode())
-    minted = sum(event.delta for event in ledger.named("subsidy") if event.node in chosen)
-    assert 0 < minted <= 5 * rate
-    assert ledger.state.chain.subsidy_due == ledger.segment().sponsors[0].subsidy_rate
+    assert ledger.state.chain.subsidy_due == 0, "its rent has not begun"
+    ledger.pass_until(8)
+    assert ledger.state.chain.subsidy_due == 4 * ((SLOT * ledger.segment().price >> 20) * 144 // 10_000) > 0
 
 
 def test_unearned_rent_and_the_whole_reserve_return_to_the_old_contract(ledger: Archive) -> None:
@@ -230,9 +225,8 @@ def test_unearned_rent_and_the_whole_reserve_return_to_the_old_contract(ledger: 
     before = ledger.contract().escrow
     cost = rent.quote(ledger.params, [OLD_INDEX] * 3, PRICE, TERM)
     done(ledger.reencode())
-    paid = sum(ledger.earned().values())
+    paid = -(-3 * 3 * OLD_INDEX * PRICE >> 20)  # epochs 2 to 4
     assert ledger.contract().escrow == before + cost.rent + cost.reserve - paid
-    assert 0 <= 3 * 4 * OLD_INDEX * PRICE - (paid << 20) < 3 << 20  # epochs 1 to 4
     assert (ledger.contract().segments, ledger.contract().rent_bytes) == (0, 0)
 
 
@@ -251,45 +245,42 @@ def test_a_holder_of_this_very_epoch_has_earned_nothing_yet(ledger: Archive) -> 
     ledger.pass_until(2)
     assert ledger.segment().assignments[1].state == Holding.PENDING
     done(ledger.reencode())
-    assert chosen[1] not in ledger.earned() and ledger.node(chosen[1]).promised_bytes == 0
+    assert chosen[1] not in collected(ledger) and ledger.node(chosen[1]).promised_bytes == 0
     assert Counter(event.node for event in ledger.named("freed")) == Counter(chosen)
     ledger.assert_sound()
 
 
 def test_pay_that_is_settled_before_is_not_paid_again(ledger: Archive) -> None:
-    ledger.store()
+    _, chosen = ledger.store()
     ledger.pass_until(6)
     ledger.ok(ledger.bert, Settle([ONE]))
     done(ledger.reencode())
-    assert sum(ledger.earned().values()) <= 3 * 6 * OLD_INDEX * PRICE >> 20
+    assert collected(ledger) == dict.fromkeys(chosen, 5 * OLD_INDEX * PRICE >> 20)  # epochs 2 to 6
     ledger.ok(ledger.bert, Settle([ONE]))
     ledger.assert_sound()
 
 
-def test_a_term_that_is_over_is_extended_before_another_encoding_takes_its_place(ledger: Archive) -> None:
-    """Its last epoch is not closed yet: the holders have it in this one too, and would not be paid."""
-    _, chosen = ledger.store()
-    ledger.pass_until(TERM)
-    reservation = ledger.drawn(ledger.archive)
-    ledger.pass_until(TERM + 1)
-    assert refused(ledger, ledger.anew(reservation, ledger.newcomers(reservation))) == "not-paid"
-    ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1))
-    done(ledger.send(ledger.anna, ledger.anew(reservation, ledger.newcomers(reservation))))
-    assert ledger.earned() == dict.fromkeys(chosen, (TERM + 1) * OLD_INDEX * PRICE >> 20)
+def test_open_epochs_are_paid_only_as_far_as_they_are_prepaid(ledger: Archive) -> None:
+    chosen = ledger.stored_at(TERM + 2)  # of the two open epochs, the first is the term's last
+    done(ledger.reencode())
+    assert collected(ledger) == dict.fromkeys(chosen, TERM * OLD_INDEX * PRICE >> 20)
     ledger.assert_sound()
 
 
-def test_who_leaves_at_once_and_re_encodes_pays_for_the_epoch_between(ledger: Archive) -> None:
+def test_who_leaves_at_once_and_re_encodes_pays_for_the_epochs_between(ledger: Archive) -> None:
     _, chosen = ledger.store()
     ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
-    ledger.pass_until(1)
+    ledger.pass_until(3)
     done(ledger.reencode())
-    assert ledger.earned() == dict.fromkeys(chosen, ONE_EPOCH)
+    assert collected(ledger) == dict.fromkeys(chosen, 2 * OLD_INDEX * PRICE >> 20)
     ledger.assert_sound()
 
 
 def test_what_a_cancelled_old_contract_has_left_goes_to_its_publisher(ledger: Archive) -> None:
-    ledger.stored_at(4)
+    ledger.ok(ledger.anna, OpenContract("warm", 2, 1, TERM, PRICE_MAX, DEPOSIT))
+    ledger.store()
+    ledger.ok(ledger.anna, Sponsor(contract_id(ledger.anna.public, "warm"), ONE, ALL.to_bytes(8, "little")))
+    ledger.pass_until(4)
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     done(ledger.reencode())
     assert [event for event in ledger.named("refund") if event.segment == ONE and event.delta > 0]
@@ -297,12 +288,15 @@ def test_what_a_cancelled_old_contract_has_left_goes_to_its_publisher(ledger: Ar
     ledger.assert_sound()
 
 
-def test_an_endowment_spends_what_its_contracts_old_bytes_allowed_before_they_change(ledger: Archive) -> None:
+def test_what_an_endowment_paid_in_advance_returns_to_it(ledger: Archive) -> None:
     ledger.store()
     ledger.ok(ledger.bert, Endow(ledger.contract_id(), DEPOSIT))
-    ledger.pass_until(6)
+    ledger.ok(ledger.anna, WithdrawEscrow(ledger.contract_id(), ledger.contract().escrow))
+    ledger.pass_until(TERM + 4)
+    before = ledger.state.find(ENDOWMENTS, ledger.contract_id())
     done(ledger.reencode())
-    assert [event.amount for event in ledger.named("endowment") if event.contract == ledger.contract_id()][-1] > 0
+    assert 0 < ledger.state.find(ENDOWMENTS, ledger.contract_id()).spent < before.spent / 2
+    assert ledger.contract().escrow == 0
     ledger.assert_sound()
 
 
@@ -310,9 +304,8 @@ def test_its_new_holders_are_paid_from_the_next_epoch_on(ledger: Archive) -> Non
     ledger.stored_at(4)
     done(ledger.reencode())
     new = [each.node for each in ledger.segment().assignments]
-    ledger.pass_until(8)
-    ledger.ok(ledger.bert, Settle([ONE]))  # closed are 5 and 6
-    assert {number: ledger.earned()[number] for number in new} == dict.fromkeys(new, 2 * SLOT * ledger.segment().price >> 20)
+    ledger.pass_until(8)  # closed are 5 and 6
+    assert {number: collected(ledger)[number] for number in new} == dict.fromkeys(new, 2 * SLOT * ledger.segment().price >> 20)
 
 
 # -- refused ----------------------------------------------------------------------------------------------------------------
@@ -382,19 +375,18 @@ def test_a_released_stripe_cannot_come_back_by_another_encoding(ledger: Archive)
     assert refused(ledger, ledger.anew(reservation, ledger.newcomers(reservation))) == "stripe-released"
 
 
-def test_a_node_that_holds_an_old_index_takes_no_new_one(ledger: Archive) -> None:
-    chosen = ledger.stored_at(3)
-    reservation = ledger.drawn_among(chosen)
-    nodes = [ledger.drawn_of(reservation, chosen), *ledger.newcomers(reservation)][:4]
-    assert refused(ledger, ledger.anew(reservation, nodes)) == "node-twice"
-
-
-def test_a_node_that_waits_for_an_old_receipt_takes_no_new_index(ledger: Archive) -> None:
-    _, chosen = ledger.store(without=[0, 1, 2])
+@pytest.mark.parametrize("without", [(), (0, 1, 2)], ids=["active", "pending"])
+def test_a_node_with_an_old_index_may_take_a_new_one_but_not_two(ledger: Archive, without: tuple[int, ...]) -> None:
+    _, chosen = ledger.store(without=without)
     ledger.pass_until(3)
     reservation = ledger.drawn_among(chosen)
-    nodes = [ledger.drawn_of(reservation, chosen), *ledger.newcomers(reservation)][:4]
-    assert refused(ledger, ledger.anew(reservation, nodes)) == "node-twice"
+    old, others = ledger.drawn_of(reservation, chosen), ledger.newcomers(reservation)
+    assert refused(ledger, ledger.anew(reservation, [old, old, *others][:4])) == "node-twice"
+    ledger.ok(ledger.anna, ledger.anew(reservation, [old, *others][:4]))
+    assert ledger.node(old).assignments == 1
+    ledger.to_epoch(4)
+    assert inventory.total_leaves(ledger.state, old) == rent.leaf_count(WIDE, 0)
+    ledger.assert_sound()
 
 
 def test_an_index_that_was_freed_before_binds_its_former_node_to_nothing(ledger: Archive) -> None:
@@ -425,7 +417,8 @@ def test_a_segment_is_reencoded_in_an_epoch_after_it_became_what_it_is(epochs: i
 
 
 def test_a_segment_that_is_not_there_or_has_ended_is_not_reencoded(ledger: Archive) -> None:
-    ledger.stored_at(TERM + 3)
+    ledger.stored_at(4)
+    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     reservation = ledger.drawn(ledger.archive)
     assert refused(ledger, ledger.anew(reservation, ledger.newcomers(reservation))) == "segment-ended"
     nodes = ledger.newcomers(reservation)

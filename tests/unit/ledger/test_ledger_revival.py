@@ -7,9 +7,7 @@ from collections.abc import Mapping
 import pytest
 
 from dds.ledger import inventory, rent
-from dds.ledger.ended import REMEMBERED_GRACES
 from dds.ledger.records import ENDED, SEGMENTS, Holding, recovery_id
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import Loss as Lost
 from dds.wire.ledger import ReportLoss, ReviveSegment, SetRenewing, Unsponsor
@@ -20,9 +18,9 @@ ONE = sha256(b"one")
 TERM, LONG = 2, 40
 
 
-def stored(rules: int = Rules.V8) -> tuple[Storage, dict[int, int]]:
+def stored() -> tuple[Storage, dict[int, int]]:
     """With its holders by index. Nothing renews it."""
-    ledger = Storage(params=small_params(reservation_epochs=2, grace_ms=2 * small_params().epoch_ms), rules=rules)
+    ledger = Storage(params=small_params(reservation_epochs=2, grace_ms=2 * small_params().epoch_ms))
     ledger.open(term=TERM)
     ledger.ok(ledger.anna, SetRenewing(ledger.contract_id(), False))
     return ledger, dict(enumerate(ledger.store()[1]))
@@ -93,14 +91,7 @@ def test_the_ledger_remembers_for_a_while_whether_it_was_ended_on_purpose(is_rem
     if is_removed:
         ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
     run_out(ledger)
-    ledger.pass_until(ledger.epoch + 2 * REMEMBERED_GRACES)
+    ledger.pass_until(ledger.epoch + 2 * 12)  # twelve times grace_ms
     assert (found := ledger.state.find(ENDED, ONE)) is not None and found.is_removed == is_removed
     ledger.pass_until(ledger.epoch + 1)
     assert ledger.send(ledger.anna, revival(ledger, holders)).code == "no-such-segment"
-
-
-def test_older_rules_remember_nothing() -> None:
-    ledger, holders = stored(Rules.V7)
-    run_out(ledger)
-    assert ledger.state.find(ENDED, ONE) is None
-    assert ledger.send(ledger.anna, revival(ledger, holders)).code == "rules-to-come"

@@ -1,4 +1,4 @@
-"""A segment becomes a room only if it has no data, and is then audited for no leaves (rules 8)."""
+"""A segment becomes a room only if it has no data, and is then audited for no leaves."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ import pytest
 from dds.content.anchors import ROOM_BYTES_MAX, find_anchor
 from dds.ledger.facts import asked_of, target_at
 from dds.ledger.records import SEGMENTS, Holding, Segment, receipt_contract, room_of
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import (
     AddReceipts,
@@ -46,8 +45,8 @@ def register(ledger: Storage, root: bytes, rooms: Sequence[Room | None]) -> str:
     return ledger.send(ledger.anna, RegisterSegments([entry])).code
 
 
-def opened(rules: int = Rules.V8, **params: int) -> Storage:
-    ledger = Storage(rules=rules, params=small_params(**params))
+def opened(**params: int) -> Storage:
+    ledger = Storage(params=small_params(**params))
     ledger.open()
     return ledger
 
@@ -81,17 +80,16 @@ def test_a_room_costs_and_pays_what_its_filler_would() -> None:
 
 
 @pytest.mark.parametrize(
-    ("rules", "root", "rooms", "code"),
+    ("root", "rooms", "code"),
     [
-        (Rules.V7, BLANK, [ROOM] * 3, "bad-receipt"),
-        (Rules.V8, ROOT, [ROOM] * 3, "not-a-room"),
-        (Rules.V8, BLANK, [Room(sha256(b"other"))] * 3, "not-a-room"),
-        (Rules.V8, BLANK, [ROOM, None, ROOM], "bad-receipt"),
-        (Rules.V8, BLANK, [None, ROOM, ROOM], "bad-receipt"),
+        (ROOT, [ROOM] * 3, "not-a-room"),
+        (BLANK, [Room(sha256(b"other"))] * 3, "not-a-room"),
+        (BLANK, [ROOM, None, ROOM], "bad-receipt"),
+        (BLANK, [None, ROOM, ROOM], "bad-receipt"),
     ],
 )
-def test_receipts_for_a_room_register_nothing_else(rules: int, root: bytes, rooms: list[Room | None], code: str) -> None:
-    assert register(opened(rules), root, rooms) == code
+def test_receipts_for_a_room_register_nothing_else(root: bytes, rooms: list[Room | None], code: str) -> None:
+    assert register(opened(), root, rooms) == code
 
 
 def test_a_conversion_changes_the_audits_of_later_epochs_and_nothing_else() -> None:
@@ -107,12 +105,6 @@ def test_a_conversion_changes_the_audits_of_later_epochs_and_nothing_else() -> N
     ledger.pass_until(3)
     assert asks(ledger) == (False, True)
     ledger.assert_sound()
-
-
-def test_older_rules_convert_nothing() -> None:
-    ledger = opened(Rules.V7)
-    register(ledger, ROOT, [None] * 3)
-    assert ledger.send(ledger.nodes[holder(ledger)], ConvertAnchor(ANCHOR, ROOM)).code == "rules-to-come"
 
 
 def test_false_claims_cost_the_index_and_an_epoch_bounds_their_work() -> None:

@@ -52,7 +52,7 @@ def test_a_draw_names_each_node_once_and_says_which_rules_bend(ledger: Storage) 
     (identifier,) = ledger.reserve()
     found = ledger.reservation(identifier)
     assert len({*found.chosen, *found.spares}) == 6 and len(found.chosen) == 3
-    assert any("too few regions" in bend for bend in found.bends)  # all test nodes share one
+    assert found.relaxed == ((2, 1, 3),)  # all three are in one region, where one may be
     assert found.price == ledger.state.chain.lane(SSN).price
 
 
@@ -85,7 +85,9 @@ def test_a_reservation_holds_room_on_the_nodes_chosen_and_on_no_spare(ledger: St
 
 def test_one_reservation_draws_no_node_beyond_its_room(ledger: Storage) -> None:
     for number in ledger.storing:
-        ledger.state.put_node(replace(ledger.node(number), capacity_bytes=3 * MIB))
+        ledger.state.put_node(
+            replace(ledger.node(number), capacity_bytes=3 * MIB + MIB // 2)
+        )  # three places beside the headroom
     ledger.state.keep()
     result = ledger.send(ledger.anna, Reserve(ledger.contract_id(), 7, 3, 1, MIB))
     assert result.code == "not-enough-nodes"
@@ -181,14 +183,13 @@ def test_what_is_charged_is_what_was_quoted(ledger: Storage) -> None:
     ledger.assert_sound()
 
 
-def test_half_of_the_fee_is_burned_and_half_is_the_treasurys(ledger: Storage) -> None:
+def test_four_fifths_of_the_fee_are_burned_and_the_rest_is_the_treasurys(ledger: Storage) -> None:
     ledger.store()
     chain = ledger.state.chain
     rent_paid = 3 * PRICE * TERM // 2  # 1.5 MiB in all
     fee = -(-rent_paid * 2 // 100)
-    assert (chain.burned, chain.burned_for_subsidy, chain.treasury) == (fee // 2, fee // 2, fee - fee // 2)
-    (sponsor,) = ledger.segment().sponsors
-    assert sponsor.subsidy == fee // 2 * 9 // 10
+    burned = fee * 4 // 5
+    assert (chain.burned, chain.burned_for_subsidy, chain.treasury) == (burned, burned, fee - burned)
 
 
 def test_a_receipt_locks_the_collateral_of_its_share(ledger: Storage) -> None:

@@ -1,4 +1,4 @@
-"""Before rules 11, a node that a majority of the witnesses cannot read from is selected less often, and loses no money."""
+"""A node that a majority of the witnesses cannot read from is selected less often."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from dds.ledger.records import REFUSALS, number_key
 from dds.ledger.rules.serving import serving_ppm
 from dds.ledger.rules.standing import standing_of
 from dds.ledger.rules.weights import Wanted, screen
-from dds.ledger.versions import Rules
 from dds.primitives.money import MILLION
 from dds.wire.ledger import ReportRefusals
 from tests.support.ledger.ledger_storage import PRICE_MAX, Storage
@@ -19,7 +18,7 @@ NODE = 5
 
 
 def stored(witnesses: int = 4) -> Storage:
-    ledger = Storage(rules=Rules.V7, witnesses=witnesses)
+    ledger = Storage(witnesses=witnesses)
     ledger.open(term=500)
     ledger.store()
     ledger.pass_until(1)
@@ -43,9 +42,10 @@ def weight(ledger: Storage) -> int:
     return next(each.weight for each in found if each.node_id == ledger.nodes[NODE].public)
 
 
-def test_refusals_cost_placements_and_no_money_and_are_forgotten_slowly() -> None:
+def test_refusals_cost_a_node_without_shares_only_placements_and_are_forgotten_slowly() -> None:
     ledger = stored()
     node, before = ledger.node(NODE), weight(ledger)
+    assert not node.assignments, "test_retrievability.py has the holders"
     accuse(ledger, (0, 1, 2), epochs=18)
     assert serving(ledger) < MILLION // 10 and weight(ledger) < before // 100
     assert len(ledger.named("not-serving")) == 18

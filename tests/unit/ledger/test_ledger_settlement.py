@@ -1,24 +1,26 @@
-"""Storage pay, sponsors that come and go, and the subsidy: exact numbers."""
+"""Storage pay, sponsors that come and go, and the subsidy: exact numbers.
+
+Epoch 0 has no committee, so in epoch e the rent clock shows e - 2. What is stored in epoch 0 is paid for from epoch 2 on.
+"""
 
 from __future__ import annotations
 
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from dds.ledger import inventory
 from dds.ledger.faults import Refused
 from dds.ledger.money import balance
 from dds.ledger.records import (
+    ACCOUNTS,
+    CONTRACTS,
     ENDOWMENTS,
     SEGMENTS,
-    STANDINGS,
-    Holding,
-    Run,
+    TRAFFIC,
     SponsorEntry,
-    Standing,
     contract_id,
-    number_key,
 )
 from dds.ledger.rules import emission
 from dds.ledger.rules.holding import release, touch
@@ -35,23 +37,27 @@ from dds.wire.ledger import (
     RegisterSegments,
     ReportLoss,
     SetContract,
+    SetRenewing,
     Settle,
-    SpendEndowment,
     Sponsor,
     Unsponsor,
     WithdrawEscrow,
 )
-from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_committee import EPOCH_MS, small_params
 from tests.support.ledger.ledger_storage import ALL, PRICE, PRICE_MAX, SLOT, TERM, Storage
+from tests.support.ledger.rated_ledger import collected, is_stored, set_price
 
 ONE = sha256(b"one")
+NOTICE = 2  # epochs
+GRACE = TERM // 10  # epochs that the reserve pays
 
 
 @pytest.fixture
 def ledger() -> Storage:
-    fresh = Storage()
-    fresh.open()
-    fresh.open(fresh.bert)
+    fresh = Storage(params=small_params(grace_ms=NOTICE * EPOCH_MS // 2))
+    for key in (fresh.anna, fresh.bert):
+        fresh.open(key)
+        fresh.ok(key, SetRenewing(fresh.contract_id(key), False))
     return fresh
 
 
@@ -64,6 +70,11 @@ def paid(epochs: int) -> int:
     return PRICE * epochs // 2
 
 
+def charged(epochs: int, parts: int = 1) -> int:
+    """To a sponsor that has left, for one of so many parts of the segment's rent."""
+    return -(-3 * PRICE * epochs // (2 * parts))
+
+
 def entry_of(ledger: Storage, key: Any = None) -> SponsorEntry:
     return next(entry for entry in ledger.segment().sponsors if entry.contract == ledger.contract_id(key))
 
@@ -72,64 +83,40 @@ def entry_of(ledger: Storage, key: Any = None) -> SponsorEntry:
 
 
 def test_a_passed_epoch_is_paid_when_it_is_closed_and_not_before(ledger: Storage) -> None:
-    _, chosen = ledger.store()  # in epoch 0: paid from epoch 1 on
-    ledger.pass_until(2)
-    settle(ledger)
-    assert ledger.earned() == {}  # epochs 1 and 2 are not closed
+    _, chosen = ledger.store()
     ledger.pass_until(3)
-    settle(ledger)
-    assert ledger.earned() == dict.fromkeys(chosen, paid(1))
+    assert collected(ledger) == {}  # epochs 2 and 3 are not closed
+    ledger.pass_until(4)
+    assert collected(ledger) == dict.fromkeys(chosen, paid(1))
 
 
 def test_settling_twice_pays_once(ledger: Storage) -> None:
     _, chosen = ledger.store()
-    ledger.pass_until(6)
+    ledger.pass_until(7)
     settle(ledger)
-    once, root = ledger.earned(), dict(ledger.base)
+    once, root = collected(ledger), dict(ledger.base)
     settle(ledger)
-    assert once == ledger.earned() == dict.fromkeys(chosen, paid(4))
+    assert once == collected(ledger) == dict.fromkeys(chosen, paid(4))
     changed = {key for key in ledger.base if ledger.base[key] != root.get(key)}
-    assert {key[:1] for key in changed} == {b"a"}  # the sender's nonce
+    assert {key[:1] for key in changed} == {ACCOUNTS.prefix, TRAFFIC.prefix}  # the senders' nonces and bytes
 
 
-def test_settling_often_pays_no_more_than_settling_once(ledger: Storage) -> None:
-    often, once = Storage(), Storage()
-    for each in (often, once):
-        each.open()
-        each.store()
-    for epoch in range(1, 8):
-        often.pass_until(epoch)
-        settle(often)
-    once.pass_until(7)
-    settle(once)
-    for number, amount in once.earned().items():
-        assert amount - 5 < often.earned()[number] <= amount  # floored five times
-
-
-def test_a_missed_epoch_is_withheld_and_comes_back_at_the_end(ledger: Storage) -> None:
+def test_the_pay_of_a_missed_epoch_goes_to_the_repair_reserve(ledger: Storage) -> None:
     _, chosen = ledger.store()
-    before = ledger.contract().escrow
-    sponsor = entry_of(ledger)
-    ledger.pass_until(TERM + 3, missing={3: [chosen[0]], 4: [chosen[0]]})
-    settle(ledger)
-    assert ledger.earned() == {chosen[0]: paid(TERM - 2), chosen[1]: paid(TERM), chosen[2]: paid(TERM)}
-    (withheld,) = [event for event in ledger.named("withheld") if event.amount]
-    assert (withheld.node, withheld.amount, withheld.detail) == (
-        chosen[0],
-        paid(TERM) - paid(TERM - 2),
-        "8 of 10 epochs passed",
-    )
-    returned = sponsor.prepaid - sum(ledger.earned().values()) + sponsor.reserve
-    assert ledger.contract().escrow == before + returned
-    assert returned == paid(2) + sponsor.reserve
+    before, sponsor, epochs = ledger.contract().escrow, entry_of(ledger), TERM + GRACE
+    ledger.pass_until(epochs + 4, missing={3: [chosen[0]], 4: [chosen[0]]})
+    assert collected(ledger) == {chosen[0]: paid(epochs - 2), chosen[1]: paid(epochs), chosen[2]: paid(epochs)}
+    (withheld,) = ledger.named("withheld")
+    assert (withheld.node, withheld.amount, ledger.state.chain.repair_reserve) == (chosen[0], paid(2), paid(2))
+    assert ledger.contract().escrow == before + sponsor.prepaid + sponsor.reserve - charged(epochs)
 
 
-def test_epochs_that_no_quorum_reported_are_not_paid(ledger: Storage) -> None:
+def test_epochs_that_no_quorum_reported_are_neither_paid_nor_charged(ledger: Storage) -> None:
     ledger.store()
+    before = entry_of(ledger)
     ledger.to_epoch(5)
     settle(ledger)
-    assert ledger.earned() == {}
-    assert all(each.settled_epoch == 4 for each in ledger.segment().assignments)
+    assert collected(ledger) == {} and entry_of(ledger) == before
 
 
 def test_a_late_assignment_is_paid_from_the_epoch_after_its_receipt(ledger: Storage) -> None:
@@ -137,45 +124,35 @@ def test_a_late_assignment_is_paid_from_the_epoch_after_its_receipt(ledger: Stor
     ledger.pass_until(3)
     ledger.ok(ledger.bert, AddReceipts(ONE, [ledger.late_receipt(1)]))
     ledger.pass_until(8)
-    settle(ledger)
-    assert ledger.earned() == {chosen[0]: paid(6), chosen[1]: paid(3), chosen[2]: paid(6)}  # two halves make a whole
+    assert collected(ledger) == {chosen[0]: paid(5), chosen[1]: paid(3), chosen[2]: paid(5)}
 
 
 def test_settling_every_epoch_pays_what_settling_once_does(ledger: Storage) -> None:
     _, chosen = ledger.store()
-    for epoch in range(2, 9):
+    before = entry_of(ledger).prepaid
+    for epoch in range(2, 10):
         ledger.pass_until(epoch)
         settle(ledger)
+        collected(ledger)
     assert ledger.earned() == dict.fromkeys(chosen, paid(6))
+    assert before - entry_of(ledger).prepaid == charged(6)
     assert paid(6) > 6 * paid(1), "the test would not see it"
 
 
-def test_what_was_carried_goes_with_its_holder(ledger: Storage) -> None:
-    _, chosen = ledger.store()
-    ledger.pass_until(3)
-    settle(ledger)
-    assert all(entry_of(ledger).carries), "an odd number of epochs leaves half a unit"
-    ledger.ok(ledger.nodes[chosen[1]], ReportLoss([Loss(ONE, 1)]))
-    assert [bool(carried) for carried in entry_of(ledger).carries] == [True, False, True]
-
-
-def test_an_extension_pays_for_what_was_carried_too(ledger: Storage) -> None:
+def test_an_extension_pays_for_the_fraction_that_is_owed_too(ledger: Storage) -> None:
     ledger.store()
-    ledger.pass_until(3)
-    settle(ledger)  # epoch 1; three halves of a unit are carried
-    ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], TERM))
-    left = entry_of(ledger).end_epoch - 2
-    assert entry_of(ledger).prepaid == -(-3 * PRICE * left // 2) + 2
+    ledger.pass_until(4)
+    set_price(ledger, PRICE)
+    ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1))  # half a unit is owed for epoch 2
+    assert entry_of(ledger).prepaid == charged(TERM) + 1
 
 
 def test_who_is_let_go_is_paid_for_what_is_closed(ledger: Storage) -> None:
     _, chosen = ledger.store()
-    ledger.pass_until(6)
+    ledger.pass_until(7)
     ledger.ok(ledger.nodes[chosen[1]], ReportLoss([Loss(ONE, 1)]))
-    assert ledger.earned() == {chosen[1]: paid(4)}
     ledger.pass_until(9)
-    settle(ledger)
-    assert ledger.earned()[chosen[1]] == paid(4)
+    assert collected(ledger) == {chosen[0]: paid(6), chosen[1]: paid(4), chosen[2]: paid(6)}
 
 
 def test_releasing_what_is_freed_changes_nothing(ledger: Storage) -> None:
@@ -190,7 +167,7 @@ def test_releasing_what_is_freed_changes_nothing(ledger: Storage) -> None:
 def test_pay_goes_to_the_payout_account_and_sums_to_its_balance(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(7)
-    settle(ledger)
+    collected(ledger)
     total = {number: ledger.earned()[number] + ledger.earned("subsidy").get(number, 0) for number in chosen}
     assert total == {number: balance(ledger.state, ledger.node(number).payout) for number in chosen}
 
@@ -201,13 +178,10 @@ def test_pay_goes_to_the_payout_account_and_sums_to_its_balance(ledger: Storage)
 def test_a_segment_ends_when_its_last_epoch_is_closed_and_frees_everybody(ledger: Storage) -> None:
     _, chosen = ledger.store()
     pool = ledger.node(chosen[0]).pool_free + ledger.node(chosen[0]).pool_locked
-    ledger.pass_until(TERM + 1)
-    settle(ledger)
+    ledger.pass_until(TERM + GRACE + 2)
     assert len(ledger.segment().sponsors) == 1
-    ledger.pass_until(TERM + 2)  # the last epoch that it pays for is TERM
-    settle(ledger)
-    assert ledger.segment().sponsors == ()
-    assert all(each.state == Holding.FREED for each in ledger.segment().assignments)
+    ledger.pass_until(TERM + GRACE + 3)  # the last epoch that it pays for is TERM + GRACE + 1
+    assert sorted(event.node for event in ledger.named("freed")) == sorted(chosen)
     node = ledger.node(chosen[0])
     assert (node.pool_free, node.pool_locked, node.promised_bytes, node.assignments) == (pool, 0, 0, 0)
     assert (ledger.contract().segments, ledger.contract().rent_bytes) == (0, 0)
@@ -216,45 +190,43 @@ def test_a_segment_ends_when_its_last_epoch_is_closed_and_frees_everybody(ledger
 
 def test_an_ended_segment_can_be_proven_to_the_end_of_the_epoch_and_is_gone_then(ledger: Storage) -> None:
     _, chosen = ledger.store()
-    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
     ledger.pass_until(3)
+    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     settle(ledger)
     assert inventory.total_leaves(ledger.state, chosen[0]) > 0
-    (again,) = ledger.reserve()
-    result = ledger.send(ledger.anna, RegisterSegments([ledger.entry(again, [])]))
+    (again,) = ledger.reserve(ledger.bert)
+    result = ledger.send(ledger.bert, RegisterSegments([ledger.entry(again, [])]))
     assert result.code == "segment-exists" and "register it in the next" in result.message
-    assert ledger.send(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1)).code == "segment-ended"
+    assert ledger.send(ledger.bert, ExtendSegments(ledger.contract_id(ledger.bert), [ONE], 1)).code == "segment-ended"
     ledger.pass_until(4)
     assert ledger.state.find(SEGMENTS, ONE) is None
     assert inventory.total_leaves(ledger.state, chosen[0]) == 0
     settle(ledger)  # what has gone is passed over
-    ledger.ok(ledger.anna, RegisterSegments([ledger.entry(again, [])]))
+    ledger.ok(ledger.bert, RegisterSegments([ledger.entry(again, [])]))
 
 
-def test_a_cancelled_contract_pays_the_epoch_that_it_is_cancelled_in_and_no_other(ledger: Storage) -> None:
+def test_a_cancelled_contract_pays_until_its_segment_is_touched(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(4)
-    before = balance(ledger.state, ledger.anna.public)
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
-    escrow = balance(ledger.state, ledger.anna.public) - before
-    sponsor = entry_of(ledger)
-    ledger.pass_until(9)
+    before, sponsor = balance(ledger.state, ledger.anna.public), entry_of(ledger)
+    ledger.pass_until(7)
     settle(ledger)
-    assert ledger.earned() == dict.fromkeys(chosen, paid(4))
-    left = sponsor.prepaid - 3 * paid(4) + sponsor.reserve
-    assert balance(ledger.state, ledger.anna.public) == before + escrow + left
+    ledger.pass_until(9)
+    assert collected(ledger) == dict.fromkeys(chosen, paid(4))
+    assert balance(ledger.state, ledger.anna.public) == before + sponsor.prepaid - charged(4) + sponsor.reserve
     assert ledger.contract().escrow == 0
 
 
-def test_a_node_that_reports_a_loss_is_not_paid_beyond_the_epoch_of_the_cancellation(ledger: Storage) -> None:
+def test_a_loss_after_a_cancellation_leaves_no_holder_paid_by_nobody(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(4)
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
-    ledger.pass_until(9)
+    ledger.pass_until(7)
     ledger.ok(ledger.nodes[chosen[0]], ReportLoss([Loss(ONE, 0)]))
-    assert ledger.earned() == {chosen[0]: paid(4)}
+    ledger.pass_until(9)
     settle(ledger)
-    assert ledger.earned() == dict.fromkeys(chosen, paid(4))
+    assert collected(ledger) == dict.fromkeys(chosen, paid(4))
     ledger.assert_sound()
 
 
@@ -263,46 +235,42 @@ def test_a_node_that_reports_a_loss_is_not_paid_beyond_the_epoch_of_the_cancella
 
 def test_two_sponsors_pay_half_each_from_the_joining_on(ledger: Storage) -> None:
     ledger.store()
-    whole = entry_of(ledger).prepaid
-    ledger.pass_until(3)
+    ledger.pass_until(4)
+    set_price(ledger, PRICE)
     ledger.sponsor(ledger.bert)  # from epoch 4 on
-    half = entry_of(ledger, ledger.bert).prepaid
-    assert half == whole  # as if it were alone
+    assert entry_of(ledger, ledger.bert).prepaid == charged(TERM)  # as if it were alone
     ledger.pass_until(9)
-    settle(ledger)  # through epoch 7: three epochs alone, four shared
-    alone, shared = 3 * (paid(1) + PRICE * 2 // 2 + PRICE * 4 // 4), 3 * (PRICE * 4 // 4)
-    assert whole - entry_of(ledger).prepaid == alone
-    assert half - entry_of(ledger, ledger.bert).prepaid == shared
-    assert sum(ledger.earned().values()) == alone + shared
+    settle(ledger)  # through epoch 7: two epochs alone, four shared
+    assert entry_of(ledger).prepaid == charged(TERM) - charged(2) - charged(4, 2)
+    assert entry_of(ledger, ledger.bert).prepaid == charged(TERM) - charged(4, 2)
+    assert sum(collected(ledger).values()) == charged(6)
     ledger.assert_sound()
 
 
 def test_what_others_carried_comes_back(ledger: Storage) -> None:
     ledger.store()
-    before = ledger.contract().escrow
-    sponsor = entry_of(ledger)
+    before, sponsor = ledger.contract().escrow, entry_of(ledger)
     ledger.sponsor(ledger.bert)
-    ledger.pass_until(TERM + 3)
-    settle(ledger)
-    assert ledger.contract().escrow == before + sponsor.prepaid - 3 * (PRICE * TERM // 4) + sponsor.reserve
+    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
+    ledger.pass_until(9)
+    assert ledger.contract().escrow == before + sponsor.prepaid - charged(1 + NOTICE, 2) + sponsor.reserve
 
 
 def test_a_sponsor_pays_only_for_its_stripes(ledger: Storage) -> None:
     ledger.store()
     ledger.sponsor(ledger.bert, 0b10)
-    assert entry_of(ledger, ledger.bert).prepaid == -(-3 * PRICE * TERM // 4)
-    ledger.pass_until(6)
-    settle(ledger)  # epochs 1 to 4: the first stripe by Anna alone, the second by both
-    first, second = PRICE * 4 // 4, PRICE * 4 // 8
-    assert entry_of(ledger).prepaid == -(-3 * PRICE * TERM // 2) - 3 * (first + second)
-    assert entry_of(ledger, ledger.bert).prepaid == -(-3 * PRICE * TERM // 4) - 3 * second
+    assert entry_of(ledger, ledger.bert).prepaid == charged(TERM, 2)
+    ledger.pass_until(11)
+    settle(ledger)  # eight epochs: the first stripe by Anna alone, the second by both
+    assert entry_of(ledger).prepaid == charged(TERM) - charged(8, 2) - charged(8, 4)
+    assert entry_of(ledger, ledger.bert).prepaid == charged(TERM, 2) - charged(8, 4)
 
 
 def test_stripes_that_nobody_sponsors_any_more_are_released(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.sponsor(ledger.bert, 0b10)
-    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
     ledger.pass_until(3)
+    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     collateral = ledger.segment().assignments[0].collateral
     settle(ledger)
     segment = ledger.segment()
@@ -315,29 +283,33 @@ def test_stripes_that_nobody_sponsors_any_more_are_released(ledger: Storage) -> 
     assert inventory.total_leaves(ledger.state, chosen[0]) == 67
     held = inventory.find_held(ledger.state, chosen[0], ONE, 0)
     assert held is not None and held.released == 0b01
-    result = ledger.send(ledger.anna, Sponsor(ledger.contract_id(), ONE, (1).to_bytes(8, "little")))
+    result = ledger.send(ledger.bert, Sponsor(ledger.contract_id(ledger.bert), ONE, (1).to_bytes(8, "little")))
     assert result.code == "stripe-released"
     ledger.assert_sound()
 
 
-def test_unsponsored_epochs_come_back_at_once_when_they_are_closed(ledger: Storage) -> None:
+def test_unsponsored_epochs_come_back_when_the_notice_is_over(ledger: Storage) -> None:
     ledger.store()
     before, sponsor = ledger.contract().escrow, entry_of(ledger)
-    ledger.pass_until(3)
-    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))  # epoch 3 is the last
-    ledger.pass_until(5)
-    settle(ledger)
-    assert ledger.contract().escrow == before + sponsor.prepaid + sponsor.reserve - 3 * (paid(1) + paid(2))
+    ledger.pass_until(4)
+    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))  # epoch 3 is the last before the notice
+    ledger.pass_until(4 + NOTICE)
+    assert ledger.contract().escrow == before
+    ledger.pass_until(5 + NOTICE)
+    assert ledger.contract().escrow == before + sponsor.prepaid + sponsor.reserve - charged(2 + NOTICE)
 
 
-@pytest.mark.parametrize("leave", ["unsponsor", "cancel"])
-def test_who_joins_and_leaves_at_once_pays_for_one_epoch(ledger: Storage, leave: str) -> None:
-    _, chosen = ledger.store()
-    name = ledger.contract_id()
+@pytest.mark.parametrize(("leave", "epochs"), [("unsponsor", 1 + NOTICE), ("cancel", 0)])
+def test_who_joins_and_leaves_at_once_pays_the_fee_and_any_notice(ledger: Storage, leave: str, epochs: int) -> None:
+    def wealth() -> int:
+        return balance(ledger.state, ledger.anna.public) + ledger.contract().escrow
+
+    before, name = wealth(), ledger.contract_id()
+    ledger.store()
     ledger.ok(ledger.anna, Unsponsor(name, [ONE]) if leave == "unsponsor" else CancelContract(name))
     ledger.pass_until(9)
-    settle(ledger)
-    assert ledger.earned() == dict.fromkeys(chosen, paid(1))
+    assert not is_stored(ledger) and sum(collected(ledger).values()) == 3 * paid(epochs)
+    assert before - wealth() == charged(epochs) + -(-charged(TERM) * 2 // 100)
     ledger.assert_sound()
 
 
@@ -349,29 +321,28 @@ def test_two_contracts_that_take_turns_pay_for_every_epoch(ledger: Storage) -> N
     ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
     for epoch in range(1, 10):
         ledger.pass_until(epoch)
+        set_price(ledger, PRICE)
         turn = hot if epoch % 2 else ledger.contract_id()
         ledger.ok(ledger.anna, Sponsor(turn, ONE, ALL.to_bytes(8, "little")))
         ledger.ok(ledger.anna, Unsponsor(turn, [ONE]))
-    ledger.pass_until(11)
-    settle(ledger)  # through epoch 9
-    assert ledger.earned() == dict.fromkeys(chosen, 9 * paid(1))  # each turn is floored
+    ledger.pass_until(11)  # through epoch 9
+    assert collected(ledger) == dict.fromkeys(chosen, paid(8))
     ledger.assert_sound()
 
 
-@pytest.mark.parametrize(("stripes", "begins"), [(0b01, 4), (0b10, 3), (ALL, 3)])
-def test_who_joins_after_a_stripes_last_sponsor_pays_for_the_epoch_between(ledger: Storage, stripes: int, begins: int) -> None:
-    ledger.store()
+@pytest.mark.parametrize(("stripes", "released"), [(0b01, 0b10), (0b10, 0), (ALL, 0)])
+def test_who_joins_in_a_stripes_last_epoch_keeps_it_without_a_gap(ledger: Storage, stripes: int, released: int) -> None:
+    _, chosen = ledger.store()
     ledger.sponsor(ledger.bert, 0b01)
-    ledger.pass_until(2)
-    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))  # epoch 2 is the last of the second stripe
+    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
     ledger.ok(ledger.anna, OpenContract("hot", 2, 1, TERM, PRICE_MAX, TOKEN))
-    ledger.pass_until(3)
-    hot = contract_id(ledger.anna.public, "hot")
-    ledger.ok(ledger.anna, Sponsor(hot, ONE, stripes.to_bytes(8, "little")))
-    joined = ledger.segment().sponsors[-1]
-    assert (joined.contract, joined.start_epoch, joined.end_epoch) == (hot, begins, begins + TERM)
-    ledger.pass_until(begins + TERM + 2)
-    settle(ledger)
+    ledger.pass_until(3 + NOTICE)
+    set_price(ledger, PRICE)
+    ledger.ok(ledger.anna, Sponsor(contract_id(ledger.anna.public, "hot"), ONE, stripes.to_bytes(8, "little")))
+    assert ledger.segment().sponsors[-1].start_epoch == entry_of(ledger).end_epoch
+    ledger.pass_until(8 + NOTICE)  # four epochs after that end
+    assert ledger.segment().released == released
+    assert collected(ledger) == dict.fromkeys(chosen, paid(1 + NOTICE + (2 if released else 4)))
     ledger.assert_sound()
 
 
@@ -390,7 +361,7 @@ def test_sponsoring_above_the_limit_is_refused(ledger: Storage) -> None:
 
 
 def test_a_segment_has_no_more_sponsors_than_the_parameters_allow() -> None:
-    ledger = Storage(params=small_params(sponsors_max=2))
+    ledger = Storage(params=small_params(segment_sponsors_max=2))
     for key in (ledger.anna, ledger.operators[0], ledger.operators[1]):
         ledger.open(key)
     ledger.store()
@@ -400,30 +371,37 @@ def test_a_segment_has_no_more_sponsors_than_the_parameters_allow() -> None:
     ledger.sponsor(ledger.operators[0])  # who is one already is no new one
 
 
-def test_extending_charges_the_new_epochs_at_the_present_price_less_what_is_left(ledger: Storage) -> None:
+def test_extending_charges_the_new_epochs_at_the_present_price_and_leaves_the_old_ones(ledger: Storage) -> None:
     ledger.store()
-    ledger.pass_until(6)
-    before, chain = ledger.contract().escrow, ledger.state.chain
-    ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 5))
-    price = max(PRICE, chain.lane(SSN).price)
-    sponsor = entry_of(ledger)
-    left = -(-3 * PRICE * TERM // 2) - 3 * paid(4)
-    cost = -(-3 * price * (16 - 5) // 2) - left  # epochs 5, the first that is not closed, to 15
-    assert (sponsor.price, sponsor.end_epoch, sponsor.prepaid) == (price, TERM + 6, left + cost)
-    assert before - ledger.contract().escrow == cost + -(-cost * 2 // 100) + -(-cost // 10)
-    ledger.pass_until(TERM + 8)
-    settle(ledger)
+    ledger.pass_until(7)  # six epochs are left
+    before, today = ledger.contract().escrow, ledger.state.chain.lane(SSN).price
+    ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 4))
+    sponsor, mean = entry_of(ledger), (6 * PRICE + 4 * today) // 10
+    assert today < PRICE and (sponsor.price, sponsor.end_epoch, sponsor.prepaid) == (mean, 1 + TERM + 4, 3 * mean * 10 // 2)
+    cost = 3 * today * 4 // 2
+    assert before - ledger.contract().escrow == cost + cost * 2 // 100 + cost // 10
+    ledger.pass_until(TERM + 10)
     ledger.assert_sound()
     assert ledger.contract().segments == 0
+
+
+def endow_the_escrow(ledger: Storage, amount: int) -> None:
+    """A converted ledger's escrow may hold money that came from the endowment. No transaction puts it there now."""
+    name, contract = ledger.contract_id(), ledger.contract()
+    ledger.ok(ledger.bert, Endow(name, amount))
+    ledger.state.put(ENDOWMENTS, name, replace(ledger.state.find(ENDOWMENTS, name), pool=0, spent=amount))
+    ledger.state.put(CONTRACTS, name, replace(contract, escrow=contract.escrow + amount, endowed=amount))
+    ledger.state.keep()
+    ledger.commit()
 
 
 def test_extending_is_the_publishers_unless_an_endowment_stands_behind_it(ledger: Storage) -> None:
     ledger.store()
     body = ExtendSegments(ledger.contract_id(), [ONE], 1)
     assert ledger.send(ledger.bert, body).code == "not-the-publisher"
-    ledger.ok(ledger.bert, Endow(ledger.contract_id(), 500 * TOKEN))
-    ledger.to_epoch(3)
+    endow_the_escrow(ledger, TOKEN)
     ledger.ok(ledger.bert, body)
+    assert ledger.contract().endowed < TOKEN
     ledger.assert_sound()
 
 
@@ -439,12 +417,9 @@ def test_a_strangers_extension_spends_the_endowments_money_and_none_of_the_publi
 def test_what_an_endowment_gave_pays_rent_and_cannot_be_withdrawn(ledger: Storage) -> None:
     ledger.store()
     name = ledger.contract_id()
-    ledger.ok(ledger.bert, Endow(name, 500 * TOKEN))
-    ledger.to_epoch(3)
-    ledger.ok(ledger.bert, SpendEndowment(name))
+    endow_the_escrow(ledger, 500 * TOKEN)
     contract = ledger.contract()
     own = contract.escrow - contract.endowed
-    assert contract.endowed > 0
     assert ledger.send(ledger.anna, WithdrawEscrow(name, own + 1)).code == "endowed"
     ledger.ok(ledger.anna, WithdrawEscrow(name, own))
     ledger.ok(ledger.anna, CancelContract(name))
@@ -464,16 +439,12 @@ def test_a_contract_extends_only_what_it_sponsors(ledger: Storage) -> None:
 
 def test_the_subsidy_is_ninety_percent_of_the_burned_fee_for_epochs_that_passed(ledger: Storage) -> None:
     _, chosen = ledger.store()
-    sponsor = entry_of(ledger)
-    assert ledger.state.chain.subsidy_due == sponsor.subsidy_rate == sponsor.subsidy // TERM
-    ledger.pass_until(TERM + 3, missing={5: [chosen[1]]})
-    settle(ledger)
-    share = sponsor.subsidy_rate * TERM // 3
-    assert ledger.earned("subsidy") == {
-        chosen[0]: share,
-        chosen[1]: sponsor.subsidy_rate * (TERM - 1) // 3,
-        chosen[2]: share,
-    }
+    ledger.pass_until(9, missing={5: [chosen[1]]})
+    assert ledger.state.chain.subsidy_due == 3 * (paid(1) * 144 // 10_000)  # 2 % of the rent, 80 % of that, and 90 %
+    assert collected(ledger) == {chosen[0]: paid(6), chosen[1]: paid(5), chosen[2]: paid(6)}
+    assert ledger.earned("subsidy") == {number: pay * 144 // 10_000 for number, pay in ledger.earned().items()}
+    ledger.pass_until(TERM + GRACE + 3)
+    collected(ledger)
     chain = ledger.state.chain
     assert chain.minted == sum(ledger.earned("subsidy").values()) <= chain.burned_for_subsidy * 9 // 10
     assert chain.subsidy_due == 0
@@ -482,7 +453,7 @@ def test_the_subsidy_is_ninety_percent_of_the_burned_fee_for_epochs_that_passed(
 def test_what_was_minted_is_no_more_in_the_budget(ledger: Storage) -> None:
     ledger.store()
     ledger.pass_until(5)
-    settle(ledger)
+    collected(ledger)
     ledger.to_epoch(6)
     chain = ledger.state.chain
     assert chain.minted > 0
@@ -494,20 +465,7 @@ def test_no_emission_means_no_subsidy() -> None:
     ledger.open()
     ledger.store()
     ledger.pass_until(5)
-    settle(ledger)
-    assert ledger.earned("subsidy") == {} and sum(ledger.earned().values()) == 3 * paid(3)
-
-
-def test_what_was_not_earned_is_not_earned_by_extending(ledger: Storage) -> None:
-    ledger.store()
-    first = entry_of(ledger)
-    ledger.to_epoch(8)  # nobody reported: nothing is earned of the first seven epochs
-    ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1))
-    assert ledger.contract().segments == 1
-    longer = entry_of(ledger)
-    fresh = ledger.state.chain.burned_for_subsidy
-    assert longer.subsidy <= first.subsidy_rate * (TERM + 1 - 7) + fresh
-    assert longer.subsidy < first.subsidy
+    assert sum(collected(ledger).values()) == 3 * paid(2) and ledger.state.chain.minted == 0
 
 
 def test_emission_is_a_function_of_the_epoch_and_stays_below_the_cap() -> None:
@@ -537,17 +495,3 @@ def test_a_pause_leaves_the_same_budget_as_stepping(ledger: Storage) -> None:
 def test_a_segment_that_never_was_cannot_be_touched(ledger: Storage) -> None:
     with pytest.raises(Refused, match="no segment"):
         touch(ledger.state, ONE)
-
-
-def test_an_epochs_scale_holds_for_what_is_earned_in_it() -> None:
-    ledger = Storage()
-    ledger.open()
-    ledger.store()
-    rate = entry_of(ledger).subsidy_rate
-    ledger.pass_until(1)
-    for number in ledger.storing:
-        ledger.state.put(STANDINGS, number_key(number), Standing(runs=(Run(1, 1, 250_000), Run(2, 1, MILLION))))
-    ledger.state.set_chain(epoch=4)
-    touch(ledger.state, ONE)
-    minted = sum(event.delta for event in ledger.state.keep() if event.name == "subsidy")
-    assert minted == 3 * (rate * 1_250_000 // 3 // MILLION)

@@ -11,14 +11,15 @@ from dds.ledger.events import Event
 from dds.ledger.machine import TxResult
 from dds.ledger.money import balance
 from dds.ledger.records import OPERATORS, SEGMENTS, Holding, NodeStatus, Operator, Unbonding
-from dds.ledger.rules.slashing import fault_node, jail, take_bond, take_collateral, take_for_miss
+from dds.ledger.rules.fines import fine
+from dds.ledger.rules.slashing import Cause, fault_node, jail, take_collateral, take_unlocked
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
 from dds.wire.audit import LeafStatement, open_message, sign_answer
 from dds.wire.codec import encode
 from dds.wire.evidence import InvalidAnswer, WitnessEquivocation, encode_evidence
 from dds.wire.ledger import ReleaseBond, SubmitEvidence, Unbond, WitnessReport, sign_tx
-from tests.support.ledger.ledger_committee import BOND, FUNDS, NETWORK, POOL, Ledger, bitmap, key_of
+from tests.support.ledger.ledger_committee import BOND, FUNDS, POOL, Ledger, bitmap, key_of
 
 STORER = 4
 REPORTER, OTHER = key_of("reporter").public, key_of("other").public
@@ -44,9 +45,8 @@ def collateral(ledger: Ledger, amount: int, *reporters: bytes) -> None:
     do(ledger, lambda: take_collateral(ledger.state, STORER, amount, reporters, reason="why", evidence=b"e"))
 
 
-def bond(ledger: Ledger, ppm: int, *reporters: bytes) -> None:
-    operator = ledger.operators[STORER].public
-    do(ledger, lambda: take_bond(ledger.state, operator, ppm, reporters, reason="why", evidence=b"e"))
+def bond(ledger: Ledger, ppm: int) -> None:
+    do(ledger, lambda: fine(ledger.state, ppm, Cause("why", b"e", STORER)))
 
 
 # -- the split --------------------------------------------------------------------------------------------------------------
@@ -86,11 +86,10 @@ def test_without_a_reporter_the_share_is_burned(ledger: Ledger) -> None:
     assert (ledger.state.chain.repair_reserve, ledger.state.chain.burned) == (300, 700)
 
 
-def test_bond_is_split_20_0_80(ledger: Ledger) -> None:
-    bond(ledger, 500_000, REPORTER)
+def test_a_fine_from_the_bond_is_burned(ledger: Ledger) -> None:
+    bond(ledger, 500_000)
     assert ledger.operator(STORER).bond == BOND // 2
-    assert balance(ledger.state, REPORTER) == BOND // 10
-    assert (ledger.state.chain.repair_reserve, ledger.state.chain.burned) == (0, BOND // 2 - BOND // 10)
+    assert (ledger.state.chain.repair_reserve, ledger.state.chain.burned) == (0, BOND // 2)
 
 
 def test_every_event_of_a_slash_says_why_and_what_proves_it(ledger: Ledger) -> None:
@@ -115,9 +114,9 @@ def test_every_event_of_a_slash_says_why_and_what_proves_it(ledger: Ledger) -> N
 def test_unbonding_bond_is_slashable_until_it_is_released(ledger: Ledger) -> None:
     operator = ledger.operators[STORER]
     assert ledger.send(operator, Unbond(400 * TOKEN)).ok
-    bond(ledger, 1_000_000, REPORTER)
+    bond(ledger, 1_000_000)
     assert (ledger.operator(STORER).bond, ledger.operator(STORER).unbonding) == (0, ())
-    assert balance(ledger.state, REPORTER) == BOND // 5
+    assert ledger.state.chain.burned == BOND
 
 
 def test_released_bond_cannot_be_slashed(ledger: Ledger) -> None:
@@ -148,27 +147,27 @@ def test_a_share_of_a_bond_is_rounded_up(ledger: Ledger) -> None:
     assert ledger.operator(STORER).bond == 1001 - 2
 
 
-# -- misses -----------------------------------------------------------------------------------------------------------------
+# -- an overdue absence -----------------------------------------------------------------------------------------------------
 
 
-def test_a_miss_is_paid_from_the_free_pool_then_from_the_bond_and_never_from_locked_collateral(ledger: Ledger) -> None:
+def test_a_spared_slash_is_paid_from_the_free_pool_then_from_the_bond_and_never_from_locked_collateral(ledger: Ledger) -> None:
     node = ledger.state.node(STORER)
     ledger.state.put_node(msgspec.structs.replace(node, pool_free=TOKEN // 20))
     ledger.state.set_chain(genesis_supply=ledger.state.chain.genesis_supply - node.pool_free + TOKEN // 20)
     ledger.state.keep()
-    do(ledger, lambda: take_for_miss(ledger.state, STORER, reason="missed"))
+    do(ledger, lambda: take_unlocked(ledger.state, STORER, TOKEN // 10, reason="overdue"))
     after = ledger.state.node(STORER)
     assert (after.pool_free, after.pool_locked) == (0, 10 * TOKEN)
     assert ledger.operator(STORER).bond == BOND - TOKEN // 20
 
 
-def test_a_miss_takes_no_more_than_there_is(ledger: Ledger) -> None:
+def test_a_spared_slash_takes_no_more_than_there_is(ledger: Ledger) -> None:
     node = ledger.state.node(STORER)
     ledger.state.put_node(msgspec.structs.replace(node, pool_free=0))
     ledger.state.put(OPERATORS, node.operator, Operator(bond=7, nodes=(STORER,)))
     ledger.state.set_chain(genesis_supply=ledger.state.chain.genesis_supply - node.pool_free - BOND + 7)
     ledger.state.keep()
-    do(ledger, lambda: take_for_miss(ledger.state, STORER, reason="missed"))
+    do(ledger, lambda: take_unlocked(ledger.state, STORER, TOKEN // 10, reason="overdue"))
     assert ledger.operator(STORER).bond == 0
 
 
@@ -197,7 +196,7 @@ def test_a_longer_sentence_stays(ledger: Ledger) -> None:
 def false_answer(ledger: Ledger, epoch: int = 2, *, by: int = STORER, index: int = 0) -> SubmitEvidence:
     """The storer, or another, signed that a leaf is what it cannot be."""
     statement = encode(LeafStatement(ledger.segment_id, bytes(32), index, 0, 0, b"no such byte", bytes(32), [], []))
-    message = open_message(sign_answer(ledger.nodes[by], NETWORK, epoch, bytes(32), [statement]))
+    message = open_message(sign_answer(ledger.nodes[by], ledger.state.chain.network, epoch, bytes(32), [statement]))
     return SubmitEvidence(encode_evidence(InvalidAnswer(message.signed, statement)))
 
 
@@ -214,7 +213,7 @@ def test_a_false_answer_costs_all_collateral_half_the_bond_and_a_jail_sentence(l
     assert (node.pool_locked, node.pool_free) == (0, POOL - 10 * TOKEN)
     operator = ledger.operator(STORER)
     assert (operator.bond, operator.jailed_until) == (BOND // 2, 2 + ledger.params.jail_epochs)
-    assert balance(ledger.state, ledger.anna.public) == FUNDS + 2 * TOKEN + BOND // 10
+    assert balance(ledger.state, ledger.anna.public) == FUNDS, "a thief of the key could report itself"
     assert ledger.state.chain.repair_reserve == 3 * TOKEN
 
 
@@ -235,12 +234,15 @@ def test_the_same_offence_is_punished_once(ledger: Ledger) -> None:
     assert ledger.operator(STORER).bond == BOND // 2
 
 
-def test_many_false_answers_of_an_epoch_cost_the_bond_once_and_those_of_the_next_again(ledger: Ledger) -> None:
+def test_many_false_answers_cost_the_bond_once_and_those_after_the_jail_term_again(ledger: Ledger) -> None:
     ledger.to_epoch(3)
     for index in (0, 1):
         assert submit(ledger, false_answer(ledger, index=index)).ok
     assert ledger.operator(STORER).bond == BOND // 2
     assert submit(ledger, false_answer(ledger, 3)).ok
+    assert ledger.operator(STORER).bond == BOND // 2
+    ledger.to_epoch(3 + ledger.params.jail_epochs)
+    assert submit(ledger, false_answer(ledger, ledger.epoch)).ok
     assert ledger.operator(STORER).bond == BOND // 4
 
 
@@ -268,14 +270,14 @@ def test_evidence_counts_while_its_window_is_open_and_no_longer(ledger: Ledger) 
 
 def two_reports(ledger: Ledger, *, second: WitnessReport) -> SubmitEvidence:
     first = WitnessReport(1, bitmap([STORER]), [], b"", b"")
-    raws = [sign_tx(ledger.nodes[0], NETWORK, nonce, body) for nonce, body in enumerate((first, second))]
+    raws = [sign_tx(ledger.nodes[0], ledger.state.chain.network, nonce, body) for nonce, body in enumerate((first, second))]
     return SubmitEvidence(encode_evidence(WitnessEquivocation(*raws)))
 
 
 def test_a_witness_that_reports_twice_loses_a_twentieth_of_its_bond_and_goes_to_jail(ledger: Ledger) -> None:
     assert submit(ledger, two_reports(ledger, second=WitnessReport(1, bitmap([]), [], b"", b""))).ok
     assert ledger.operator(0).bond == BOND - BOND // 20
-    assert balance(ledger.state, ledger.anna.public) == FUNDS + BOND // 100
+    assert balance(ledger.state, ledger.anna.public) == FUNDS
     ledger.to_epoch(2)
     assert 0 not in ledger.seated(2)
 

@@ -1,4 +1,4 @@
-"""Leaving, losing, repairing and coming back under rules 3, told as stories of one segment's nodes."""
+"""Leaving, losing, repairing and coming back, told as stories of one segment's nodes."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from dds.wire.ledger import (
     Unbond,
     Unsponsor,
 )
-from tests.support.ledger.ledger_committee import BOND, POOL, small_params
+from tests.support.ledger.ledger_committee import BOND, EPOCH_MS, POOL, small_params
 from tests.support.ledger.ledger_storage import Storage
 
 ONE = sha256(b"one")
@@ -38,7 +38,7 @@ TURN = 2
 def stored(storers: int = 8, **params) -> Storage:
     """One segment of three indices, put in epoch 1; every node has passed epochs with it."""
     given = {"repair_turn_epochs": TURN, "reservation_epochs": 6, "down_epochs": 5, "gone_epochs": 500} | params
-    ledger = Storage(storers, params=replace(small_params(), **given), rules=3)
+    ledger = Storage(storers, params=replace(small_params(), **given))
     ledger.to_epoch(1)
     ledger.open(term=200)
     ledger.store()
@@ -231,7 +231,7 @@ def test_who_lost_something_or_hands_it_over_has_no_turn():
 def test_while_others_can_take_it_the_loser_is_not_drawn():
     ledger = stored(storers=5, reservation_epochs=1)
     loser, _ = lost(ledger)
-    for _ in range(12):
+    for _ in range(2):  # the two others
         assert awaited(ledger.segment())[0].node != loser
         ledger.pass_until(ledger.epoch + 1)
         ledger.ok(ledger.bert, Redraw(ONE, [0]))
@@ -242,7 +242,7 @@ def test_while_others_can_take_it_the_loser_is_not_drawn():
 
 @pytest.mark.parametrize("days", [1, 7])
 def test_a_node_that_was_replaced_in_its_absence_has_its_place_and_money_again_if_nobody_took_it(days):
-    ledger = stored(down_epochs=24, reservation_epochs=24 * 8)
+    ledger = stored(down_epochs=24, reservation_epochs=24 * 8, offline_epochs=24 * 8)  # idle nodes send no heartbeats here
     one = holders(ledger)[0]
     before = money_of(ledger, one)
     away(ledger, one, 24 * days + 4)
@@ -421,24 +421,13 @@ def test_what_witnesses_found_lost_can_be_restored_by_its_holder_for_the_reporte
 
 
 def test_what_is_withheld_goes_on_when_nobody_pays_for_the_segment_any_more():
-    ledger = stored()
+    ledger = stored(grace_ms=EPOCH_MS)  # a notice of two epochs
     _, taken = lost(ledger)
     reserve = ledger.state.chain.repair_reserve
     ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
     ledger.pass_until(ledger.epoch + 4)
     assert ledger.state.chain.repair_reserve - reserve >= taken * 300_000 // 10**6
     ledger.assert_sound()
-
-
-def test_under_rules_2_nobody_hands_over_and_the_nonce_is_not_used_up():
-    ledger = Storage(rules=2)
-    ledger.to_epoch(1)
-    ledger.open()
-    ledger.store()
-    one = ledger.segment().assignments[0].node
-    before = dict(ledger.base)
-    assert ledger.send(ledger.nodes[one], HandOver(ONE, [0])).code == "rules-to-come"
-    assert ledger.base == before, "as for a release that cannot read it"
 
 
 def test_a_caught_node_comes_back_by_its_ask_and_then_takes_up_what_nobody_has():

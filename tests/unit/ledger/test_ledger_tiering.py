@@ -11,7 +11,6 @@ from msgspec.structs import replace
 from dds.ledger import rent, tiering
 from dds.ledger.records import MOVE_BUDGETS, Lease, MoveBudget, Tiering
 from dds.ledger.turns import repairer
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import MILLION, TOKEN
@@ -45,9 +44,9 @@ WARM = Encoding("standard", ROOT, RECORD, list(STRIPES), bytes(64))
 class Tiered(Storage):
     """Anna has allowed moves of her one segment, which may go to the archive now."""
 
-    def __init__(self, rules: int = Rules.V7) -> None:
+    def __init__(self) -> None:
         params = small_params(reservation_epochs=LEASE, repair_turn_epochs=1, grace_ms=small_params().epoch_ms)
-        super().__init__(12, params=params, storing_roles=("asn", "ssn"), rules=rules)
+        super().__init__(12, params=params, storing_roles=("asn", "ssn"))
         self.open(term=TERM)
         self.store()
         self.ok(self.anna, SetMoveBudget(TOKEN, 2 * MILLION))
@@ -107,11 +106,11 @@ class Tiered(Storage):
 
 def test_a_segment_moves_there_and_back_under_its_contract_and_only_the_budget_pays() -> None:
     ledger = Tiered()
-    before, escrow, mover = ledger.segment(), ledger.contract().escrow, ledger.in_turn()
+    escrow, mover = ledger.contract().escrow, ledger.in_turn()
     ledger.move()
     cold = ledger.segment()
     assert (cold.role, cold.segment_root, cold.encoding_hash) == ("asn", COLD.segment_root, COLD.encoding_hash)
-    assert not {each.node for each in cold.assignments} & {each.node for each in before.assignments}
+    assert len({each.node for each in cold.assignments}) == 8
     pay = 4 * SLOT // 1024 * ledger.params.retrieval_price
     assert ledger.earned("move-pay") == {ledger.nodes.index(mover): pay}
     assert ledger.budget().spent > pay, "the archive has more bytes, and the budget pays their rent"
@@ -177,7 +176,8 @@ def test_only_the_named_encoding_on_all_the_selected_nodes_replaces_the_old_one(
     ledger.begin()
     assert ledger.finish(ledger.receipts()[:-1]) == "not-all-receipts"
     assert ledger.finish(ledger.receipts(segment_root=sha256(b"forged"))) == "bad-receipt"
-    assert ledger.finish(ledger.receipts((ledger.segment().assignments[0].node, *ledger.lease().chosen[1:]))) == "foreign-node"
+    witness = 0  # it was not selected
+    assert ledger.finish(ledger.receipts((witness, *ledger.lease().chosen[1:]))) == "foreign-node"
     assert ledger.segment().segment_root == ROOT and ledger.budget().spent == 0
 
 
@@ -252,12 +252,11 @@ def test_the_publisher_can_bring_an_archived_segment_back_itself_which_ends_the_
     ledger.assert_sound()
 
 
-@pytest.mark.parametrize("rules", [Rules.V10, Rules.V11])
-def test_a_move_that_keeps_the_geometry_selects_no_present_holder(rules: int) -> None:
-    ledger = Tiered(rules)
+def test_a_move_that_keeps_the_geometry_selects_no_present_holder() -> None:
+    ledger = Tiered()
     same = replace(WARM, class_name="archive", encoding_hash=COLD.encoding_hash)
     ledger.ok(ledger.anna, AllowMoves(ledger.contract_id(), ONE, WARM, same, AFTER))
     ledger.vote()
     holders = {each.node for each in ledger.segment().assignments}
     assert ledger.begin() == ""
-    assert holders.isdisjoint(ledger.lease().chosen + ledger.lease().spares) == (rules == Rules.V11)
+    assert holders.isdisjoint(ledger.lease().chosen + ledger.lease().spares)

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from dds.ledger import money
 from dds.ledger.awaited import members
 from dds.ledger.records import NODES, RENEWAL_BUDGETS, number_key
-from dds.ledger.versions import Rules
 from dds.placement.roles import SSN
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
@@ -25,7 +24,7 @@ WIDER = Encoding("wide", sha256(b"wider root"), sha256(b"wider record"), [Stripe
 
 class Widened(Tiered):
     def __init__(self) -> None:
-        Storage.__init__(self, 12, params=small_params(reservation_epochs=LEASE, repair_turn_epochs=1), rules=Rules.V8)
+        Storage.__init__(self, 12, params=small_params(reservation_epochs=LEASE, repair_turn_epochs=1))
         self.open(term=TERM)
         self.store()
         self.ok(self.anna, SetRenewalBudget(TOKEN))
@@ -74,7 +73,8 @@ def test_nodes_above_the_price_fill_in_and_their_asks_are_noted() -> None:
         ledger.state.put(NODES, number_key(node.number), replace(node, ask_price=price + 1))
     ledger.move()
     after = ledger.segment()
-    assert after.price == price and {each.node: each.price for each in after.asks} == dict.fromkeys(members(after), price + 1)
+    dear = members(after) - holders
+    assert dear and after.price == price and {each.node: each.price for each in after.asks} == dict.fromkeys(dear, price + 1)
 
 
 def cost_of_a_step() -> int:
@@ -107,5 +107,3 @@ def test_only_the_payer_consents_and_only_to_wider_encodings_in_the_same_lane() 
     assert ledger.send(ledger.anna, replace(ledger.widening(WIDER), present=WIDE)).code == "other-encoding"
     for wrong in ((WARM,), (WIDER, WIDE), (COLD,)):
         assert ledger.send(ledger.anna, ledger.widening(*wrong)).code == "bad-geometry"
-    older = Storage(rules=Rules.V7)
-    assert older.send(older.anna, ledger.widening(WIDE)).code == "rules-to-come"

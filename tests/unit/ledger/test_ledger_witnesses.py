@@ -7,14 +7,14 @@ import pytest
 
 from dds.ledger.faults import Refused
 from dds.ledger.money import balance
-from dds.ledger.records import EPOCHS, OPERATORS, SEGMENTS, Holding, NodeStatus, number_key
+from dds.ledger.records import EPOCHS, SEGMENTS, STANDINGS, Holding, NodeStatus, Standing, number_key
 from dds.ledger.rules.slashing import jail
 from dds.ledger.rules.standing import passes_in
 from dds.ledger.rules.witnesses import beacon_commitment, beacon_of, quorum
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
 from dds.wire.ledger import LossFound, WitnessReport
-from tests.support.ledger.ledger_committee import Ledger, key_of, small_params
+from tests.support.ledger.ledger_committee import BOND, Ledger, key_of, small_params
 
 STORER = 4  # the first node that stores, behind four witnesses
 
@@ -62,19 +62,15 @@ def test_a_full_committee_changes_with_the_beacon() -> None:
     assert all(len(each) == 3 for each in seats) and seats[0] != seats[1]
 
 
-def test_bond_weighs_in_the_draw_of_a_committee() -> None:
+def test_earned_votes_weigh_in_the_draw_of_a_committee() -> None:
     ledger = Ledger(witnesses=6, storers=0, params=small_params(committee_max=1))
-    rich = ledger.operators[5].public
-    operator = ledger.state.find(OPERATORS, rich)
-    assert operator is not None
-    ledger.state.put(OPERATORS, rich, msgspec.structs.replace(operator, bond=operator.bond * 1000))
-    ledger.state.set_chain(genesis_supply=ledger.state.chain.genesis_supply + operator.bond * 999)
+    ledger.state.put(STANDINGS, number_key(5), Standing(passed=90 * 24, judged=90 * 24))
     ledger.state.keep()
     drawn = []
     for epoch in range(1, 31):
         ledger.to_epoch(epoch)
         drawn += ledger.seated(epoch)
-    assert drawn.count(5) >= 28  # expected: all but about one in 200
+    assert drawn.count(5) >= 25  # it has 90 of 95 votes
 
 
 @pytest.mark.parametrize(("members", "needed"), [(1, 1), (2, 2), (3, 2), (4, 3), (6, 4), (48, 32)])
@@ -107,7 +103,7 @@ def test_only_the_committee_reports(ledger: Ledger) -> None:
 
 
 def test_a_pass_of_a_node_that_does_not_exist_is_refused(ledger: Ledger) -> None:
-    assert ledger.report(0, 1, [6]).code == "no-such-node"
+    assert {ledger.report(0, 1, passed).code for passed in ([7], [5, 6])} == {"no-such-node"}  # 6 alone is an abstention
     assert ledger.report(0, 1, [5]).ok
 
 
@@ -120,14 +116,16 @@ def test_losses_out_of_order_are_refused(ledger: Ledger) -> None:
 # -- closing an epoch -------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize(("votes", "passed"), [(4, 1), (3, 1), (2, 0)])
-def test_a_pass_needs_a_quorum_of_the_committee(ledger: Ledger, votes: int, passed: int) -> None:
+@pytest.mark.parametrize(("votes", "passed", "judged"), [(4, 1, 1), (3, 1, 1), (2, 0, 0), (1, 0, 1)])
+def test_a_pass_needs_a_quorum_of_the_committee_and_a_miss_a_majority(
+    ledger: Ledger, votes: int, passed: int, judged: int
+) -> None:
     for at, witness in enumerate(ledger.seated(1)):
         assert ledger.report(witness, 1, [STORER] if at < votes else []).ok
     ledger.to_epoch(2)
     assert ledger.standing(STORER).judged == 0  # reports may still come
     ledger.to_epoch(3)
-    assert ledger.standing(STORER).judged == 1
+    assert ledger.standing(STORER).judged == judged
     assert passes_in(ledger.standing(STORER), 0, 10) == (passed, passed * 1_000_000)
 
 
@@ -215,16 +213,14 @@ def miss(ledger: Ledger, times: int) -> None:
     ledger.to_epoch(ledger.epoch + 1)
 
 
-@pytest.mark.parametrize(("missed", "charged"), [(2, 0), (3, 1), (5, 3)])
-def test_from_the_third_missed_epoch_in_a_row_each_costs_a_hundredth_once(missed: int, charged: int) -> None:
+def test_missed_epochs_cost_neither_pool_nor_bond() -> None:
     ledger = Ledger()
     ledger.give_assignment(STORER, 10 * TOKEN)
     ledger.to_epoch(1)
     before = ledger.state.node(STORER)
-    miss(ledger, missed)
-    after = ledger.state.node(STORER)
-    assert before.pool_free - after.pool_free == charged * TOKEN // 10
-    assert after.pool_locked == before.pool_locked
+    miss(ledger, 30)
+    assert ledger.standing(STORER).missed_in_row == 30
+    assert (ledger.state.node(STORER), ledger.operator(STORER).bond) == (before, BOND)
 
 
 def test_a_pass_in_between_starts_the_count_of_misses_anew() -> None:
@@ -241,18 +237,18 @@ def test_a_pass_in_between_starts_the_count_of_misses_anew() -> None:
 
 
 @pytest.mark.parametrize(("missed", "status"), [(23, NodeStatus.ACTIVE), (24, NodeStatus.FAULTED)])
-def test_a_node_is_given_up_at_exactly_the_24th_missed_epoch(missed: int, status: NodeStatus) -> None:
-    ledger = Ledger()
+def test_a_node_is_given_up_after_exactly_gone_epochs_misses(missed: int, status: NodeStatus) -> None:
+    ledger = Ledger(params=small_params(gone_epochs=24))
     ledger.give_assignment(STORER, 10 * TOKEN)
     ledger.to_epoch(1)
     miss(ledger, missed)
     node = ledger.state.node(STORER)
     assert node.status == status
-    assert node.fault_ppm == (250_000 if status == NodeStatus.FAULTED else 0)
+    assert node.fault_ppm == (500_000 if status == NodeStatus.FAULTED else 0)
 
 
 def test_a_node_that_was_given_up_is_not_judged_any_more() -> None:
-    ledger = Ledger()
+    ledger = Ledger(params=small_params(gone_epochs=24))
     ledger.give_assignment(STORER, 10 * TOKEN)
     ledger.to_epoch(1)
     miss(ledger, 24)
@@ -421,12 +417,19 @@ def test_a_witness_that_revealed_first_can_still_vote(ledger: Ledger) -> None:
     assert ledger.report(0, 3, [STORER]).ok
 
 
-def test_who_kept_its_secret_is_fined_where_at_least_half_told_theirs(ledger: Ledger) -> None:
-    commit(ledger, 0, 1)
-    full = bonds(ledger)
-    assert ledger.report(0, 3, reveal=SECRET[0]).ok
+@pytest.mark.parametrize(
+    ("revealing", "reports", "is_fined"), [((0, 2, 3), True, True), ((0, 2), True, False), ((0, 2, 3), False, False)]
+)
+def test_a_reporting_witness_that_kept_its_secret_is_fined_where_most_votes_told_theirs(
+    ledger: Ledger, revealing: tuple[int, ...], reports: bool, is_fined: bool
+) -> None:
+    commit(ledger, 1, *revealing)
+    for witness in revealing:
+        assert ledger.report(witness, 3, reveal=SECRET[witness]).ok
+    if reports:
+        assert ledger.report(1, 2, [STORER]).ok
     ledger.to_epoch(4)
-    assert [before - after for before, after in zip(full, bonds(ledger), strict=True)] == [0, full[1] // 1000, 0, 0]
+    assert [BOND - after for after in bonds(ledger)] == [0, BOND // 1000 * is_fined, 0, 0]
 
 
 def test_nobody_is_fined_where_fewer_than_half_told_their_secret(ledger: Ledger) -> None:

@@ -11,13 +11,13 @@ from msgspec.structs import replace
 from dds.ledger.genesis import GenesisNode, GenesisOperator
 from dds.ledger.params import Params
 from dds.ledger.records import OPERATORS, STANDINGS, Lane, NodeStatus, Standing, number_key
-from dds.ledger.rules.market import WIDTHS, asks, clear, percentile_price
+from dds.ledger.rules.market import asks, clear, percentile_price
 from dds.placement.roles import ASN, SSN
 from dds.primitives.money import AMOUNT_MAX, TOKEN
 from dds.primitives.units import MIB
 from tests.support.ledger.money_ledger import MoneyLedger, genesis_node, key_of
 
-WIDTH = WIDTHS[SSN]
+WIDTH = 16  # nodes of a standard segment
 
 
 def market(*prices: int, bonds: dict[int, int] | None = None, start: int = 1_000, **node_changes: Any) -> MoneyLedger:
@@ -35,10 +35,13 @@ def prices_of(ledger: MoneyLedger) -> tuple[int, int]:
     return ledger.state.chain.lane(SSN).price, ledger.state.chain.lane(SSN).reference
 
 
-def buy(ledger: MoneyLedger, demand_bytes: int, price_max: int) -> None:
-    """What reservations of the present epoch leave behind; the next epoch begins."""
-    ledger.demand(demand_bytes, price_max)
-    ledger.go_to(ledger.epoch + 1)
+def fill(ledger: MoneyLedger, percent: int, role: str | None = None) -> None:
+    """Stands for segments that take so much of every node, or of those with this role."""
+    for node in list(ledger.state.nodes()):
+        if role is None or role in node.roles:
+            ledger.state.put_node(replace(node, promised_bytes=node.capacity_bytes * percent // 100))
+    ledger.state.keep()
+    ledger.commit()
 
 
 # -- asks -------------------------------------------------------------------------------------------------------------------
@@ -99,75 +102,66 @@ def test_suspended_nodes_ask_for_nothing_and_cannot_hold_the_price_down() -> Non
     ledger.go_to(60)
     suspend(ledger, *range(WIDTH))
     assert [ask.number for ask in asks(ledger.state)] == list(range(WIDTH, WIDTH + 20))
-    buy(ledger, MIB, 1_000)
+    ledger.go_to(61)
     assert ledger.state.chain.lane(SSN).price == 1_000
 
 
 # -- the clearing price -----------------------------------------------------------------------------------------------------
 
 
-def test_the_price_is_the_highest_ask_that_the_demand_needs() -> None:
+@pytest.mark.parametrize(("percent", "needed"), [(50, 14), (75, 20), (100, 27)])
+def test_the_price_is_the_ask_at_which_two_thirds_of_the_stored_bytes_find_space(percent: int, needed: int) -> None:
     ledger = market(*range(900, 900 + 10 * 40, 10))
-    buy(ledger, 25 << 30, 5_000)
-    assert ledger.state.chain.lane(SSN).price == 900 + 10 * 24
-    buy(ledger, (25 << 30) + 1, 5_000)
-    assert ledger.state.chain.lane(SSN).price == 900 + 10 * 25
-    assert (ledger.state.chain.lane(SSN).demand_bytes, ledger.state.chain.lane(SSN).demand_price_max) == (0, 0)
+    fill(ledger, percent)
+    ledger.go_to(1)
+    assert ledger.state.chain.lane(SSN).price == 900 + 10 * (needed - 1)
 
 
-def test_demand_lifts_the_price_no_higher_than_the_buyers_own_limit() -> None:
-    ledger = market(*([900] * 20), *([2_000] * 20))
-    buy(ledger, 30 << 30, 1_100)
-    assert ledger.state.chain.lane(SSN).price == 1_100
+def test_a_full_network_lifts_the_price_no_higher_than_its_ceiling() -> None:
+    ledger = market(*([5_000] * 20))
+    fill(ledger, 100)
+    ledger.go_to(1)
+    assert prices_of(ledger) == (3_000, 1_000)  # full nodes have no ask that could move the reference
 
 
-def test_demand_beyond_all_supply_lifts_the_price_to_its_ceiling() -> None:
-    ledger = market(*([1_000] * 20))
-    buy(ledger, AMOUNT_MAX, AMOUNT_MAX)
-    assert prices_of(ledger) == (3_000, 1_000)
-
-
-def test_without_demand_the_price_stays() -> None:
+def test_the_price_falls_to_the_asks_at_once() -> None:
     ledger = market(*([900] * 20), start=1_000)
     ledger.go_to(1)
-    assert prices_of(ledger) == (1_000, 980)
+    assert prices_of(ledger) == (900, 980)
 
 
-def test_a_cartel_of_two_fifths_lifts_nothing_beyond_the_creators_own_limit() -> None:
-    """It owns enough bonds to move the reference, and enough space that demand must buy from it."""
+def test_a_cartel_of_two_fifths_lifts_the_price_only_when_the_others_lack_space() -> None:
+    """It owns enough bonds to move the reference."""
     ledger = market(*([1_000] * 24), *([2_000] * 16))
-    for _ in range(60):
-        buy(ledger, 35 << 30, 1_500)
-        assert ledger.state.chain.lane(SSN).price <= 1_500
-    assert prices_of(ledger) == (1_500, 2_000)
-    buy(ledger, 10 << 30, 1_500)  # demand that the others can serve pays their price, at once
-    assert ledger.state.chain.lane(SSN).price == 1_000
+    fill(ledger, 89)
+    ledger.go_to(60)
+    assert prices_of(ledger) == (1_000, 2_000)
+    fill(ledger, 91)  # two thirds of that are more than 24 nodes hold
+    ledger.go_to(61)
+    assert ledger.state.chain.lane(SSN).price == 2_000
 
 
 # -- never stuck ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_price_below_every_ask_rises_to_where_a_segment_can_be_placed() -> None:
+def test_a_price_below_every_ask_rises_to_the_cheapest() -> None:
     ledger = market(*range(1_100, 1_100 + 40))
     ledger.go_to(1)
-    assert ledger.state.chain.lane(SSN).price == 1_100 + WIDTH - 1
+    assert ledger.state.chain.lane(SSN).price == 1_100
 
 
 def test_one_cheap_node_does_not_hold_the_price_where_no_segment_fits() -> None:
     ledger = market(1, *([1_000] * 20))
-    buy(ledger, MIB, 500)
+    ledger.go_to(1)
     assert ledger.state.chain.lane(SSN).price == 1_000
 
 
-def test_cheap_asks_that_take_no_real_segment_cannot_hold_the_price_down() -> None:
+@pytest.mark.parametrize(("cheap", "price"), [(17, 1), (16, 1_000)])
+def test_cheap_asks_that_take_no_real_segment_cannot_hold_the_price_down(cheap: int, price: int) -> None:
     """It takes a third of all bonds to do that: seventeen of 51 are enough, sixteen of 50 are not."""
-    ledger = market(*([1] * 17), *([1_000] * 34), capacity_bytes=2 * MIB)
-    for _ in range(5):
-        buy(ledger, MIB, 10)
-        assert ledger.state.chain.lane(SSN).price == 1
-    ledger = market(*([1] * 16), *([1_000] * 34), capacity_bytes=2 * MIB)
-    buy(ledger, MIB, 10)
-    assert ledger.state.chain.lane(SSN).price == 1_000
+    ledger = market(*([1] * cheap), *([1_000] * 34), capacity_bytes=2 * MIB)
+    ledger.go_to(5)
+    assert ledger.state.chain.lane(SSN).price == price
 
 
 def test_asks_far_above_the_reference_are_reached_in_time() -> None:
@@ -186,14 +180,14 @@ def test_one_ask_out_of_reach_does_not_lift_a_small_networks_price() -> None:
 
 def test_asks_of_nothing_leave_a_price_of_one() -> None:
     ledger = market(*([0] * 20), start=1)
-    buy(ledger, MIB, 0)
+    ledger.go_to(1)
     assert prices_of(ledger) == (1, 1)
 
 
-def test_a_network_without_asks_keeps_its_reference() -> None:
+def test_a_network_without_asks_keeps_its_prices() -> None:
     ledger = market()
-    buy(ledger, MIB, 5_000)
-    assert prices_of(ledger) == (3_000, 1_000)
+    ledger.go_to(1)
+    assert prices_of(ledger) == (1_000, 1_000)
 
 
 # -- the reference ----------------------------------------------------------------------------------------------------------
@@ -257,14 +251,13 @@ def test_each_lane_clears_among_its_own_nodes() -> None:
     assert lane_prices(ledger) == [(2_000, 2_000), (1_500, 1_500)]
 
 
-@pytest.mark.parametrize(("role", "prices"), [(SSN, [1_190, 1_000]), (ASN, [1_000, 1_190])])
-def test_demand_in_one_lane_moves_no_price_in_the_other(role: str, prices: list[int]) -> None:
-    asked = [900] * 40 + [1_190] * 20
+@pytest.mark.parametrize(("role", "prices"), [(SSN, [1_190, 900]), (ASN, [900, 1_190])])
+def test_a_lane_that_fills_moves_no_price_in_the_other(role: str, prices: list[int]) -> None:
+    asked = [900] * 30 + [1_190] * 30
     ledger = two_lanes(asked, asked)
-    ledger.demand(50 << 30, 5_000, role)
+    fill(ledger, 90, role)
     ledger.go_to(1)
     assert [lane.price for lane in ledger.state.chain.lanes] == prices
-    assert [lane.demand_bytes for lane in ledger.state.chain.lanes] == [0, 0]
 
 
 def test_a_node_of_both_roles_has_one_ask_that_stands_in_both_lanes() -> None:
@@ -274,20 +267,10 @@ def test_a_node_of_both_roles_has_one_ask_that_stands_in_both_lanes() -> None:
     assert lane_prices(ledger) == [(1_500, 1_020)] * 2
 
 
-def test_a_lanes_price_reaches_as_many_nodes_as_its_class_draws() -> None:
-    ladder = range(1_100, 1_140)
-    ledger = two_lanes(ladder, ladder)
-    ledger.go_to(1)
-    assert [lane.price for lane in ledger.state.chain.lanes] == [1_100 + 15, 1_100 + 31]  # 10+6 and 16+16
-
-
 def test_a_lane_in_which_nobody_sells_keeps_its_price() -> None:
     ledger = two_lanes([900] * 20, [])
     ledger.go_to(10)
     assert ledger.state.chain.lane(ASN) == Lane(price=1_000, reference=1_000)
-    ledger.demand(MIB, 5_000, ASN)
-    ledger.go_to(11)
-    assert ledger.state.chain.lane(ASN).price == 3_000  # its ceiling: what is wanted cannot be had below
 
 
 def test_a_cartel_of_archive_nodes_lifts_no_standard_price() -> None:
@@ -300,8 +283,7 @@ def test_a_cartel_of_archive_nodes_lifts_no_standard_price() -> None:
 def test_a_pause_of_both_lanes_ends_where_stepping_does() -> None:
     paused, stepped = (two_lanes([900] * 10 + [4_000] * 10, [100] * 30 + [5_000] * 9, [7_000] * 3) for _ in range(2))
     for ledger in (paused, stepped):
-        ledger.demand(12 << 30, 2_500)
-        ledger.demand(31 << 30, 4_500, ASN)
+        fill(ledger, 90)
     paused.go_to(60)
     for epoch in range(1, 61):
         stepped.go_to(epoch)
@@ -309,11 +291,10 @@ def test_a_pause_of_both_lanes_ends_where_stepping_does() -> None:
 
 
 def test_each_lanes_change_is_told_by_its_name() -> None:
-    ledger = two_lanes([1_000] * 20, [1_000] * 40)
-    ledger.demand(AMOUNT_MAX, AMOUNT_MAX, ASN)
+    ledger = two_lanes([1_000] * 20, [1_500] * 40)
     ledger.go_to(1)
     told = [event.detail for event in ledger.events if event.name == "price"]
-    assert told == ["archive: 3000 per MiB-epoch from epoch 1 on, before 1000; reference 1000"]
+    assert told == ["archive: 1500 per MiB-epoch from epoch 1 on, before 1000; reference 1020"]
 
 
 # -- pauses -----------------------------------------------------------------------------------------------------------------
@@ -345,19 +326,12 @@ def test_a_pause_ends_where_stepping_through_it_does(length: int, asked: list[in
     paused, stepped = market(*asked), market(*asked)
     for ledger in (paused, stepped):
         jail(ledger, jailed)
-        ledger.demand(12 << 30, 2_500)
+        fill(ledger, 90)
     paused.go_to(length)
     for epoch in range(1, length + 1):
         stepped.go_to(epoch)
     assert prices_of(paused) == prices_of(stepped)
     assert paused.base == stepped.base
-
-
-def test_only_the_first_epoch_of_a_pause_has_demand() -> None:
-    ledger = market(*([1_500] * 20))
-    ledger.demand(AMOUNT_MAX, AMOUNT_MAX)
-    clear(ledger.state, 0, 50)
-    assert prices_of(ledger) == (3 * 1_020, 1_500)
 
 
 @pytest.mark.parametrize("length", [59, 60, 61, 700, 720, 900])
@@ -386,6 +360,6 @@ def test_a_price_is_told_when_it_changes_and_not_when_it_stays() -> None:
     ledger = market(*([900] * 20))
     ledger.go_to(100)
     told = [event.detail for event in ledger.events if event.name == "price"]
-    assert told[0] == "standard: 1000 per MiB-epoch from epoch 1 on, before 1000; reference 980"
+    assert told[0] == "standard: 900 per MiB-epoch from epoch 1 on, before 1000; reference 980"
     ledger.go_to(200)
     assert [event.detail for event in ledger.events if event.name == "price"] == told

@@ -1,4 +1,4 @@
-"""Rules 8: the ledger renews from the account, within the budget's limit."""
+"""The ledger renews from the account, within the budget's limit."""
 
 from msgspec.structs import replace
 

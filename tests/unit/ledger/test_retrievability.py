@@ -1,4 +1,4 @@
-"""Rules 11: unreadable holders, abstaining witnesses, and outages that cost no bond. Source: docs/spec/ledger.md."""
+"""Unreadable holders, abstaining witnesses, and outages that cost no bond. Source: docs/spec/ledger.md."""
 
 import pytest
 
@@ -65,17 +65,16 @@ def test_an_unreadable_holder_is_replaced_when_one_that_is_off_would_be_and_pays
 
 
 @pytest.mark.parametrize(
-    ("days", "by", "rules", "is_found"),
+    ("days", "by", "is_found"),
     [
-        ((), (0, 1, 2), 11, True),
-        ((), (0, 1, 2), 10, False),
-        ((), (0, 1), 11, False),
-        ((90, 30, 30, 30), (1, 2, 3), 11, False),
-        ((90, 30, 30, 30), (0, 1), 11, False),
+        ((), (0, 1, 2), True),
+        ((), (0, 1), False),
+        ((90, 30, 30, 30), (1, 2, 3), False),
+        ((90, 30, 30, 30), (0, 1), False),
     ],
 )
-def test_it_takes_most_seats_and_most_votes_to_find_a_holder_unreadable(days, by, rules, is_found):
-    arena, _, node = holding(4, days=days, rules=rules)
+def test_it_takes_most_seats_and_most_votes_to_find_a_holder_unreadable(days, by, is_found):
+    arena, _, node = holding(4, days=days)
     passed = progress(arena, node)[0]
     play(arena, 4, unread=[node], by=by)
     assert progress(arena, node) == ((passed + 1, 3) if is_found else (passed + 4, 0))
@@ -166,12 +165,6 @@ def test_what_abstaining_witnesses_find_themselves_still_counts():
     assert [event.node for event in arena.named("slash")] == [other]
 
 
-def test_earlier_rules_refuse_an_abstention():
-    arena = network(4, rules=10)
-    report = wire.WitnessReport(arena.epoch, abstention(record_of(arena, arena.epoch)), [], b"", b"")
-    assert arena.do(arena.node_key(0), report).code == "no-such-node"
-
-
 # -- outages ----------------------------------------------------------------------------------------------------------------
 
 
@@ -186,9 +179,8 @@ def witness(arena, off=(), keeping=()):
     arena.tick()
 
 
-@pytest.mark.parametrize("rules", [10, 11])
-def test_a_witness_and_a_holder_that_are_off_8_to_12_hours_each_night_are_not_fined(rules):
-    arena = network(4, 3, rules=rules)
+def test_a_witness_and_a_holder_that_are_off_8_to_12_hours_each_night_are_not_fined():
+    arena = network(4, 3)
     name = stored(arena, term=90 * DAY)
     arena.tick()
     for _ in range(2 * EXCUSES_SAVED_MAX * DAY):
@@ -197,8 +189,7 @@ def test_a_witness_and_a_holder_that_are_off_8_to_12_hours_each_night_are_not_fi
         if hour == 13:  # when it has missed the most
             assert not arena.do(ANNA, wire.Redraw(name, [0, 1, 2])).ok
         witness(arena, arena.down)
-    is_fined = arena.state.find(OPERATORS, arena.operator(0).public).bond < BOND
-    assert is_fined == bool(arena.named("slash-bond")) == (rules == 10)
+    assert arena.state.find(OPERATORS, arena.operator(0).public).bond == BOND and not arena.named("slash-bond")
     assert is_held(arena, name) and not arena.named("slash") and not arena.named("unseated")
 
 

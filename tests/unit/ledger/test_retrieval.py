@@ -14,16 +14,18 @@ from dds.wire.codec import encode
 from dds.wire.ledger import Deposit, RedeemVouchers, RequestWithdrawal, Withdraw
 from dds.wire.signed import sign
 from dds.wire.vouchers import ANY_NODE, VOUCHER_TAG, Grant, Voucher, grant_name, sign_grant, sign_voucher
-from tests.support.ledger.money_ledger import ANNA, BERT, CARL, NETWORK, MoneyLedger, genesis_node, key_of
+from tests.support.ledger.money_ledger import ANNA, BERT, CARL, MoneyLedger, genesis_node, key_of
 
 NODE, OTHER = key_of("node"), key_of("other")
 READER = key_of("reader")  # has no account: it signs under a grant
+NODES = genesis_node("node", BERT), genesis_node("other", CARL)
+NETWORK = MoneyLedger(*NODES).state.chain.network
 
 
 @pytest.fixture
 def ledger() -> MoneyLedger:
     """Bert runs `node`, Carl runs `other`."""
-    return MoneyLedger(genesis_node("node", BERT), genesis_node("other", CARL))
+    return MoneyLedger(*NODES)
 
 
 def voucher(cumulative: int, node: SigningKey = NODE, *, payer: SigningKey = ANNA, epoch: int = 0) -> bytes:

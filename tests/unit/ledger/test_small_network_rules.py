@@ -1,4 +1,4 @@
-"""Rules 9: earned votes, the fund, claims after an outage, and rooms that widen without their owners."""
+"""Earned votes, the fund, claims after an outage, and rooms that widen without their owners."""
 
 import pytest
 from msgspec.structs import replace
@@ -93,7 +93,7 @@ def test_two_fifths_block_a_change_of_hosts_only_if_they_vote_against_it(village
 
 
 def test_the_fund_pays_once_and_never_for_half_of_the_votes():
-    ledger = Storage(storers=2, rules=9)
+    ledger = Storage(storers=2)
     first, second = Payout(FRIEND, 60, "", 0, 0).identifier, Payout(FRIEND, 50, "", 0, 0).identifier
     ledger.ok(ledger.anna, wire.Transfer(FUND, 100))
     assert ledger.send(ledger.anna, wire.ProposePayout(FRIEND, 1)).code == "not-an-operator"
@@ -116,7 +116,7 @@ def test_the_fund_pays_once_and_never_for_half_of_the_votes():
 
 
 def stored():
-    ledger = Storage(rules=9)
+    ledger = Storage()
     ledger.open(term=1000)
     _, holders = ledger.store()
     ledger.pass_until(4)
@@ -162,10 +162,9 @@ def test_claims_end_a_week_after_the_outage_and_keep_the_spread_rules():
     assert claim(ledger, other, 0) == "no-outage"
 
 
-@pytest.mark.parametrize("rules", [8, 9])
 @pytest.mark.parametrize("outsider", [0, 1, None])
-def test_a_share_goes_to_its_own_operator_only_under_rules_9_and_if_no_other_has_a_node(rules, outsider):
-    ledger = Storage(storers=5, rules=rules)
+def test_a_share_goes_to_its_own_operator_only_if_no_other_has_a_node(outsider):
+    ledger = Storage(storers=5)
     ledger.open(term=1000)
     _, holders = ledger.store()
     ledger.pass_until(4)
@@ -174,15 +173,16 @@ def test_a_share_goes_to_its_own_operator_only_under_rules_9_and_if_no_other_has
     ledger.state.put(OPERATOR_TABLE, operator, replace(ledger.state.find(OPERATOR_TABLE, operator), nodes=own))
     ledger.state.keep()
     code = ledger.send(ledger.nodes[holders[0]], wire.HandOver(sha256(b"one"), [0])).code
-    assert code == ("not-enough-nodes" if (rules, outsider) == (8, None) else "")
+    assert code == ""
     if outsider is not None:
         assert awaited(ledger.state.find(SEGMENTS, sha256(b"one")))[0].node == spares[outsider]
 
 
 def test_a_reservation_records_relaxed_rules_as_numbers():
-    old, new = Storage(rules=8), Storage(rules=9)
-    before, now = (each.open() or each.reservation(each.reserve()[0]) for each in (old, new))
-    assert (now.bends, now.relaxed) == ((), ((2, 1, 3),)) and now.relaxed_rules() == before.relaxed_rules()
+    ledger = Storage()
+    ledger.open()
+    found = ledger.reservation(ledger.reserve()[0])
+    assert (found.bends, found.relaxed) == ((), ((2, 1, 3),))
 
 
 # -- rooms ------------------------------------------------------------------------------------------------------------------
@@ -201,7 +201,7 @@ def receipts(ledger, numbers, identifier, root, stripes, room=ROOM):
 
 
 def with_room(storers):
-    ledger, record = Storage(storers, rules=9), blank_record(ANCHOR, ROOM, "standard", Geometry(2, 1))
+    ledger, record = Storage(storers), blank_record(ANCHOR, ROOM, "standard", Geometry(2, 1))
     for key in ledger.anna, ledger.bert:
         ledger.open(key, term=40)
     (reservation,), stripes = ledger.reserve(), wire.stripe_runs(record.stripes)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from dds.ledger.read_records import ReadFund, edge_subject, read_fund_id
 from dds.ledger.records import READ_FUNDS, READ_OFFERS
 from dds.ledger.rules.sponsored_reads import OFFERS_MAX
@@ -32,8 +30,8 @@ BUDGET, EPOCHS, EDGE = 1_000, 10, 0
 class Sponsored(Arena):
     """One segment of three holders; node 0 is an edge."""
 
-    def __init__(self, rules: int = 7) -> None:
-        super().__init__(rules=rules)
+    def __init__(self) -> None:
+        super().__init__()
         self.tick()
         self.open(PUBLISHER, term=100)
         (self.name,) = self.store(PUBLISHER)
@@ -130,9 +128,3 @@ def test_dust_cannot_keep_a_sponsor_out_and_is_refunded_when_it_is_displaced() -
     assert (arena.fund(OTHER).returned, arena.wealth(OTHER)) == (3, before - 6 * (OFFERS_MAX - 1))
     assert len(arena.state.find(READ_OFFERS, arena.name).offers) == OFFERS_MAX
     arena.assert_sound()
-
-
-@pytest.mark.parametrize("body", [StopReads(CONTENT), RefundReads(CONTENT)])
-def test_older_rules_do_not_know_it(body: StopReads | RefundReads) -> None:
-    arena = Sponsored(rules=6)
-    assert arena.do(SPONSOR, arena.offer()).code == arena.do(SPONSOR, body).code == "rules-to-come"

@@ -1,4 +1,4 @@
-"""Rules 11: the price follows all nodes' supply, and a node that asks more is still selected where a segment needs it."""
+"""The price follows all nodes' supply, and a node that asks more is still selected where a segment needs it."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ import pytest
 
 from dds.ledger.records import Course
 from dds.ledger.rules.market import ceiling
-from dds.ledger.versions import Rules
 from dds.primitives.hashing import sha256
 from dds.primitives.units import GIB, MIB
 from dds.wire.ledger import DrainPool, Loss, Redraw, ReportLoss, Reserve, SetRenewing
@@ -17,12 +16,11 @@ from tests.support.ledger.unequal_market import UnequalMarket
 SMALL = 5  # the last node's number
 
 
-@pytest.mark.parametrize(("rules", "times"), [(Rules.V10, 1.9), (Rules.V11, 1)])
-def test_a_small_disk_that_fills_sets_the_price_only_under_earlier_rules(rules: int, times: float) -> None:
-    market = UnequalMarket([400 * GIB] * 4 + [10 * GIB], rules)
+def test_a_small_disk_that_fills_does_not_set_the_price() -> None:
+    market = UnequalMarket([400 * GIB] * 4 + [10 * GIB])
     for number in market.storing:
         market.hold(number, 9 * GIB)
-    assert market.settled() == int(times * PRICE)
+    assert market.settled() == PRICE
 
 
 @pytest.mark.parametrize("percent", [20, 50, 100])

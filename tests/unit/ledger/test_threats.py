@@ -6,7 +6,6 @@ from msgspec.structs import replace
 from dds.ledger.machine import Context, apply_block
 from dds.ledger.money import balance
 from dds.ledger.params import Params
-from dds.ledger.rules.upgrade import NEWEST
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
 from dds.wire.audit import LeafStatement, open_message, sign_answer
@@ -22,7 +21,7 @@ SEGMENT = sha256(b"one")  # what `Storage.store` registers
 
 @pytest.fixture
 def ledger():
-    made = Storage(3, params=small_params(committee_max=Params().committee_max), rules=NEWEST, witnesses=4)
+    made = Storage(3, params=small_params(committee_max=Params().committee_max), witnesses=4)
     made.open(term=100)
     return made
 

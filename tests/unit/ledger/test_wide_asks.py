@@ -13,7 +13,6 @@ from dds.ledger.genesis import GenesisNode
 from dds.ledger.params import Params
 from dds.ledger.records import CONTRACTS, RESERVATIONS, Reservation, Segment, contract_id
 from dds.ledger.rules.rates import earned
-from dds.ledger.versions import Rules
 from dds.placement.roles import SSN
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
@@ -35,9 +34,9 @@ SPREADS = {
 
 
 class Network(Arena):
-    def __init__(self, asks: Sequence[int], *, rules: int = Rules.V8, class_name: str = f"wide-{K}-{M}") -> None:
+    def __init__(self, asks: Sequence[int], *, class_name: str = f"wide-{K}-{M}") -> None:
         self.asks, self.wide = dict(enumerate([PRICE, *asks])), contract_id(ANNA.public, class_name)
-        super().__init__(NODES, params=Params(), witnesses=1, rules=rules)
+        super().__init__(NODES, params=Params(), witnesses=1)
         self.tick()
         self.ok(ANNA, OpenContract(class_name, K, M, TERM, 2 * self.price, TOKEN))
 
@@ -107,19 +106,11 @@ def test_the_cheapest_fill_in_and_each_earns_the_ask_it_was_selected_at() -> Non
     assert [earned(network.state, number) for number in range(1, 51)] == [max(price, ask) * epochs for ask in EVEN[:50]]
 
 
-@pytest.mark.parametrize(
-    ("asks", "rules", "class_name"),
-    [
-        ([PRICE] * 49 + [2 * PRICE + 1] * 21, Rules.V8, "wide-30-20"),
-        (EVEN, Rules.V7, "wide-30-20"),
-        (EVEN, Rules.V8, "custom-30-20"),
-    ],
-)
-def test_nobody_fills_in_above_twice_the_price_under_rules_7_or_in_another_class(
-    asks: list[int], rules: int, class_name: str
-) -> None:
-    network = Network(asks, rules=rules, class_name=class_name)
-    assert network.do(ANNA, Reserve(network.wide, 1, K + M, M, MIB)).code == "not-enough-nodes"
+@pytest.mark.parametrize("class_name", ["wide-30-20", "custom-30-20"])
+@pytest.mark.parametrize(("ask", "code"), [(2 * PRICE + 1, ""), (4 * PRICE, "not-enough-nodes")])
+def test_nodes_fill_in_up_to_the_ceiling_in_every_class(ask: int, code: str, class_name: str) -> None:
+    network = Network([PRICE] * 49 + [ask] * 21, class_name=class_name)
+    assert network.do(ANNA, Reserve(network.wide, 1, K + M, M, MIB)).code == code
 
 
 def test_a_cartel_of_two_fifths_that_wide_segments_need_sets_no_price_and_gains_nothing() -> None:

@@ -27,8 +27,8 @@ from dds.transport.routes import Route
 from dds.wire.ledger import Transfer
 from dds.wire.ledger_api import Head, open_head
 from dds.wire.ledger_checkpoint import HEAD_PART, KeptReply
-from tests.support.ledger.ledger_kit import ANNA, BERT, NETWORK, transfer
-from tests.support.ledger.ledger_year import GENESIS, HOST_KEY, apply, block, keeper_of
+from tests.support.ledger.ledger_kit import ANNA, BERT, NETWORK
+from tests.support.ledger.ledger_year import GENESIS, HOST_KEY, apply, block, keeper_of, transfer
 from tests.support.patience import HANG_S
 
 PARTS = 5  # with entries
