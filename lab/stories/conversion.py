@@ -63,7 +63,7 @@ def run(lab: Lab, release: str = RELEASE) -> None:
     upgrading.expect_healthy(nodes[0], old, new)
     began = bank.json("ledger", "verify", "--all")["from_height"]
     expect(began == converted["first_height"] - 1, "the ledger to verify from its conversion")
-    expect((bank.home / f"ledger/before-conversion-{began - 1}.sqlite").exists(), "the host to keep a copy")
+    expect((bank.home / f"ledger/ledger-before-conversion-{began - 1}.sqlite").exists(), "the host to keep a copy")
     lab.say(f"balances, dates and events are kept, and both clients read all {len(stored)} objects")
 
 

@@ -67,7 +67,7 @@ async def test_a_conversion_that_is_killed_at_any_step_is_made_at_the_next_start
             async with asyncio.timeout(HANG_S):
                 while CheckpointDirectory(killed.checkpoints_dir).heights() != [before.height + 1]:
                     await asyncio.sleep(POLL_S / 10)
-        assert checked_head(killed.root / f"before-conversion-{before.height}.sqlite") == before, killed
+        assert checked_head(killed.root / f"ledger-before-conversion-{before.height}.sqlite") == before, killed
         assert not list(killed.root.rglob("*.part*")), killed
     assert found == {before.root, root}
 

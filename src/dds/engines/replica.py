@@ -296,7 +296,8 @@ class Replica:
         pending = self._pending
         assert pending is not None, "no block is applied"
         if pending.is_conversion:
-            self._store.copy_to(self._store.path.with_name(f"before-conversion-{self.height}.sqlite"))
+            path = self._store.path
+            self._store.copy_to(path.with_name(f"{path.stem}-before-conversion-{self.height}.sqlite"))
         changes, leaves = pending.staged.changes, pending.staged.leaves()
         self._store.commit(pending.head, changes, leaves, pending.record, pending.txs, is_conversion=pending.is_conversion)
         self.on_durable(pending.head)

@@ -89,7 +89,7 @@ def test_a_stored_ledger_keeps_its_balances_dates_holders_and_events(opened: Ope
     assert dates(old) == {at: end + (name == VOTED) for at, end in ends.items()}, "rules 1 had not charged the last epoch"
     assert replica.events(limit=len(events)) == events
     assert replica.replayable().first_height == height + 2
-    with closing(Replica.open(old.files.root / f"before-conversion-{height}.sqlite", replica.genesis)) as copy:
+    with closing(Replica.open(old.files.root / f"ledger-before-conversion-{height}.sqlite", replica.genesis)) as copy:
         assert (copy.height, copy.recompute_root(), copy.events(limit=10**6)) == (height, root, events)
 
     if not replica.find(EPOCHS, number_key(replica.epoch)):  # it had no committee yet
@@ -131,7 +131,7 @@ def test_a_ledger_that_began_with_the_present_rules_is_not_converted(tmp_path: P
             replica.root.hex() == "390f55c1a6999f79b637acb4e193e41ed7faf3bd9b6f9cab5f0edbe822e83aea"
             and replica.replayable().first_height == 1
         )
-    assert not list(tmp_path.glob("before-*"))
+    assert not list(tmp_path.glob("*-before-*"))
 
 
 def test_an_old_genesis_keeps_its_hash() -> None:
@@ -170,7 +170,7 @@ def test_without_space_for_the_copy_nothing_changes(opened: Opening, monkeypatch
         patch.setattr(os, "fsync", fsync)
         with pytest.raises(DiskFullError):
             old.convert()
-    assert old.replica.recompute_root() == root and not list(old.files.root.glob("before-*"))
+    assert old.replica.recompute_root() == root and not list(old.files.root.glob("*-before-*"))
     old.convert()
     assert not old.replica.needs_conversion
 
