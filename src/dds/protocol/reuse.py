@@ -17,14 +17,14 @@ def absent_max(m: int) -> int:
     return max(0, min(m - 1, max(1, m // 3)))
 
 
-def is_strong(record: EncodingRecord, wanted: Geometry, *, may_narrow: bool, can_widen: bool = False) -> bool:
+def is_strong(record: EncodingRecord, wanted: Geometry, *, may_narrow: bool) -> bool:
     """Whether it survives as many losses as `wanted` and, unless wider in class wide, as large a share of its holders.
 
     `may_narrow`: the classes standard and small will do too. The default moves between them and others with the nodes that
-    are online. Class small needs as much parity, unless the network `can_widen` it later without an upload.
+    are online. The network can widen class small later without an upload.
     """
     m, is_wide = record.loss_tolerance, wanted == WIDE_SHORT and record.class_name == WIDE_CLASS
-    if may_narrow and record.class_name == SMALL_CLASS and (can_widen or m >= wanted.m):
+    if may_narrow and record.class_name == SMALL_CLASS:
         return True
     accepted = (wanted, STANDARD) if may_narrow else (wanted,)
     return any(m >= each.m and (is_wide or m * each.n >= each.m * record.width) for each in accepted)

@@ -209,7 +209,7 @@ async def checkpoint(writer: Writer, store: Store) -> None:
 
 
 async def compact(writer: Writer, store: Store) -> None:
-    if not packs_to_compact(store.packs(), 1, has_notice=True):
+    if not packs_to_compact(store.packs(), 1):
         await writer.put(store, "stays", SMALL_BYTES)
         await writer.put(store, "goes", SMALL_BYTES)
         await store._checkpoints.make()

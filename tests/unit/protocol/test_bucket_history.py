@@ -9,6 +9,7 @@ import pytest
 
 from dds.primitives.errors import UnsupportedVersion
 from dds.primitives.units import MIB
+from dds.protocol.buckets import compaction
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.compaction import packs_to_compact
 from dds.protocol.buckets.history import History
@@ -135,16 +136,16 @@ def test_a_purged_bucket_comes_back_private_unless_asked(index, public):
     assert [(key, "acl" in found.meta) for key, found in view.list("a").items] == [("in/1", public)]
 
 
-def rent_per_live_byte(notice_days, *, has_notice):
+def rent_per_live_byte(notice_days):
     """Of a pack that loses 1 % of its live bytes a day, until it is compacted."""
     size = 16 * MIB
     days = [size]
-    while not packs_to_compact({b"": Pack(size, live := days[-1] * 99 // 100, ENTRY)}, 10, has_notice=has_notice):
+    while not packs_to_compact({b"": Pack(size, live := days[-1] * 99 // 100, ENTRY)}, 10):
         days.append(live)
     return round(size * (len(days) + notice_days) / sum(days), 2)
 
 
-def test_with_a_notice_period_later_compaction_costs_less():
-    assert rent_per_live_byte(0, has_notice=False) == 1.15
-    assert rent_per_live_byte(14, has_notice=False) == 1.70
-    assert rent_per_live_byte(14, has_notice=True) == 1.62
+def test_with_a_notice_period_later_compaction_costs_less(monkeypatch):
+    assert rent_per_live_byte(14) == 1.62
+    monkeypatch.setattr(compaction, "DEAD_PERCENT_MAX", 25)
+    assert rent_per_live_byte(14) == 1.70

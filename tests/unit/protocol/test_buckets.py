@@ -180,11 +180,11 @@ def test_bad_requests_are_refused(index: BucketIndex, work: Callable[[Transactio
         commit(index, work)
 
 
-def test_packs_are_compacted_when_a_quarter_is_dead_or_many_are_small() -> None:
+def test_packs_are_compacted_when_two_fifths_are_dead_or_many_are_small() -> None:
     packs = {bytes([live]): Pack(8 * MIB, live * MIB, ENTRY) for live in (0, 5, 6, 8)}
     small = {b"small %d" % number: Pack(100, 90, ENTRY) for number in range(SMALL_PACKS_MAX)}
-    assert packs_to_compact(packs | small, 10) == {b"\x05"}
-    assert packs_to_compact(packs | {b"half": Pack(8 * MIB, 4 * MIB, ENTRY)}, 10, has_notice=True) == {b"half"}
+    assert packs_to_compact(packs | small, 10) == set()
+    assert packs_to_compact(packs | {b"half": Pack(8 * MIB, 4 * MIB, ENTRY)}, 10) == {b"half"}
     assert len(packs_to_compact(small | {b"one more": Pack(100, 90, ENTRY, pieces=4)}, 10)) == SMALL_PACKS_MAX + 1
     assert not packs_to_compact(small | {b"half full": Pack(100, 90, ENTRY, pieces=5)}, 10)
 

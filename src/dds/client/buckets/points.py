@@ -41,27 +41,24 @@ class StorePoints:
         self._started_ms = client.network.now_ms()
         self._pruned_ms = 0
 
-    async def is_supported(self) -> bool:
-        return await self._series.is_supported()
-
     async def needs_checkpoint(self) -> bool:
         """Whether only the log has some change, and the last checkpoint is a day old, or a working key lacks a point."""
         if self.is_of_working_key and (self._journal.compacted_stamp or not self._journal.root.layers):
-            return await self.is_supported()
+            return True
         if not self._journal.changed_stamp:
             return False
         if layers := self._journal.root.layers:
             last_ms = layers[-1].entry.put_ms
         else:
             last_ms = min([self._started_ms, *(each.created_ms for each in History(self._index).buckets().values())])
-        return self._client.network.now_ms() - last_ms >= DAY_MS and await self.is_supported()
+        return self._client.network.now_ms() - last_ms >= DAY_MS
 
     async def mark(self) -> None:
         """Record the root's layers on the ledger, unless the newest point has them. Also raises LedgerRefused."""
         if not (layers := self._journal.root.layers):
             return
         note = PointNote(layers[-1].entry.put_ms, [each.content for each in layers], self._journal.root.store)
-        if note == self._marked or not await self.is_supported():
+        if note == self._marked:
             return
         key = self._journal.key
         until_ms = (await anchor_ends_ms(self._client.network, key.anchor.segment))[0] if self.is_of_working_key else 0

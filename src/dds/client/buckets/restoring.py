@@ -149,8 +149,7 @@ class Restore:
         # Without upkeep, nothing is released or compacted between the payment and the commits.
         async with open_store(self._client, options=self._options, room_bytes=self._room_bytes, upkeep=False) as store:
             started_ms = self._client.network.now_ms() - 1
-            if await store.points.is_supported():
-                store.shorten_commits((await undo_period(self._client.network)).start_ms(started_ms))
+            store.shorten_commits((await undo_period(self._client.network)).start_ms(started_ms))
             plan = self._plan(store.history)  # again, because a server may have written until now
             plan.packs = {content: store.own_pack(pack) for content, pack in plan.packs.items()}
             # Record the packs before paying, so that any later writer releases them if this one is killed.

@@ -55,7 +55,7 @@ class Upkeep:
         terms: Terms,
         *,
         pieces_max: int,
-        points: StorePoints | None = None,
+        points: StorePoints,
     ) -> None:
         """`pieces_max` limits a pack, so that the change that moves its pieces fits into the log."""
         self._view, self._journal, self._checkpoints, self._packs, self._bodies = view, journal, checkpoints, packs, bodies
@@ -108,7 +108,7 @@ class Upkeep:
                 await self._run_task("prepaying the index", self._prepay_index)
 
     async def mark_last_point(self) -> None:
-        if self._points is None or not self._points.is_of_working_key:
+        if not self._points.is_of_working_key:
             return
         try:
             async with asyncio.timeout(LAST_POINT_S), self._one:
@@ -169,7 +169,7 @@ class Upkeep:
 
     async def _checkpoint_daily(self) -> None:
         await self._checkpoints.loader.load_ranges(under(FORMER))
-        is_due = self._points is not None and (await self._points.prune() or await self._points.needs_checkpoint())
+        is_due = await self._points.prune() or await self._points.needs_checkpoint()
         if is_due or first_unsorted(self._journal.root) < len(self._journal.root.layers):
             await self._checkpoints.make()
 
@@ -200,13 +200,12 @@ class Upkeep:
         if unused and not self._checkpoints.loader.is_complete:  # only reading it all shows that the index is not damaged
             await self._checkpoints.loader.load_ranges(ALL_KEYS)
             return await self._release_unused()
-        if self._points is not None:
-            try:
-                await self._points.mark()  # first: the newest point must not name a released layer
-            except LedgerRefused as error:  # deleting must end the rent all the same
-                self._warn("point", f"the ledger refused a restore point of the buckets: {error.message}")
-            else:
-                self.warnings.pop("point", None)
+        try:
+            await self._points.mark()  # first: the newest point must not name a released layer
+        except LedgerRefused as error:  # deleting must end the rent all the same
+            self._warn("point", f"the ledger refused a restore point of the buckets: {error.message}")
+        else:
+            self.warnings.pop("point", None)
         await self._packs.release(unused)
         recorded = [content for content in unused if self._view.pack(content)]
         for at in range(0, len(recorded), self._pieces_max):
@@ -242,7 +241,7 @@ class Upkeep:
 
     def _move(self, change: Callable[[Transaction], None], transaction: Transaction) -> None:
         change(transaction)
-        if self._points is not None and self._points.is_of_working_key:
+        if self._points.is_of_working_key:
             transaction.changes[COMPACTED] = None
 
     async def _choose_packs(self, *, widen: bool) -> set[bytes]:
@@ -251,9 +250,8 @@ class Upkeep:
         self._endowed &= packs.keys()
         if not packs_to_compact(packs, self._pieces_max, widen=widen):  # an idle round asks the ledger nothing
             return set()
-        has_notice = self._points is not None and await self._points.is_supported()
         while True:
-            chosen = packs_to_compact(packs, self._pieces_max, widen=widen, has_notice=has_notice)
+            chosen = packs_to_compact(packs, self._pieces_max, widen=widen)
             if not (endowed := await self._packs.endowed(chosen)):
                 return chosen
             self._endowed |= endowed

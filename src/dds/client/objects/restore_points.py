@@ -60,9 +60,6 @@ class RestorePoints:
         self._scope = tagged_hash(b"dds/restore-scope/v1", self._secret)
         self._series = series_id(self._key.public, self._scope)
 
-    async def is_supported(self) -> bool:
-        return self._network.configured_ledger() is not None
-
     async def mark(self, note: bytes) -> None:
         """Blocks are kept for ever, so a note holds pointers and no names. Also raises LedgerRefused."""
         if (ledger := self._network.configured_ledger()) is None:

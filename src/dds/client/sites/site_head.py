@@ -189,7 +189,7 @@ async def write_head(
 async def mark_head(client: ClientSession, head: SiteHead) -> None:
     """Write a restore point of a head that a revocable key signs."""
     points = RestorePoints(client.network, head.key.name)
-    if head.record is not None and head.history.parent and await points.is_supported():
+    if head.record is not None and head.history.parent:
         await points.mark(encode(SitePoint(head.record.sequence, head.ttl_s, head.history.abridged)))
 
 

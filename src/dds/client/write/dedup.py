@@ -529,9 +529,7 @@ class Reuse:
 
     def _is_strong(self, segment: Segment) -> bool:
         is_ours = is_own(self._network, self._catalog, segment.publisher)
-        return is_strong(
-            segment.record, self._geometry, may_narrow=self._is_default and is_ours, can_widen=self._stored.can_widen
-        )
+        return is_strong(segment.record, self._geometry, may_narrow=self._is_default and is_ours)
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.create_task(work)

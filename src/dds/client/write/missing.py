@@ -146,7 +146,7 @@ def _is_fit(segment: Segment, state: Stored, stored: StoredSegments, catalog: Ca
     return (
         is_current
         and state.is_reusable(record.loss_tolerance)
-        and is_strong(record, stored.desk.geometry, may_narrow=may_narrow, can_widen=stored.can_widen)
+        and is_strong(record, stored.desk.geometry, may_narrow=may_narrow)
     )
 
 

@@ -212,9 +212,7 @@ class Put(PutThread):
         """Call before a survey. In a new home, the quote then leaves out what the history's newest version has stored."""
         is_listed = self.options.follows is not None and await asyncio.to_thread(shares_catalog, self.catalog)
         if is_listed and (previous := await asyncio.to_thread(self._unknown_version, source)):
-            stored = StoredSegments(
-                self.network, None
-            )  # nothing is borrowed: the other homes read in the catalog what this one needs
+            stored = StoredSegments(self.network, None)  # nothing is borrowed: the homes share their catalog
             reuse = Reuse(self.network, self.catalog, self._geometry(), NETWORK, [], stored, is_default=True)
             try:
                 await reuse.learn_version(previous)
@@ -370,7 +368,7 @@ class Put(PutThread):
         tier = TierNote(*noted_geometry(self.options), self.options.archive_after_days)
         narrow = [each for key, each in self._reused.items() if key in self._rows and each.m < self._geometry().m]
         weakest = next((each for each in SMALL_GEOMETRIES if each in narrow), None)
-        if weakest is not None and self._segments.stored.can_widen:  # upgrades go by the class
+        if weakest is not None:  # upgrades go by the class
             note = replace(note, class_name=SMALL_CLASS)
             tier = TierNote(*weakest, self.options.archive_after_days)
         ends_ms = None if self.desk is None else self.desk.payment().until_ms

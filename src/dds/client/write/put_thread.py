@@ -19,7 +19,6 @@ from dds.client.discovery.network import Network
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.dag_check import InnerBlocks
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write.anchor_source import anchor_tree
 from dds.client.write.changing_source import reading_options
 from dds.client.write.earlier_copy import Replacement
 from dds.client.write.job import Job
@@ -128,7 +127,7 @@ class PutThread:
 
         if isinstance(source, KeptSource) and source.room is not None:
             packer.room(source.room)
-            return anchor_tree(source.room)
+            return source.blocks.replay(sink)
         with file_cache(self.spool_dir, source, self.options, self.unread) as cache:
             reader = SourceReader(source, reading_options(self.options), lambda: self._stop, cache=cache)
             built = reader.read(sink)

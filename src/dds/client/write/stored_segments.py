@@ -106,10 +106,6 @@ class StoredSegments:
     _entries: dict[SegmentID, tuple[Chain, LedgerSegment]] = field(default_factory=dict)  # as last seen
     _previewed_s: float = 0.0  # event loop time
 
-    @property
-    def can_widen(self) -> bool:
-        return self.desk is not None
-
     def losses_survived(self, segments: Iterable[SegmentID], m: int) -> int:
         """How many more nodes the weakest of a put's segments may lose, if its new ones may lose `m`."""
         return min([m, *(self.relied[each][0] for each in segments if each in self.relied)])

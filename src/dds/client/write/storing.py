@@ -25,7 +25,7 @@ from dds.client.payment.registry import NodeCounts
 from dds.client.payment.renewal_budget import fund_renewals
 from dds.client.payment.space import SpaceCheck
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write.anchor_source import Filler
+from dds.client.write.anchor_source import RoomAnchor
 from dds.client.write.changing_source import with_changes
 from dds.client.write.class_choice import Choice, Explanation, explain_put
 from dds.client.write.fitting import Fitting, is_upkeep, may_narrow
@@ -216,13 +216,12 @@ class Storing(Fitting):
         """Like `put_bytes`, for the anchor of a head or log. Nothing is uploaded."""
         self._catalog.check_writable()
         size = anchor_bytes(room.log_bytes)
-        is_room = self.network.configured_ledger() is not None
         anchor = await asyncio.to_thread(find_anchor, room)
 
         async def store(choice: Choice) -> PutResult:
             geometry = class_geometry(choice.options.class_name, choice.options.k, choice.options.m)
             packed_bytes = packed_bytes_max(geometry, anchor.block_bytes, len(anchor.entries))
-            source = KeptSource(Filler(room), name, os.urandom(ID_BYTES), packed_bytes, room=room if is_room else None)
+            source = KeptSource(RoomAnchor(room), name, os.urandom(ID_BYTES), packed_bytes, room=room)
             source = replace(source, references=(anchor_reference(name),))
             return await self.store(source, choice.options, lambda progress: None, size, confirm)
 
@@ -296,7 +295,7 @@ class Storing(Fitting):
         measured: MeasuredTree | None = None,
     ) -> PutResult:
         payment = self.payment(options, confirm)
-        if payment is not None and isinstance(source, KeptSource) and isinstance(source.blocks, Filler):
+        if payment is not None and isinstance(source, KeptSource) and source.room is not None:
             payment.space = None  # an anchor, which a catalog or a removal may need
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir, measured)
         if options.ack == "all" or isinstance(source, KeptSource):

@@ -46,8 +46,6 @@ class CatalogPoints:
             return False
         if 0 < await asyncio.to_thread(self._catalog.care.due_ms, ROUND) - now_ms <= INTERVAL_MS:
             return False
-        if not await self._points.is_supported():
-            return False
         newest = await self._points.newest()
         if newest is not None and now_ms < newest.time_ms + INTERVAL_MS:
             await asyncio.to_thread(self._catalog.care.set_due, ROUND, newest.time_ms + INTERVAL_MS)
