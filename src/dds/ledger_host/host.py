@@ -31,7 +31,7 @@ from dds.ledger.host_records import Hosting
 from dds.ledger.records import HOSTING, NUMBERS
 from dds.ledger_host.keeping import Keeper
 from dds.ledger_host.rendezvous import Rendezvous
-from dds.primitives.errors import NotFoundError, UnavailableError
+from dds.primitives.errors import NotFoundError, UnavailableError, UnsupportedVersion
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB, MIB
@@ -148,7 +148,7 @@ class LedgerHost:
         """
         self._pool = stack.enter_context(ThreadPoolExecutor(READ_THREADS, thread_name_prefix="ledger-read"))
         stack.callback(self.replica.close)
-        bound = await self.server.start(host, port)
+        bound = await self.server.start(host, port, notes_outdated=True)
         try:
             await self.engine.start()
         except BaseException:
@@ -323,6 +323,8 @@ class LedgerHost:
         return message_response(await self._run(self._keeper.kept))
 
     async def _entries(self, request: Request, message: EntriesRequest) -> EntriesReply:
+        if request.is_outdated:  # it would misread them, and its node would delete shares that must stay
+            raise UnsupportedVersion("this ledger needs dds 0.4 or later: upgrade dds", hint="upgrade dds")
         self._require_sync(request)
         return await self.prove(message.keys)
 

@@ -154,12 +154,8 @@ class AnchorKeeper(Part, ABC):
 
     # -- requests ---------------------------------------------------------------------------------------------------------
 
-    async def _prepare(self, anchor: SegmentID, query: Query, peer: NodeID | None, *, is_read: bool) -> None:
-        """Prepare to answer a request. `is_read`: the sender will trust the answer to be current.
-
-        Raises:
-            UnavailableError: the node is in doubt, and cannot say so to a sender of an older release.
-        """
+    async def _prepare(self, anchor: SegmentID, query: Query, peer: NodeID | None) -> None:
+        """Prepare to answer a request."""
         replicas = self._replicas
         if peer in self._unheard.get(anchor, ()):  # it is back
             self._soon(anchor)
@@ -170,13 +166,10 @@ class AnchorKeeper(Part, ABC):
         if anchor not in self._noticed:  # the schedule may have been lost with the file
             self._noticed.add(anchor)
             self._soon(anchor)
-        must_be_sure = is_read and not query.standing and not replicas.is_retired(anchor)
-        if query.compare or must_be_sure:
+        if query.compare:
             with suppress(TimeoutError):
                 async with asyncio.timeout(COMPARE_WAIT_S):
                     await self._compare_now(anchor)
-        if must_be_sure and not (replicas.is_sure(anchor) or replicas.is_retired(anchor)):
-            raise UnavailableError("this node has yet to compare with the other holders", hint="try again shortly")
 
     def _holds(self, anchor: SegmentID) -> bool:
         return any(self._may_be_anchor(own_encoding(raw)) for raw, _ in self._store.segment(anchor))

@@ -72,7 +72,7 @@ class HeadKeeper(AnchorKeeper):
             if query.seal and await asyncio.to_thread(self._holds, anchor):
                 with suppress(DDSError):  # writers check the ledger themselves
                     await self._meet_successor(anchor, request.peer)
-            await self._prepare(anchor, query, request.peer, is_read=True)
+            await self._prepare(anchor, query, request.peer)
             async with self._disk:
                 reply = await finished(asyncio.to_thread(self._exchange, asked, query))
             if reply.width and asked.key and (asked.promise or asked.record):

@@ -123,7 +123,7 @@ class LogKeeper(AnchorKeeper):
             anchor, query = SegmentID(asked.anchor), parse_query(request.query())
             if query.seal:
                 await self._seal(anchor, asked, request.peer)
-            await self._prepare(anchor, query, request.peer, is_read=True)
+            await self._prepare(anchor, query, request.peer)
             async with self._disk:
                 reply, posts = await finished(asyncio.to_thread(self._exchange, asked, query))
             for content in posts:

@@ -47,6 +47,7 @@ class Connection:
     _progress: tuple[int, float] = (0, 0.0)  # the latest value of `wire_bytes`, and when it changed
     is_direct: bool = True  # else it came through a relay or a tunnel
     relay: NodeID | None = None
+    is_outdated: bool = False  # see `Listener.notes_outdated`
 
     def enter(self, phase: Phase, now_s: float, moving_bytes: int = 0) -> None:
         self.phase, self.since_s, self.moving_bytes = phase, now_s, moving_bytes

@@ -18,6 +18,7 @@ from dds import platforms
 from dds.primitives.errors import ConfigError
 from dds.transport.connections import Connection, ConnectionTable, Phase
 from dds.transport.limits import ServerCounters, ServerLimits
+from dds.transport.splicing import read_opening
 from dds.transport.tls_socket import Receiver, start_tls
 
 BACKLOG: Final = 256
@@ -43,6 +44,7 @@ class Listener:
     ) -> None:
         self.table = ConnectionTable(limits, counters)
         self.detour: Detour | None = None
+        self.notes_outdated = False  # whether to look at each ClientHello for a program before release 0.4
         self.relayed_context: ssl.SSLContext | None = None  # for connections that came through a relay
         self._next_sweep: asyncio.TimerHandle | None = None  # none while all connections are idle
         self._has_newcomers = False  # connections that may not have sent a request yet
@@ -113,6 +115,7 @@ class Listener:
                 if self.detour is not None and connection.is_direct and await self.detour(accepted, connection.address):
                     self.table.remove(connection)
                     return
+                connection.is_outdated = self.notes_outdated and (await read_opening(accepted)).is_outdated
                 context = self._context if connection.relay is None else self.relayed_context or self._context
                 await start_tls(accepted, context, self._protocol_factory(connection), server_name=None)
         except (OSError, asyncio.CancelledError) as error:  # ssl.SSLError and timeouts are OSErrors

@@ -73,6 +73,7 @@ class Request:
     stream: BodyStream | None = None  # instead of `body`, if the route `streams` and the length is declared
     is_direct: bool = True  # else it came through a relay or a tunnel, and `address` is what that has reported
     relay: NodeID | None = None
+    is_outdated: bool = False  # from a program before release 0.4; known only to a server that `notes_outdated`
 
     def query(self) -> dict[str, str]:
         """The query's fields; of a repeated field the last counts.

@@ -89,7 +89,7 @@ class PeerServer:
         self._counted_bytes = 0
         self._date = (0, "")
 
-    async def start(self, host: str = "127.0.0.1", port: int = 0) -> int:
+    async def start(self, host: str = "127.0.0.1", port: int = 0, *, notes_outdated: bool = False) -> int:
         """Bind `host`, start serving, and return the port. Any address other than loopback must be given explicitly.
 
         Raises:
@@ -100,6 +100,7 @@ class PeerServer:
         self._listener = Listener(
             server_context(self._key), self._limits, self.counters, self._protocol_for, lambda: self._room.is_pressed
         )
+        self._listener.notes_outdated = notes_outdated
         return await self._listener.start(host, port)
 
     def adopt(self, connected: socket.socket, address: str, relay: NodeID | None = None) -> None:
@@ -205,10 +206,9 @@ class PeerServer:
                 taken = await self._reserve_memory(size + route.max_reply_bytes)
                 stream = body if route.streams and not head.is_chunked else None
                 whole = await _read(body, size) if stream is None else b""
-                caller = connection.peer, connection.address
-                asked = Request(
-                    params, query, Headers(head.fields), *caller, whole, stream, connection.is_direct, connection.relay
-                )
+                peer, address = connection.peer, connection.address
+                origin = connection.is_direct, connection.relay, connection.is_outdated
+                asked = Request(params, query, Headers(head.fields), peer, address, whole, stream, *origin)
                 response = await (self._park if route.parks else self._handle)(route, asked, connection)
             except _Refusal as refused:
                 response = refused.response

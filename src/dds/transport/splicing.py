@@ -29,6 +29,7 @@ IDLE_S: Final = 120.0  # without a byte in either direction; a server closes an 
 _HEADER_BYTES: Final = 5  # of a TLS record: type, version, length
 _HANDSHAKE: Final = b"\x16"
 _SERVER_NAME: Final = re.compile(rb"[a-z2-7]{%d}%s" % (ID_TEXT_CHARS, re.escape(HOST_SUFFIX.encode())))
+_HTTP_ALONE: Final = b"\x00\x10\x00\x0b\x00\x09\x08http/1.1"  # the ALPN extension (RFC 7301) with no other protocol
 
 Meter = Callable[[int], Awaitable[None]]  # awaited before so many bytes are passed on; may raise ConnectionError
 
@@ -39,6 +40,7 @@ class Opening:
 
     wanted: NodeID | None = None  # the server that a TLS ClientHello names
     ticket: bytes = b""  # a node comes to take the call with this ticket
+    is_outdated: bool = False  # the caller does not offer `dds-relayed`, as every program does from release 0.4 on
 
 
 async def read_opening(plain: socket.socket) -> Opening:
@@ -58,7 +60,7 @@ async def read_opening(plain: socket.socket) -> Opening:
     hello = await _peek(plain, min(_HEADER_BYTES + int.from_bytes(header[3:]), TLS_RECORD_BYTES))
     if (name := _SERVER_NAME.search(hello)) is not None:
         with suppress(InputError):
-            return Opening(wanted=parse_host_name(name.group().decode()))
+            return Opening(wanted=parse_host_name(name.group().decode()), is_outdated=_HTTP_ALONE in hello)
     return Opening()
 
 

@@ -43,10 +43,6 @@ class Query(NamedTuple):
     end: int | None = None  # where the log's writer believes that the log ends
 
     @property
-    def standing(self) -> bool:
-        return True
-
-    @property
     def text(self) -> str:
         flags = ["standing", *(name for name in ("compare", "seal") if getattr(self, name))]
         return "?" + "&".join([*flags, *([] if self.end is None else [f"end={self.end}"])])

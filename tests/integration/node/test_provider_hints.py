@@ -188,19 +188,18 @@ async def test_a_publisher_follows_referrals_and_passes_over_dead_and_hung_nodes
             assert await first_named(other, POST) == [nodes[0].node_id] and other.client.known(nodes[0].node_id)
 
 
-async def test_a_publisher_uses_the_dht_only_before_rules_8_or_if_the_index_fails(tmp_path, monkeypatch):
+async def test_a_publisher_uses_the_dht_only_if_the_index_fails(tmp_path, monkeypatch):
     monkeypatch.setattr("dds.client.discovery.network.SMALL_NETWORK_NODES_MAX", 0)
     async with indexed(tmp_path, 1) as (site,), reader([site]) as network:
 
-        async def outcome(rules):
+        async def outcome():
             background = []
-            network._ledgers[""] = SimpleNamespace(upgrade=SimpleNamespace(version=rules))
             network.in_background = lambda work: background.append(work.close())
             return await network.announce_all({POST: [site.node_id]}), len(background)
 
-        assert [await outcome(7), await outcome(8)] == [(True, 1), (True, 0)]
+        assert await outcome() == (True, 0)
         await site.stop()
-        assert await outcome(8) == (False, 1)
+        assert await outcome() == (False, 1)
 
 
 async def test_a_holder_lists_a_post_only_if_it_stays_in_the_log(tmp_path):

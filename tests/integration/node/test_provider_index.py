@@ -11,7 +11,6 @@ from dds.client.discovery.holders import referred_holders, search_holders
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
 from dds.client.results import PutOptions
-from dds.node.assembly import Assembly
 from dds.node.node import open_node
 from dds.node.peers import provider_lists
 from dds.node.peers.co_holders import LedgerCoHolders
@@ -153,13 +152,8 @@ def test_more_holders_list_a_manifest_at_once_than_may_be_lost(k, m, prompt):
     assert [sum(each) for each in zip(*hinted, strict=True)] == [0, m + 1]  # one manifest's holder outlives m losses
 
 
-@pytest.mark.parametrize(("has_hints", "turns"), [(False, [None, None]), (True, [0, 1])])
-async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next_refresh(
-    tmp_path, monkeypatch, has_hints, turns
-):
+async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next_refresh(tmp_path, monkeypatch):
     monkeypatch.setattr(ListSender, "changed", lambda _, key, turn=None: news.append((key, turn)))
-    monkeypatch.setattr("dds.protocol.providers.PROMPT_HOLDERS_MIN", 1)
-    monkeypatch.setattr(Assembly, "_is_paid", property(lambda _: has_hints, lambda *_: None), raising=False)
     async with AsyncExitStack() as stack:
         nodes, news = [], []
         for number in range(3):
@@ -170,7 +164,7 @@ async def test_the_later_holders_of_a_put_list_its_manifest_only_with_their_next
         async with stranger(*(node.peers.own_record() for node in nodes)) as network:
             done = await put(network, tmp_path / "home", a_file(tmp_path, size=100_000), replace(COPIES, k=2))
         key = content_key(done.content)
-        assert sorted((turn for each, turn in news if each == key), key=str) == turns
+        assert sorted((turn for each, turn in news if each == key), key=str) == [0, 1]
         for node in nodes:
             lists, _ = read_lists(node.store, [range(bucket_of(key), bucket_of(key) + 1)])
             assert entry(key, MANIFEST) in lists[0].entries

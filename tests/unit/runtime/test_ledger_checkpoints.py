@@ -19,14 +19,13 @@ from dds.ledger.records import ACCOUNTS
 from dds.ledger_client.checkpoints import fetch
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.ledger_host.host import LedgerHost
-from dds.primitives.errors import ConfigError, FormatError, IntegrityError, NotFoundError, PeerProtocolError
+from dds.primitives.errors import ConfigError, FormatError, IntegrityError, PeerProtocolError
 from dds.primitives.ids import id_text
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory, CheckpointFile, CheckpointWriter, scan
 from dds.storage.ledger_state.ledger_pruning import prune_piece
-from dds.transport.routes import Route
 from dds.wire.ledger import Transfer
 from dds.wire.ledger_api import Head, open_head
-from dds.wire.ledger_checkpoint import HEAD_PART, KeptReply
+from dds.wire.ledger_checkpoint import HEAD_PART
 from tests.support.ledger.ledger_kit import ANNA, BERT, NETWORK
 from tests.support.ledger.ledger_year import GENESIS, HOST_KEY, apply, block, keeper_of, transfer
 from tests.support.patience import HANG_S
@@ -97,11 +96,11 @@ def flipped(raw: bytes, at: int) -> bytes:
 
 
 @asynccontextmanager
-async def served(replica: Replica, directory: Path, kind: type[LedgerHost] = LedgerHost) -> AsyncIterator[LedgerClient]:
+async def served(replica: Replica, directory: Path) -> AsyncIterator[LedgerClient]:
     """The ledger behind its host, and a client."""
     async with AsyncExitStack() as stack:
         engine = EmbeddedEngine(replica, now_ms=lambda: replica.time_ms)
-        host = kind(HOST_KEY, engine, GENESIS, keeper=keeper_of(replica, directory))
+        host = LedgerHost(HOST_KEY, engine, GENESIS, keeper=keeper_of(replica, directory))
         port = await host.start(stack)
         yield await stack.enter_async_context(open_ledger(f"{id_text(HOST_KEY.public)}@127.0.0.1:{port}", network=NETWORK))
 
@@ -209,23 +208,6 @@ async def test_a_client_that_was_away_for_longer_than_blocks_are_kept_goes_on(re
         after = await client.find(ACCOUNTS, ANNA.public)
         assert before is not None and after is not None and done.height == 14
         assert (after.nonce, after.balance) == (before.nonce + 25, before.balance - 25)
-
-
-class EarlierHost(LedgerHost):
-    """Of a release that pruned nothing."""
-
-    def _routes(self) -> list[Route]:
-        return [route for route in super()._routes() if "checkpoints" not in route.path]
-
-
-async def test_a_host_of_an_earlier_release_is_taken_to_keep_everything(replica: Replica, tmp_path: Path, monkeypatch) -> None:
-    monkeypatch.setattr("dds.ledger_host.host.checkpoint_routes", lambda *_: [])
-    async with served(replica, tmp_path, EarlierHost) as client:
-        await client.take_checkpoint()
-        assert await client.kept() == KeptReply(1, 0, 0, ())
-        with pytest.raises(NotFoundError, match="no checkpoint"):
-            await fetch(client, tmp_path / "fetched")
-    assert not list(tmp_path.glob("fetched*"))
 
 
 def test_another_ledgers_checkpoint_is_told_apart(replica: Replica, tmp_path: Path) -> None:
