@@ -37,9 +37,8 @@ def test_a_segment_close_to_its_limit_fails_the_run(monkeypatch: pytest.MonkeyPa
 @pytest.mark.parametrize(
     "wrong",
     [
-        *(["--years", "0"], ["--years", "nan"], ["--rules", "99"], ["--plot", "/no/such/plot.svg"]),
+        *(["--years", "0"], ["--years", "nan"], ["--plot", "/no/such/plot.svg"]),
         *(["--disks", each] for each in ("1,2", "1,2,0", "1,2,nan", "1,2,x", "1,2,101")),
-        ["--disks", "1,2,3", "--rules", "10"],
         ["--disks", "1,2,3", "--nodes", "3"],
     ],
 )

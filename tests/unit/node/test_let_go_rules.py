@@ -16,7 +16,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
-from dds.wire.ledger import AddReceipts, AnyBody, Redraw, RegisterSegments, Settle
+from dds.wire.ledger import AddReceipts, AnyBody, Heartbeat, Redraw, RegisterSegments, Settle
 from dds.wire.ledger_api import Head
 from tests.support.ledger.ledger_storage import Storage
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of
@@ -54,15 +54,21 @@ class Holder:
     async def submit(self, _key: SigningKey, _body: AnyBody, /) -> object:
         raise AssertionError("letting go sends nothing")
 
+    def _pass_epoch(self, *missing: int) -> None:
+        ledger = self.ledger
+        for number in set(ledger.storing) - {self.number}:  # a silent node without shares would count as gone
+            ledger.send(ledger.nodes[number], Heartbeat())
+        ledger.pass_until(ledger.epoch + 1, missing={ledger.epoch: missing})
+
     def stay_away(self, epochs: int) -> None:
-        until = self.ledger.epoch + epochs
-        self.ledger.pass_until(until, missing={epoch: [self.number] for epoch in range(until)})
+        for _ in range(epochs):
+            self._pass_epoch(self.number)
         self.ledger.ok(self.ledger.bert, Settle([ONE]))
 
     async def pass_epochs(self, count: int) -> int:
         released = 0
         for _ in range(count):
-            self.ledger.pass_until(self.ledger.epoch + 1)
+            self._pass_epoch()
             released += await self.job.look_through()
         return released
 
@@ -78,7 +84,7 @@ def holder(tmp_path: Path) -> Iterator[Holder]:
 async def test_a_node_that_was_down_keeps_its_share_until_the_one_drawn_for_it_has_passed(holder: Holder) -> None:
     ledger = holder.ledger
     assert await holder.pass_epochs(2) == 0
-    holder.stay_away(ledger.params.down_epochs + 3)
+    holder.stay_away(ledger.params.gone_epochs + 3)
     assert ledger.node(holder.number).status == NodeStatus.FAULTED
     assert ledger.segment().assignments[INDEX].state == Holding.FREED
     assert await holder.pass_epochs(5) == 0
@@ -93,11 +99,13 @@ async def test_a_node_that_was_down_keeps_its_share_until_the_one_drawn_for_it_h
     assert await holder.pass_epochs(1) == 1
 
 
-async def test_all_holders_away_for_a_month_in_which_the_term_ended_come_back_with_everything(holder: Holder) -> None:
+async def test_all_holders_away_for_a_month_in_which_the_term_would_have_ended_come_back_with_everything(
+    holder: Holder,
+) -> None:
     ledger = holder.ledger
     assert await holder.pass_epochs(2) == 0
     ledger.to_epoch(ledger.epoch + 30 * 24, stepping=False)
     ledger.ok(ledger.bert, Settle([ONE]))
     assert await holder.pass_epochs(10) == 0
-    assert ledger.state.find(SEGMENTS, ONE) is None
+    assert ledger.state.find(SEGMENTS, ONE) is not None, "no rent is due for epochs without a quorum"
     assert holder.store.holding([SegmentID(ONE)]) == [[INDEX]]

@@ -13,6 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from dds.apps.cli.nodes.node_status import _kept
+from dds.ledger.notice import expired_epochs
 from dds.ledger.params import Params, devnet_params
 from dds.ledger.records import Holding, number_key
 from dds.primitives.errors import DiskFullError
@@ -196,7 +197,9 @@ async def test_ended_content_stays_for_its_grace_in_which_the_node_ran_and_the_l
     node.open()
     for _ in range(20):
         assert await node.job.look_through() == 0  # the ledger stands still
-    assert await node.pass_epochs(2) == 0
+    params = Params(epoch_ms=DAY_MS)
+    kept_epochs = grace_epochs(params) if is_removed else expired_epochs(params) + 1  # an entry shows that it has expired
+    assert await node.pass_epochs(kept_epochs - 5 - 1) == 0
     assert node.is_held()
     assert await node.pass_epochs(1) == 1
 
