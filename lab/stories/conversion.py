@@ -5,8 +5,10 @@ One node and one client are upgraded too early, and the others late.
 
 from __future__ import annotations
 
+import re
+
 from lab import upgrading
-from lab.checks import expect, health, read_back, store
+from lab.checks import expect, read_back, store
 from lab.network import Host, Lab, Link, wait_for
 from lab.upgrading import ON_ALL_FOUR
 
@@ -22,7 +24,7 @@ def run(lab: Lab, release: str = RELEASE) -> None:
     stored = upgrading.swap(old, new)
     upgrading.wait_for_audits(nodes)
     before = {host: (_balance(host), _dates(host), _events(host)) for host in (old, new)}
-    shares = {host: _stored_bytes(host) for host in nodes}
+    shares = {host: _fragments(host) for host in nodes}
     lab.say(f"a network of {release} stores and audits")
 
     upgrading.install_present(new, reader)
@@ -38,7 +40,7 @@ def run(lab: Lab, release: str = RELEASE) -> None:
         _expect_refusal(old, "upgrade dds")
         late = converted["epoch"] + LATE_EPOCHS
         wait_for("some epochs", lambda: bank.json("ledger", "status")["epoch"] >= late, upgrading.SETTLE_S)
-        expect(all(_stored_bytes(host) >= shares[host] for host in nodes), "old nodes to delete nothing")
+        expect(all(_fragments(host) == shares[host] for host in nodes), "old nodes to delete nothing")
         lab.say("the ledger is converted; old programs ask for an upgrade, and old nodes keep their shares")
 
         for host in nodes[1:]:
@@ -54,7 +56,7 @@ def run(lab: Lab, release: str = RELEASE) -> None:
         expect(_balance(host) == balance, f"{host.name} to keep its balance")
         expect(all(now[content] >= date for content, date in dates.items()), f"{host.name} to keep its dates")
         expect(_events(host)[: len(events)] == events, f"'dds explain' to show the earlier events of {host.name}")
-    expect(all(_stored_bytes(host) >= shares[host] for host in nodes), "every node to keep its shares")
+    expect(all(_fragments(host) == shares[host] for host in nodes), "every node to keep its shares")
     stored += [*upgrading.swap(old, new), store(old, *ON_ALL_FOUR)]
     old.dds("rm", stored[0].content, "--yes")
     old.dds("restore", stored[0].content, "--yes")
@@ -85,7 +87,7 @@ def _events(host: Host) -> list[int]:
     return [each["seq"] for each in host.json("explain", "identity", "--limit", 1000)["events"]]
 
 
-def _stored_bytes(host: Host) -> int:
-    found = health(host)
-    expect(found["used_bytes"] and not found.get("trash_bytes"), f"{host.name} to hold fragments, and none in its trash")
-    return int(found["used_bytes"])
+def _fragments(host: Host) -> int:
+    metrics = host.run("curl", "-skf", "https://127.0.0.1:4001/metrics").stdout
+    (count,) = re.findall(r'^dds_store_fragments\{state="committed"\} ([1-9]\d*)', metrics, re.MULTILINE)
+    return int(count)

@@ -7,7 +7,7 @@ import json
 import shutil
 import subprocess
 import sys
-from contextlib import AsyncExitStack, closing
+from contextlib import AsyncExitStack, closing, suppress
 from pathlib import Path
 
 import pytest
@@ -24,14 +24,16 @@ from dds.ledger.records import ACCOUNTS, CHAIN
 from dds.ledger.rules.upgrade import Unconverted
 from dds.ledger_client.client import open_ledger
 from dds.ledger_host.keeping import Keeper
-from dds.primitives.errors import PeerRefused
-from dds.primitives.ids import id_text
+from dds.node.keep.ledger_copy import LedgerKeeper
+from dds.primitives.errors import PeerRefused, UnavailableError
+from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.keyfile import load_key
 from dds.storage.ledger_state.checkpoint_file import CheckpointDirectory, CheckpointFile
 from dds.storage.ledger_state.ledger_check import checked_head
 from dds.storage.ledger_state.ledger_home import LedgerHome
 from dds.storage.ledger_state.node_copy import LedgerCopies
+from dds.wire.codec import encode
 from dds.wire.ledger import Transfer, sign_tx
 from dds.wire.ledger_block import open_block, sign_block
 from tests.e2e import killed_conversion
@@ -108,6 +110,39 @@ async def test_a_client_reads_an_unconverted_ledger_and_pays_once_it_is_converte
         with pytest.raises(PeerRefused, match="cannot be replayed"):
             await ledger.log_after(seen.height)
         assert (await ledger.kept()).first_height == seen.height + 2 and (await ledger.log_after(seen.height + 1)).blocks
+
+
+@pytest.mark.parametrize("is_same_history", [True, False])
+async def test_a_node_deletes_nothing_and_keeps_its_old_copy_until_the_converted_ledger_continues_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_same_history: bool
+) -> None:
+    files, root = unpack_ledger(RULES_10, tmp_path), min(tmp_path.glob("home/devnet/nodes/*"))
+    old = LedgerCopies(root).whole
+    async with AsyncExitStack() as stack:
+        with monkeypatch.context() as earlier_release:
+            earlier_release.setattr(Replica, "needs_conversion", False)
+            host, port = await started_host(stack, files)
+        replica = host.replica
+        ledger = await stack.enter_async_context(
+            open_ledger(f"{id_text(host.node_id)}@127.0.0.1:{port}", network=replica.network)
+        )
+        keeper = LedgerKeeper(NodeID(load_key(root / "node.key").public), root, ledger, list)
+        await keeper.start()
+        stack.push_async_callback(keeper.stop)
+        await keeper._poll()
+        assert not await keeper.is_verified() and "has not converted" in keeper.health()["ledger_unverified"]["why"]
+        assert LedgerCopies(root).newest.log_bytes == old.log_bytes
+
+        replica.apply(replica.height + 1, replica.time_ms, [CONVERSION])
+        replica.commit()
+        if not is_same_history:
+            other = encode(replace(replica.block(old.height), root=bytes(32)))
+            with replica.store.transaction() as db:
+                db.execute("UPDATE blocks SET record = ? WHERE height = ?", (other, old.height))
+        with suppress(UnavailableError):  # it has no state in which to look up other keepers
+            await keeper._poll()
+        assert await keeper.is_verified() == is_same_history
+        assert LedgerCopies(root).whole.height == (replica.height if is_same_history else old.height)
 
 
 def nats_engine(files: LedgerHome, directory: Path, key: SigningKey, address: str) -> NatsEngine:
@@ -215,6 +250,7 @@ async def test_nodes_and_commands_go_on_from_the_converted_ledger(tmp_path: Path
             assert verified["holds"] and verified["from_height"] == before.height + 1
             told = await dds(home, "explain", "identity", "--limit", "1000")
             assert told["check"]["holds"] and told["since_ms"] is None and told["events"][0]["height"] < before.height
+            await dds(home, "wallet", "send", "identity", "1", "--wallet", "operator-0", "--yes")
             await dds(home, "ledger", "archive", tmp_path / "archive")
             assert (await dds(home, "ledger", "verify", "--from", tmp_path / "archive"))["holds"]
     assert not any(LedgerCopies(node).lost for node in nodes)

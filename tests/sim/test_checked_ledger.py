@@ -235,6 +235,23 @@ def test_one_node_cannot_take_the_ledger_back_while_the_others_are_off(tmp_path)
     play(lone_objector, tmp_path)
 
 
+async def wrong_objectors(world):
+    it = await network(world)
+    head = await next_block(it)
+    for host in world.nodes:
+        keeper = it.keeper(host)
+        await host.daemon.call(keeper._poll())
+        await host.daemon.call(keeper._may_leave_copy(head))  # it objects, as a release with other rules would
+    rebuilt, rebuild = [], SelfRepair._rebuild
+    SelfRepair._rebuild = lambda *given, **named: rebuilt.append(given) or rebuild(*given, **named)
+    await asyncio.sleep(70)
+    assert rebuilt and (await next_block(it)).height > head.height and not (it.files.root / "replaced.sqlite").exists()
+
+
+def test_a_host_keeps_its_database_if_the_objectors_copies_lead_to_its_state(tmp_path):
+    play(wrong_objectors, tmp_path)
+
+
 async def invented_state(world):
     it = await network(world, 4)
     await put(it, 3, "--class", "custom", "-k", 2, "-m", 2, "--term", "2y", size=300_000)  # on all four

@@ -225,7 +225,8 @@ class NatsEngine:
         if replica.height != base or not replica.needs_conversion:
             return b""
         replica.check_conversion()
-        return sign_block(self._key, replica.network, base + 1, replica.time_ms, self._parent_of([CONVERSION]), [CONVERSION])
+        time_ms = 0  # it gets the last block's, so no clock decides whether the entry counts
+        return sign_block(self._key, replica.network, base + 1, time_ms, self._parent_of([CONVERSION]), [CONVERSION])
 
     def _parent_of(self, txs: Sequence[bytes]) -> bytes:
         root = self._replica.root

@@ -206,7 +206,6 @@ def _count(segment: Segment, recount: _Recount, clock: Rent) -> None:
             recount.assignments[assignment.node] += 1
     for sponsor in segment.sponsors:
         recount.sponsored[sponsor.contract] += 1
-        recount.subsidy_due += sponsor.subsidy_rate
         recount.rent_bytes[sponsor.contract] += _stored_bytes(segment, sponsor.stripes)
 
 

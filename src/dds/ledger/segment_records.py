@@ -272,9 +272,6 @@ def segment_fields(segment: Segment) -> list[Any]:
         fields[_FORMER] = astuple(former)[: -1 if former.seals else -2 if former.role else -3]
     if segment.tiering is not None:
         fields[_TIERING] = _tiering_fields(segment.tiering)
-    if segment.charged < 0:
-        fields[_SPONSORS] = [astuple(entry)[: _FIRST_FIELDS[SponsorEntry]] for entry in segment.sponsors]
-        return fields[: _FIRST_FIELDS[Segment]]
     fields[_SPONSORS] = [_sponsor_fields(entry) for entry in segment.sponsors]
     while not fields[-1] and len(fields) > _RATED_FIELDS:
         fields.pop()
@@ -298,7 +295,6 @@ def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
     return fields[: len(fields) - unused]
 
 
-_FIRST_FIELDS: Final[dict[type[Message], int]] = {Segment: 13, SponsorEntry: 10}  # of a segment that awaits migration
 _RATED_FIELDS: Final = 14  # always encoded
 _FORMER: Final = Segment.__struct_fields__.index("former")
 _TIERING: Final = Segment.__struct_fields__.index("tiering")
