@@ -188,7 +188,7 @@ def _of_address(scheme: str, rest: str, shown: str) -> Link:
     if head.lower() in ("ipfs", "ipns"):  # ipfs://ipfs/CID, as some programs write it
         _refuse_ipns(head.lower(), behind)
         rest = behind
-    return _of_parts(rest, literal_first=False if scheme == "ipfs" else None)  # earlier releases took ipfs:// for a path
+    return _of_parts(rest, literal_first=False if scheme == "ipfs" else None)
 
 
 def _of_gateway(rest: str, shown: str) -> Link:

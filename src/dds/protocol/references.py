@@ -1,7 +1,7 @@
 """References: why a publisher keeps an object. The same bytes may have several, and stay until the last one is removed.
 
-Whoever writes states the role and the promise. Decides which references depend on which, and how they are stored so that older
-releases, which take the role from the name, can read them. No I/O. Source: docs/spec/catalog.md, "References".
+Whoever writes states the role and the promise. Decides which references depend on which, and how they are stored.
+No I/O. Source: docs/spec/catalog.md, "References".
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ CATALOG_PREFIX: Final = "catalog/"  # a file's name has no slash, so it never be
 SITE_PREFIX: Final = "site/"
 ADDRESS_PREFIX: Final = "/ipns/"  # another publisher's site that this one renews
 STORE_PREFIX: Final = "bucket/"
-SHARED_PREFIX: Final = "shared/"  # several references, none of them a put: no older release removes this by itself
+SHARED_PREFIX: Final = "shared/"  # several references, none of them a put
 INDEX_MARK: Final = "-index/"
 HEAD_ENDING: Final = ".head"
 LOG_ENDING: Final = ".log"
@@ -214,7 +214,7 @@ def encode_references(references: Sequence[Reference], size_bytes: int, put_ms: 
     has_own_time = first.role == Role.PUT and first.put_ms not in (0, put_ms)
     if is_alone and not has_own_time and reference_of(first.name, size_bytes).key == first.key:
         return Encoded(first.name)
-    has_names = len(puts(references)) > 1  # an older release keeps one reference for each owner
+    has_names = len(puts(references)) > 1
     return Encoded(
         first.name if is_alone or first.role == Role.PUT else SHARED_PREFIX + first.name,
         tuple((each.role.value, each.key[1] if has_names else each.owner, each.name) for each in references),

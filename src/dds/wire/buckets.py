@@ -24,8 +24,8 @@ from dds.wire.codec import UPGRADE_HINT, building_lock, newer
 
 T = TypeVar("T")
 VERSION: Final = 1
-SHORT_VERSION: Final = 2  # of a ShortCommit: an older reader must refuse it, because it would skip its versions
-INHERITED_VERSION: Final = 2  # of such a Root: an older reader would ignore the pieces' secrets
+SHORT_VERSION: Final = 2  # of a ShortCommit
+INHERITED_VERSION: Final = 2  # of such a Root
 MESSAGE_BYTES_MAX: Final = 256 * MIB  # before compression
 ID_BYTES: Final = 16  # of a piece
 PIECE_BYTES_MAX: Final = 64 * MIB
@@ -162,7 +162,7 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
     turn: int = 0  # how many writers there have been
     layers: list[Layer] = []  # each holds length-prefixed encrypted commits
     is_narrow: bool = False  # as in Pack, of any layer
-    directories: dict[bytes, tuple[int, int]] = {}  # offset and size, by sorted layer; an older writer drops them
+    directories: dict[bytes, tuple[int, int]] = {}  # offset and size, by sorted layer; may be missing
     is_inherited: bool = False  # from or by another key
 
 

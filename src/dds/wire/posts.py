@@ -56,7 +56,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True):
 class Note(msgspec.Struct, frozen=True, array_like=True):
     content: bytes
     entry: Entry | None = None  # None: it is removed
-    removed: tuple[str, ...] = ()  # only these names are; an entry then repeats the post for older releases
+    removed: tuple[str, ...] = ()  # only these names are; an entry then repeats the post under another
 
 
 def seal_note(secret: bytes, salt: bytes, note: Note) -> bytes:

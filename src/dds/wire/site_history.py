@@ -41,7 +41,7 @@ class History(Message, frozen=True):
 
     @property
     def is_revoked(self) -> bool:
-        """In a build key's own head, `build_salt` is reused as this flag: older releases would refuse an extra field."""
+        """In a build key's own head, `build_salt` is reused as this flag."""
         return bool(self.parent and self.build_salt)
 
     @property

@@ -266,7 +266,7 @@ class BucketPacks:
 
 
 def _layer_name(name: str) -> str:
-    """Return a layer's name. It begins and ends like the pack name `name`, which is all that older releases check."""
+    """Return a layer's name. It begins and ends like the pack name `name`."""
     return f"{name.rpartition('-')[0]}{INDEX_MARK}{name.rpartition('/')[2]}"
 
 

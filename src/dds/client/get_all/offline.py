@@ -82,7 +82,7 @@ class _Responder:
         return self.node.store
 
     def answer(self, path: str, headers: Mapping[str, str], body: bytes) -> bytes:
-        """Raises NotFoundError for a route that no read depends on, as a node of an older release would."""
+        """Raises NotFoundError for a route that no read depends on."""
         route = _ROUTE.match(path)
         match route.groups() if route else None:
             case "/v1/content", content:

@@ -3,7 +3,7 @@
 Restoring replaces a key only on request, and keeps the old one next to it, because a lost key loses its funds, node reputation
 or name. Without dds: `age --decrypt FILE | tar -x`.
 
-The network's configuration and known nodes are the archive's pax comment: older releases refuse any entry that is not a key.
+The network's configuration and known nodes are the archive's pax comment, since every entry is a key.
 """
 
 from __future__ import annotations

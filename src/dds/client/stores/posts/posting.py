@@ -225,7 +225,7 @@ class Posting:
             return None
         logged = self._catalog.posts.get(new.manifest.content)
         references = [*(logged.references if logged else ()), *stated_references(source, options)]
-        # An older release that packs the log keeps one reference, so another owner's needs a segment.
+        # A logged post has one owner, so another owner's needs a segment.
         return new if len({(each.role, each.owner) for each in references}) == 1 else None
 
     async def _append(self, new: NewPost, entry: Entry, notes: list[str]) -> tuple[int, Log]:

@@ -286,7 +286,7 @@ class Posts:
             hint = "try again when all nodes are online, or remove all its names by its ContentID"
             raise UnavailableError("the name cannot be removed while no holder of the log gives its post", hint=hint)
         for post in posts:
-            left = post.without(going[post.content])  # repeated, or an older release would drop it with the name
+            left = post.without(going[post.content])  # repeated, so that its last record is a put: see `last_puts`
             entry, body = (left.entry, left.post) if left else (None, None)
             await self.log.append(post.content, entry, body, removed=going[post.content])
 
