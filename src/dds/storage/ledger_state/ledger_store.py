@@ -29,7 +29,7 @@ from typing import Any, BinaryIO, Final
 
 from dds import platforms
 from dds.ledger.records import ACCOUNTS
-from dds.ledger.tree import bucket_of, leaf_of
+from dds.ledger.tree import EMPTY_LEAF, bucket_of, leaf_of
 from dds.primitives.errors import ConfigError, CorruptError, FormatError
 from dds.primitives.hashing import sha256
 from dds.storage.disk.fileops import FILE_MODE, FileOps, disk_errors, is_damage
@@ -312,11 +312,15 @@ class LedgerStore:
         Raises:
             StorageError, DiskFullError: nothing was changed.
         """
-        seq = self._seq + unlisted_events
+        seq, changed = self._seq + unlisted_events, dict(leaves)
+        emptied = {bucket for bucket, leaf in changed.items() if leaf == EMPTY_LEAF}
         with self.errors(f"writing block {head.height}"), self.transaction() as db:
             db.executemany("INSERT OR REPLACE INTO state VALUES (?, ?, ?)", _upserts(changes))
             db.executemany("DELETE FROM state WHERE bucket = ? AND key = ?", _deletes(changes))
-            db.executemany("INSERT OR REPLACE INTO leaves VALUES (?, ?)", leaves)
+            db.executemany(
+                "INSERT OR REPLACE INTO leaves VALUES (?, ?)", (each for each in changed.items() if each[0] not in emptied)
+            )
+            db.executemany("DELETE FROM leaves WHERE bucket = ?", ((bucket,) for bucket in emptied))
             if record is not None:
                 db.execute("INSERT INTO blocks VALUES (?, ?)", (head.height, encode(record)))
             if is_conversion:
