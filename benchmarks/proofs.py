@@ -117,7 +117,7 @@ async def beside_puts(store: FragmentStore) -> Row:
         return time.thread_time() - began
 
     sealer = Sealer(ASKED.node_id, store, SimpleNamespace(find_many=find_many), Registry(), lambda: False)
-    sealer.heard(
+    sealer.on_entries(
         {encoding.segment_id: changed(ledger.segment(), role="asn", segment_root=encoding.root(), stripes=runs_of(encoding))}
     )
     began, task = time.process_time(), asyncio.create_task(sealer.seal_heard())

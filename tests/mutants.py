@@ -59,7 +59,6 @@ ALL_TESTS: Final = (
     "tests/unit/ledger/test_market.py",
     "tests/unit/apps/test_node_requirements.py",
     "tests/unit/ledger/test_retrieval.py",
-    "tests/property/test_endowment_pause.py",
     "tests/property/test_ledger_st*.py",
     "tests/property/test_ledger_tree_property.py",
     "tests/property/test_voucher_hostile.py",

@@ -13,15 +13,14 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from dds.ledger.genesis import apply_genesis
 from dds.ledger.machine import Context, begin_block
-from dds.ledger.records import ROSTERS, UPGRADE, Upgrade
+from dds.ledger.records import ROSTERS
 from dds.ledger.rules.node_selection import Draws
 from dds.ledger.rules.roster import PAGE_NODES
 from dds.ledger.state import State
 from dds.placement.explain import Drawing, Reason, explain, redo
 from dds.primitives.units import GIB, MIB
-from tests.support.ledger.dealt_network import WANTED, fill, genesis, network
+from tests.support.ledger.dealt_network import WANTED, fill, network
 
 NODES = 400
 DRAWS = 300
@@ -35,6 +34,13 @@ def draws_of(state: State, count: int = DRAWS, width: int = 16) -> list[Drawing]
     return [made.draw(width, width * 6 // 16, b"%d" % at) for at in range(count)]
 
 
+def without_roster(state: State) -> State:
+    """Its draws look at every node."""
+    state.delete(ROSTERS, b"ssn")
+    state.keep()
+    return state
+
+
 # -- who is drawn -----------------------------------------------------------------------------------------------------------
 
 
@@ -42,8 +48,10 @@ def draws_of(state: State, count: int = DRAWS, width: int = 16) -> list[Drawing]
     ("capacities", "full"), [(MIXED, ()), (UNEQUAL, ()), (MIXED, NEARLY_FULL)], ids=["mixed", "very unequal", "nearly full"]
 )
 def test_nodes_are_drawn_as_often_as_by_looking_at_everybody(capacities: Sequence[int], full: Collection[int]) -> None:
-    """How often each is in a segment, and among its spares, under rules 1 and rules 2."""
-    before, after = (draws_of(fill(network(capacities, rules=rules), full)) for rules in (1, 2))
+    """How often each is in a segment, and among its spares, without the roster and with it."""
+    state = fill(network(capacities), full)
+    after, before = draws_of(state), draws_of(without_roster(state))
+    assert all(len(each.pool) == NODES - len(full) for each in before)
     assert all(one.weight < 2_000 for each in after for one in each.pool)  # pointed at so often: nobody looked at everybody
     for asked in ("chosen", "spares"):
         old, new = (Counter(node for each in made for node in getattr(each.found, asked)) for made in (before, after))
@@ -71,7 +79,8 @@ def test_newcomers_together_are_dealt_a_twentieth() -> None:
 
 @pytest.mark.parametrize(("operators", "regions"), [(60, 1), (7, 6), (1, 1), (60, 6)])
 def test_a_rule_bends_no_further_than_the_network_makes_it(operators: int, regions: int) -> None:
-    before, after = (draws_of(network(MIXED, rules=rules, operators=operators, regions=regions), 8) for rules in (1, 2))
+    state = network(MIXED, operators=operators, regions=regions)
+    after, before = draws_of(state, 8), draws_of(without_roster(state), 8)
     assert {each.found.bends for each in after} == {each.found.bends for each in before}
     assert all(len(each.pool) < NODES for each in after)  # also where rules must bend nobody looks at everybody
 
@@ -164,11 +173,5 @@ def test_every_node_has_its_place_or_its_reason() -> None:
         assert abs(each.weight_ppm - MIXED[numbers[each.node_id]] * 10**6 // sum(MIXED)) <= 1
 
 
-def test_a_living_ledger_has_rosters_from_the_second_epoch_under_rules_2_on() -> None:
-    state, found = State({}), []
-    apply_genesis(state, genesis(MIXED, rules=1))
-    state.put(UPGRADE, b"", Upgrade(next_version=2, next_epoch=2))
-    for epoch in (1, 2, 3):
-        begin_block(state, Context(1, epoch * state.params.epoch_ms, genesis=bytes(32)))
-        found.append((state.rules, state.find(ROSTERS, b"ssn") is not None))
-    assert found == [(1, False), (2, False), (2, True)]
+def test_a_ledger_has_rosters_from_its_first_change_of_epoch_on() -> None:
+    assert [network(MIXED, epoch=epoch).find(ROSTERS, b"ssn") is not None for epoch in (0, 1)] == [False, True]

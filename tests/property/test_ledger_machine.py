@@ -1,6 +1,6 @@
 """The whole ledger at random: every kind of transaction, good and broken, through epochs, pauses and slashes.
 
-`ledger_moves.py` chooses what is done by looking at the state, `watch.py` checks every transaction, block and epoch
+`ledger_moves.py` chooses what is done by looking at the state, `ledger_watch.py` checks every transaction, block and epoch
 against models of its own. A failure names its seed, or the steps to it.
 """
 
@@ -16,10 +16,12 @@ import pytest
 from hypothesis import HealthCheck, Phase, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule, run_state_machine_as_test
+from msgspec.structs import replace
 
 from dds.ledger import inventory, quorums
 from dds.ledger.machine import RULES
 from dds.ledger.params import Params
+from dds.ledger.records import EARNINGS, Earning, number_key
 from dds.ledger.rules import (
     emission,
     holding,
@@ -28,11 +30,11 @@ from dds.ledger.rules import (
     rates,
     renewal,
     retrieval,
-    settlement,
     sponsors,
     succession,
 )
 from dds.ledger.rules.funding import Paid
+from dds.ledger.state import State
 from dds.primitives.errors import FormatError
 from dds.wire.ledger import MarkRestorePoint, Purchase, open_tx
 from tests.support.effort import repeats
@@ -78,6 +80,7 @@ def test_every_rule_was_carried_out_many_times(worlds: dict[int, World]) -> None
     on_money = {body.__name__ for body, rule in RULES.items() if rule.__module__ != hosts.__name__}  # see test_ledger_hosts.py
     on_money -= {"ProposePayout", "VotePayout", "WidenRoom", "ClaimShare"}  # see test_small_network_rules.py
     on_money -= {"AnnounceAbsence", "PauseIntake", "Rebalance"}  # see test_ledger_volunteers.py
+    on_money -= {"SpendEndowment"}  # always refused: see test_endowments.py
     on_money -= {"PinDrafts"}  # see test_ledger_drafts.py
     on_money -= {"NameNode"}  # see test_ledger_names.py
     on_money -= {"DeclareRebuild"}  # see test_long_rebuild.py
@@ -179,6 +182,15 @@ def _all_passed(standing: Any, first: int, end: int) -> tuple[int, int]:
     return end - first, 0
 
 
+def _counted_as_passed(state: State, number: int, counted: Any = rates._counted) -> Earning:
+    """The rent of missed epochs is the node's too; no money is lost by that."""
+    reserve, missed = state.chain.repair_reserve, (state.find(EARNINGS, number_key(number)) or Earning()).missed
+    found = counted(state, number)
+    rates._move(state, found.missed - missed)
+    state.set_chain(repair_reserve=reserve)
+    return replace(found, due=found.due + found.missed - missed, missed=missed)
+
+
 def _nothing_taken(*args: Any, **kwargs: Any) -> None:
     pass
 
@@ -188,8 +200,7 @@ def _whole_budget(params: Params, genesis_supply: int, epoch: int) -> int:
 
 
 PLANTED: list[tuple[Any, str, Any]] = [
-    (settlement, "passes_in", _all_passed),
-    (settlement, "closed_before", lambda state: 0),
+    (rates, "_counted", _counted_as_passed),
     (holding, "share_ppm", lambda amount, ppm: amount),
     (holding, "take_collateral", _nothing_taken),
     (holding, "_return", _nothing_taken),
@@ -201,7 +212,7 @@ PLANTED: list[tuple[Any, str, Any]] = [
     (quorums, "quorum", lambda params, members: 1),
     (rates, "_change_rate", _nothing_taken),
     (rates, "_owe", _nothing_taken),
-    (rates, "subsidy", lambda params, pay, rules: pay),
+    (rates, "subsidy", lambda params, pay: pay),
     (losses, "share_ppm", lambda amount, ppm: amount),
     (losses, "_burn", _nothing_taken),
     (losses, "passes_in", _all_passed),

@@ -28,7 +28,7 @@ from dds.wire.ledger import (
     Sponsor,
     Unsponsor,
 )
-from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_committee import EPOCH_MS, small_params
 from tests.support.ledger.ledger_storage import SLOT, Storage
 
 names = st.sampled_from([b"one", b"two", b"three"])
@@ -39,7 +39,7 @@ done: Counter[str] = Counter()
 class Machine(RuleBasedStateMachine):
     @initialize()
     def begin(self) -> None:
-        self.ledger = Storage(params=small_params(reservation_epochs=4))
+        self.ledger = Storage(params=small_params(reservation_epochs=4, grace_ms=EPOCH_MS))
         self.open_reservations: list[bytes] = []
         self.frozen: dict[int, set[tuple[bytes, int, int]]] = {}
         for at in range(2):
@@ -148,7 +148,7 @@ class Machine(RuleBasedStateMachine):
                 owed = 0
                 for index, each in enumerate(segment.assignments):
                     size = rent.stripes_bytes(segment.stripes, index, ~entry.stripes)
-                    epochs = max(0, entry.end_epoch - max(entry.start_epoch, each.settled_epoch))
+                    epochs = max(0, entry.end_epoch - max(entry.start_epoch, segment.charged))
                     owed += size * entry.price * epochs * (each.state == Holding.ACTIVE)
                 assert owed <= entry.prepaid << 20
 

@@ -84,7 +84,7 @@ def test_a_suspension_ends_by_the_stated_epoch_and_within_two_days():
     arena.turn(6)
     standing = standing_of(arena.state, MINE)
     assert is_suspended(standing, arena.params, arena.epoch)
-    wait = suspended_until(standing, arena.params, arena.epoch, arena.state.rules) - arena.epoch
+    wait = suspended_until(standing, arena.params, arena.epoch) - arena.epoch
     assert 6 + wait <= 2 * DAY
     arena.turn(wait)
     assert not is_suspended(standing_of(arena.state, MINE), arena.params, arena.epoch)

@@ -34,6 +34,7 @@ from dds.ledger.records import (
     Standing,
     number_key,
 )
+from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.witnesses import committee_of
 from dds.ledger.state import State
 from dds.primitives.hashing import sha256
@@ -176,7 +177,9 @@ class Ledger:
         segment_id = self.segment_id = sha256(name)
         holding = Assignment(number, int(Holding.ACTIVE), MIB, 100, self.epoch, self.epoch, collateral)
         stripes = (StripeRun(1, 1, 0, MIB),)
-        segment = Segment(bytes(32), bytes(32), bytes(32), 1000, 0, stripes, 0, (holding,), (), self.epoch)
+        segment = Segment(
+            bytes(32), bytes(32), bytes(32), 1000, 0, stripes, 0, (holding,), (), self.epoch, charged=rent_of(self.state).clock
+        )
         self.state.put(SEGMENTS, segment_id, segment)
         node = self.state.node(number)
         self.state.put_node(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from dds.ledger.params import Params
-from dds.ledger.records import Holding, Segment
+from dds.ledger.records import Course, Holding, Segment
 from dds.ledger.rules.rates import earned
 from dds.placement.roles import SSN
 from dds.primitives.money import TOKEN
@@ -85,14 +85,15 @@ class Market(Arena):
 
 @pytest.mark.parametrize("story", ["mid-term", "renewed twice", "endowed"])
 def test_a_dead_holder_is_replaced_after_all_asks_rose_and_the_new_one_earns_its_ask(story: str) -> None:
-    market = Market(term=720 if story == "mid-term" else 24)
+    market = Market(term=24 if story == "renewed twice" else 720)
     if story == "endowed":
         market.ok(BERT, Endow(market.contract_id(ANNA), TOKEN))
         market.ok(ANNA, SetRenewing(market.contract_id(ANNA), False))
+        market.turn(700)
     market.raise_asks(1_338)
     market.down = {market.stored.assignments[0].node}
     market.turn(56)
-    assert len(market.named("renewed")) == (0 if story == "mid-term" else 2)
+    assert len(market.named("renewed")) == {"mid-term": 0, "renewed twice": 2, "endowed": 1}[story]
     results = [market.do(BERT, Redraw(market.name, [0]))]
     results += [market.do(market.node_key(market.stored.assignments[1].node), HandOver(market.name, [1]))]
     assert [result.code for result in results] == ["", ""]
@@ -153,10 +154,12 @@ def test_a_gap_beyond_all_reserves_is_paid_in_part_and_the_paid_term_stays() -> 
     market.ok(market.node_key(market.stored.assignments[0].node), HandOver(market.name, [0]))
     new = market.receive(0)
     left = before.end_epoch - market.stored.charged
-    assert PRICE < market.pay_an_epoch(new) == PRICE + before.reserve // left < 4 * PRICE
+    assert PRICE < market.pay_an_epoch(new) == PRICE + before.reserve // 2 // left < 4 * PRICE
     market.turn(left - 8)
     assert market.stored.sponsors[0].end_epoch == before.end_epoch
     market.turn(3)
+    assert market.stored.sponsors[0].course == Course.GRACE, "on the other half of the reserve"
+    market.turn(5)
     assert market.segment(market.name) is None
     market.assert_sound()
 
@@ -177,11 +180,11 @@ def test_sponsors_share_the_gap_as_they_share_the_rent_and_one_that_pays_the_ask
 
 def test_the_common_reserve_makes_up_what_the_own_one_lacks_and_gets_back_what_is_not_used() -> None:
     market = Market(term=100)
-    market.fill_common_reserve(30_000)
+    market.fill_common_reserve(40_000)
     market.raise_asks(2_000)
     new = market.replace_holder(0)
     (aid,), (entry,) = market.named("repair-aid"), market.stored.sponsors
-    assert aid.amount + entry.reserve == (2_000 - PRICE) * (entry.end_epoch - market.stored.charged)
+    assert aid.amount + entry.reserve // 2 == (2_000 - PRICE) * (entry.end_epoch - market.stored.charged)
     assert market.pay_an_epoch(new) == 2_000
     market.ok(BERT, Settle([market.name]))
     assert market.stored.sponsors[0].aid == aid.amount, "the own reserve pays first"
@@ -195,7 +198,7 @@ def test_the_common_reserve_makes_up_what_the_own_one_lacks_and_gets_back_what_i
 
 def test_aid_is_spent_when_the_own_reserve_is_and_goes_back_when_the_ask_falls() -> None:
     market = Market(term=100)
-    market.fill_common_reserve(60_000)
+    market.fill_common_reserve(75_000)
     market.raise_asks(2_500)
     new = market.replace_holder(0)
     market.turn(40)

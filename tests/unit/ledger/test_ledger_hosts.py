@@ -13,8 +13,9 @@ from dds.engines.nats_replicas import UNNAMED, Placement, Step, next_step
 from dds.engines.port import Instance
 from dds.ledger.records import HOSTING, NODES, ROLLBACKS, VOTERS, NodeStatus, number_key
 from dds.ledger.rules import hosts as rules
+from dds.ledger.rules import voters as votes
 from dds.ledger.rules.presence import count_silence
-from dds.ledger.rules.voters import day_votes, recount
+from dds.ledger.rules.voters import day_votes
 from dds.ledger.state import State
 from dds.ledger_client.heads import TrustedHeads
 from dds.primitives.errors import IntegrityError, PeerRefused
@@ -153,14 +154,14 @@ def test_a_silent_node_retires_with_its_vote_and_both_return(village):
     for _ in range(state.params.gone_epochs):
         assert state.node(3).status == NodeStatus.ACTIVE
         count_silence(state, (0, 1, 2), 4)
-    recount(state)
+    votes.count(state)
     assert (state.node(3).status, state.find(VOTERS).total, state.find(HOSTING).nodes) == (
         NodeStatus.FAULTED,
         3 * day_votes(BOND),
         3,
     )
     count_silence(state, (0, 1, 2, 3), 4)
-    recount(state)
+    votes.count(state)
     assert state.node(3) == village.replica.find(NODES, number_key(3)) and state.find(VOTERS).total == 4 * day_votes(BOND)
 
 

@@ -106,8 +106,8 @@ def test_the_pay_of_a_missed_epoch_goes_to_the_repair_reserve(ledger: Storage) -
     before, sponsor, epochs = ledger.contract().escrow, entry_of(ledger), TERM + GRACE
     ledger.pass_until(epochs + 4, missing={3: [chosen[0]], 4: [chosen[0]]})
     assert collected(ledger) == {chosen[0]: paid(epochs - 2), chosen[1]: paid(epochs), chosen[2]: paid(epochs)}
-    (withheld,) = ledger.named("withheld")
-    assert (withheld.node, withheld.amount, ledger.state.chain.repair_reserve) == (chosen[0], paid(2), paid(2))
+    assert [(event.node, event.amount) for event in ledger.named("withheld") if event.amount] == [(chosen[0], paid(2))]
+    assert ledger.state.chain.repair_reserve == paid(2)
     assert ledger.contract().escrow == before + sponsor.prepaid + sponsor.reserve - charged(epochs)
 
 
@@ -218,7 +218,7 @@ def test_a_cancelled_contract_pays_until_its_segment_is_touched(ledger: Storage)
     assert ledger.contract().escrow == 0
 
 
-def test_a_loss_after_a_cancellation_leaves_no_holder_paid_by_nobody(ledger: Storage) -> None:
+def test_a_loss_after_a_cancellation_ends_the_pay_of_its_holder_alone(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(4)
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
@@ -226,7 +226,8 @@ def test_a_loss_after_a_cancellation_leaves_no_holder_paid_by_nobody(ledger: Sto
     ledger.ok(ledger.nodes[chosen[0]], ReportLoss([Loss(ONE, 0)]))
     ledger.pass_until(9)
     settle(ledger)
-    assert collected(ledger) == dict.fromkeys(chosen, paid(4))
+    assert collected(ledger) == {chosen[0]: paid(4), chosen[1]: paid(6), chosen[2]: paid(6)}
+    assert ledger.segment().sponsors == ()
     ledger.assert_sound()
 
 

@@ -214,7 +214,7 @@ def test_a_false_answer_costs_all_collateral_half_the_bond_and_a_jail_sentence(l
     operator = ledger.operator(STORER)
     assert (operator.bond, operator.jailed_until) == (BOND // 2, 2 + ledger.params.jail_epochs)
     assert balance(ledger.state, ledger.anna.public) == FUNDS, "a thief of the key could report itself"
-    assert ledger.state.chain.repair_reserve == 3 * TOKEN
+    assert [lost.withheld for lost in segment.lost] == [3 * TOKEN], "the repair's part waits for a repairer"
 
 
 def test_lying_about_what_another_holds_costs_the_liar_and_not_the_holder(ledger: Ledger) -> None:

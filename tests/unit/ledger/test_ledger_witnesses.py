@@ -286,8 +286,8 @@ def test_a_loss_is_found_by_a_quorum_and_not_by_one_vote_less(holding: tuple[Led
     taken = 5 * TOKEN  # half of the collateral; a fifth of that for the three who found it
     for witness in (first, second, third):
         assert balance(ledger.state, key_of(f"payout {witness}").public) == taken // 5 // 3
-    assert ledger.state.chain.repair_reserve == taken * 3 // 10
-    assert ledger.state.chain.burned == taken - taken * 3 // 10 - taken // 5 // 3 * 3
+    assert [each.withheld for each in ledger.state.find(SEGMENTS, segment_id).lost] == [taken - taken // 5 // 3 * 3]
+    assert (ledger.state.chain.repair_reserve, ledger.state.chain.burned) == (0, 0)
     assert ledger.report(last, 1, losses=lost).ok  # too late to matter, not wrong
     ledger.to_epoch(3)
     assert ledger.standing(STORER).missed_in_row == 1

@@ -94,7 +94,8 @@ def test_a_wide_segment_is_placed_for_its_quote_at_the_markets_price_wherever_as
 
 
 def test_the_cheapest_fill_in_and_each_earns_the_ask_it_was_selected_at() -> None:
-    network = Network(EVEN)
+    asks = [PRICE + 2 * at for at in range(NODES)]  # half of the reserve covers these gaps
+    network = Network(asks)
     name, reservation = network.reserve()
     assert sorted(reservation.chosen) == list(range(1, 51))
     for number in (1, 40):  # too late
@@ -103,7 +104,7 @@ def test_the_cheapest_fill_in_and_each_earns_the_ask_it_was_selected_at() -> Non
     price = reservation.price
     network.turn(TERM)
     epochs = earned(network.state, 2) // price
-    assert [earned(network.state, number) for number in range(1, 51)] == [max(price, ask) * epochs for ask in EVEN[:50]]
+    assert [earned(network.state, number) for number in range(1, 51)] == [max(price, ask) * epochs for ask in asks[:50]]
 
 
 @pytest.mark.parametrize("class_name", ["wide-30-20", "custom-30-20"])
