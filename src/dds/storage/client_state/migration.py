@@ -27,6 +27,7 @@ _DROPPED: Final = (
     "DROP TABLE IF EXISTS touched_notes",  # the next synchronization compares every key
     "DROP TABLE IF EXISTS looks",
     "DROP TABLE IF EXISTS earlier_sources",
+    "DROP TABLE IF EXISTS checked_sources",
     "DROP INDEX IF EXISTS contents_name",
 )
 
