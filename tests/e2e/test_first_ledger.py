@@ -26,6 +26,7 @@ from dds.storage.node_state.pre_ledger import PreLedgerSegments
 from harness.soak.s3_client import served
 from tests.e2e.devnet_cli import Program, wait_until
 from tests.e2e.test_rules_change import set_clock_back
+from tests.e2e.test_shared_home import new_home
 from tests.e2e.test_stored_homes import files_of, unpack
 from tests.homes import filler
 from tests.homes.make import write
@@ -98,6 +99,7 @@ def test_a_node_without_a_ledger_says_what_to_do_and_changes_nothing(village: Vi
     before = files_of(node.home / "node" / "store")
     assert "dds ledger init" in node.error("node", "run", code=2)["hint"]
     assert "dds ledger init" in node.error("service", "start", code=4)["message"]
+    assert b"needs a ledger" in node.run("doctor", code=1).stdout
     assert files_of(node.home / "node" / "store") == before
     new = Program(tmp_path / "new")
     assert "dds ledger init" in new.error("node", "init", "--network", NETWORK, code=2)["hint"]
@@ -172,6 +174,7 @@ def test_a_network_gets_its_first_ledger_and_a_late_owner_loses_nothing(
     for name in NODES:
         village.run_cold(name, "service", "start")
     village.check_reading(LATE, late.home)
+    new_home(late.home.rename(village.root / "lost"), LATE, with_key=True)  # the list comes from the catalog on the network
     village.run_cold(LATE, "network", "join", for_late)
     village.run_cold(LATE, "recover", "--term", "1y", "--yes")
     village.check_recovered(LATE, tmp_path)

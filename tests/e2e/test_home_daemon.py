@@ -63,6 +63,9 @@ def test_the_daemon_lists_its_workers_and_their_errors_to_its_owner_only(tmp_pat
         dds.run("daemon", "start")
         listed = dds.json_when(lambda listed: by_name(listed)["home-watch"]["errors"], "daemon", "workers")
         assert by_name(listed)["home-watch"]["last_error"] in dds.text("node", "workers")
+        dds.run("daemon", "stop")
+        dds.heal()
+        dds.run("daemon", "start")
         listed = dds.json_when(lambda listed: by_name(listed)["home-compact"]["next_run_ms"], "node", "workers")
         compact = by_name(listed)["home-compact"]
         assert compact["state"] == "idle" and compact["next_run_ms"] - compact["last_run_ms"] > 12 * 3_600_000

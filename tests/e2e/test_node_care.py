@@ -53,7 +53,7 @@ def test_the_running_node_sends_the_test_and_tells_when_its_whole_home_is_gone(t
 
 def test_a_disk_is_added_resized_and_removed_and_the_capacity_and_the_unit_follow(tmp_path, dds, node):
     def unit():
-        return Path(dds.json("service", "install", "--system", "--force", "--dir", tmp_path)["units"][0])
+        return Path(dds.json("service", "install", "--system", "--force", "--dir", tmp_path)["units"][-1])
 
     (disk := tmp_path / "my usb-1").mkdir()
     dds.run("node", "add-disk", disk, "--limit", "100MiB", "--capacity", 2 * GIB + 100 * MIB)

@@ -75,10 +75,10 @@ def removal_effects(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
     return lines
 
 
-def readable_text(plan: RemovalPlan, *, is_paid: bool, command: Callable[[str], str] = "dds {}".format) -> str:
+def readable_text(plan: RemovalPlan, *, command: Callable[[str], str] = "dds {}".format) -> str:
     """Who can still read what a plain removal takes, for how long, and how to end that. Empty if nothing leaves the network.
 
-    `is_paid`: the network has a ledger. `command` makes a command line of the words after `dds`.
+    `command` makes a command line of the words after `dds`.
     """
     if (readable := plan.readable) is None:
         return ""
@@ -86,9 +86,7 @@ def readable_text(plan: RemovalPlan, *, is_paid: bool, command: Callable[[str], 
     if readable.has_public and readable.has_private:
         readers += " (for private content, its private link)"
     may_be_longer = plan.shared or plan.others_pay or plan.elsewhere or plan.in_log or plan.unread
-    if not is_paid:
-        when = "for good, because nodes of a network without a ledger delete nothing"
-    elif readable.until_ms is None:
+    if readable.until_ms is None:
         when = "until nodes delete it, which usually takes two weeks or more"
     else:
         when = f"until {'at least' if may_be_longer else 'about'} {date_text(readable.until_ms)}"

@@ -172,7 +172,7 @@ async def with_readable_note(
     names = {cid: [version_of(done.site.name).name] for cid in done.removed}
     readable = StillReadable(True, False, [*map(cid_text, done.removed)])
     plan = await _with_undo(client, replace(done.removal, names=names, readable=readable))
-    text = readable_text(plan, is_paid=True, command=command)
+    text = readable_text(plan, command=command)
     return replace(done, notes=[*done.notes, text]) if text else done
 
 

@@ -13,7 +13,7 @@ import pytest
 from dds.client.results import PutOptions
 from dds.client.transfer.manifest import spread_manifest
 from dds.ledger.params import Params
-from dds.ledger.records import CONTRACTS, Contract
+from dds.ledger.records import CONTRACTS, PREDECESSORS, Contract
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.recovery import Recovery
@@ -36,6 +36,8 @@ class PaidBooks(Books):
     payer = STRANGER.public
 
     def _find(self, table: Any, identifier: bytes) -> Any:
+        if table is PREDECESSORS:
+            return None
         return Contract(self.payer, "custom", 1, 1, 1, 1) if table is CONTRACTS else super()._find(table, identifier)
 
 

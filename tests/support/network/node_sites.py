@@ -177,7 +177,7 @@ class Site:
         self.store.close()
 
 
-_REQUIRE_LEDGER = Network.require_ledger
+REQUIRE_LEDGER = Network.require_ledger
 _unpaid_networks: list[object] = []
 
 
@@ -191,7 +191,7 @@ def unpaid_writes() -> Iterator[None]:
     finally:
         _unpaid_networks.pop()
         if not _unpaid_networks:
-            Network.require_ledger = _REQUIRE_LEDGER
+            Network.require_ledger = REQUIRE_LEDGER
 
 
 @asynccontextmanager

@@ -222,7 +222,7 @@ def _data_effects(plan: RemovalPlan) -> list[str]:
 
 
 def _readable_lines(client: ClientSession, plan: RemovalPlan) -> list[str]:
-    text = readable_text(plan, is_paid=client.network.configured_ledger() is not None)
+    text = readable_text(plan)
     return [_capitalized(text)] if text else []
 
 

@@ -33,6 +33,7 @@ from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import roles_text
 from dds.protocol.verdict import CLOCK_FAIL_MS
+from dds.storage.homes.node_roles import require_ledger
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -193,6 +194,10 @@ def check_port(host: str, port: int, kind: str) -> Check:
 
 
 def _ledger_checks(patient: ExaminedNode) -> tuple[Params | None, list[Check]]:
+    try:
+        require_ledger(patient.config)
+    except DDSError as error:
+        return None, [Check("ledger", "fail", error.message, error.hint)]
     if not patient.config.ledger:
         return None, []
     try:

@@ -199,8 +199,7 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
 def _show_readable(session: Session, plan: RemovalPlan) -> None:
     from dds.client.receipts import readable_text
 
-    is_paid = bool(session.open_home().client_config().ledger)
-    if text := readable_text(plan, is_paid=is_paid, command=lambda words: command_hint(words, session)):
+    if text := readable_text(plan, command=lambda words: command_hint(words, session)):
         session.say(text)
 
 
