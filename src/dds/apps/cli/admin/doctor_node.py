@@ -197,7 +197,7 @@ def _ledger_checks(patient: ExaminedNode) -> tuple[Params | None, list[Check]]:
     try:
         require_ledger(patient.config)
     except DDSError as error:
-        return None, [Check("ledger", "fail", error.message, error.hint)]
+        return None, [Check("ledger", "fail", error.message, error.hint or "")]
     if not patient.config.ledger:
         return None, []
     try:
