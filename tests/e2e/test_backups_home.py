@@ -1,0 +1,117 @@
+"""Two homes of one key with a backup and a share (tests/homes/README.md) show what release 0.4 showed, and go on working."""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dds import Client, get_all
+from dds.devnet.guard import guard
+from dds.engines.nats_net import CONFIG_NAME
+from dds.runtime import processes
+from tests.e2e.test_shared_home import Stored, check_servers, new_home
+from tests.e2e.test_stored_homes import files_of, unpack
+from tests.e2e.test_upgraded_home import running_at
+from tests.homes.make import write
+from tests.homes.make_backups import LAPTOP, SHARED, TWICE, VERSIONS, back_up, reports
+from tests.homes.make_replaced import BACKUP, PASSPHRASE
+from tests.homes.make_shared import BUILDER, dds
+from tests.support.archives import extract
+from tests.support.patience import HANG_S
+
+pytestmark = pytest.mark.e2e
+
+EMBEDDED = Path(__file__).parents[1] / "homes" / "68cee4a2.tar.xz"
+ON_NATS = EMBEDDED.with_name("68cee4a2-nats.tar.xz")
+UNSTABLE = {"looked_ms", "health", "live", "time", "notes", "erase", "restore"}  # by the clock, its zone, or the home's path
+
+
+def changed(old: Any, new: Any, path: str = "") -> Iterator[str]:
+    """A later release may add fields."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        for key in old.keys() - UNSTABLE:
+            yield from changed(old[key], new.get(key, "absent"), f"{path}/{key}")
+    elif isinstance(old, list) and isinstance(new, list) and len(old) == len(new):
+        for index, pair in enumerate(zip(old, new, strict=True)):
+            yield from changed(*pair, f"{path}/{index}")
+    elif old != new:
+        yield f"{path}: {old!r} became {new!r}"
+
+
+@dataclass
+class BackedUp(Stored):
+    backups: list[str]  # the links of VERSIONS
+    share: str
+    twice: str  # the ContentID that both homes have put
+    reports: dict[str, Any]
+
+    async def check_versions(self, home: Path) -> None:
+        """Each by its date, and with the key that the home knows."""
+        versions = (await dds(home, "versions", "documents"))["versions"][: -len(VERSIONS) - 1 : -1]
+        for version, link, (_, files) in zip(versions, self.backups, VERSIONS, strict=True):
+            assert link.startswith(version["content"])
+            await dds(home, "get", "documents", "--at", version["time"], "-o", out := home / version["content"])
+            assert files_of(out) == files
+
+    async def continue_backup(self, home: Path, scratch: Path) -> None:
+        """From another path, under the same key and with the stored options."""
+        files = VERSIONS[-1][1] | {"later": b"added by a later release"}
+        made = await back_up(home, scratch, files)
+        assert made["link"].partition("#")[2] == self.backups[0].partition("#")[2]
+        await dds(home, "get", "documents", "-o", scratch / "newest")
+        assert files_of(scratch / "newest") == files
+
+    async def remove_one_name(self, home: Path) -> None:
+        """The laptop's name keeps the content, and its three years."""
+        await dds(home, "rm", "desk-map", "--yes")
+        (row,) = (await dds(home / LAPTOP, "list", self.twice))["contents"]
+        (old,) = (each for each in self.rows["."] if each["content"] == self.twice)
+        assert (row["name"], row["paid_until_ms"]) == ("laptop-map", old["paid_until_ms"])
+
+
+def move_nats(home: Path) -> None:
+    for config in home.glob(f"devnet/ledger/nats-*/{CONFIG_NAME}"):
+        store = config.with_name("js")
+        assert store.is_dir()
+        config.write_text(re.sub(r'store_dir: "[^"]*"', f'store_dir: "{store}"', config.read_text()))
+
+
+@pytest.mark.parametrize("archive", [EMBEDDED, ON_NATS], ids=["embedded", "nats"])
+async def test_two_homes_of_one_key_keep_their_balances_dates_backup_and_share(archive: Path, tmp_path: Path) -> None:
+    home = unpack(archive, tmp_path)
+    move_nats(home)
+    stored = BackedUp(**json.loads((home / "contents.json").read_text()))
+    with guard(home):
+        async with running_at(home, stored.stopped_s, 3 * HANG_S):
+            assert list(changed(stored.reports, await reports(home))) == []
+            if archive == ON_NATS:  # the other host has the same ledger, and writes alone
+                (host,) = processes.find([home / "devnet/ledger/host-0"]).values()
+                processes.kill([host])
+            await stored.continue_backup(home / LAPTOP, tmp_path)
+            await stored.check_versions(home)
+            await stored.remove_one_name(home)
+            page = write(tmp_path / "version-4", {"index.html": b"4"})
+            assert (await dds(home / BUILDER, "publish", page, "--name", "blog", "--yes"))["version"] == 4
+
+            await stored.check(home, stranger := new_home(home, "stranger"))
+            async with Client(stranger) as client:
+                assert await client.read(stored.share) == VERSIONS[-1][1][SHARED]
+                assert await client.read(f"{stored.twice}/map") == TWICE["map"]
+            await check_servers(home)
+            assert (await dds(home, "ledger", "verify", "--all"))["holds"]
+
+
+def test_the_key_backup_and_the_stopped_nodes_give_every_version(tmp_path: Path) -> None:
+    extract(EMBEDDED, tmp_path)
+    how = {"backup": shutil.move(tmp_path / "home" / BACKUP, tmp_path), "passphrase": PASSPHRASE.decode()}
+    result = get_all(tmp_path / "out", home=tmp_path / "none", stores=[tmp_path / "home/devnet/nodes"], **how)
+    names = "documents~4", "documents~3", "documents~2", "documents"
+    assert [files_of(tmp_path / "out/objects" / name) for name in names] == [files for _, files in VERSIONS]
+    assert not result.missing and (tmp_path / "out/shares/to-anna").read_bytes() == VERSIONS[-1][1][SHARED]
