@@ -55,7 +55,8 @@ async def overwrite_log(client, store):
     await opened.close()
 
 
-async def test_what_a_server_packs_and_releases_after_the_quote_is_restored_and_paid(tmp_path):
+@pytest.mark.parametrize("is_quoted_again", [False, True])
+async def test_what_a_server_packs_and_releases_after_the_quote_is_restored_and_paid(tmp_path, is_quoted_again):
     async with paid_network(tmp_path, 3) as paid:
         async with machine(paid, "first") as (_, store), session(paid, "new") as client:
             await fill(store)
@@ -63,10 +64,11 @@ async def test_what_a_server_packs_and_releases_after_the_quote_is_restored_and_
             paid.desk.now_ms[0] += 1
             async with planning(client, select("media"), room_bytes=ROOM_BYTES) as planned:
                 await store.maintain()
-                await planned.run()
-        assert (await restore(paid)).objects == 0
+                if not is_quoted_again:
+                    await planned.run()
+        assert (await restore(paid)).objects == (3 if is_quoted_again else 0)
         async with machine(paid, "first", read_only=True) as (_, store):
-            assert ShortCommit in map(type, (await store._finder.look()).commits)
+            assert is_quoted_again or ShortCommit in map(type, (await store._finder.look()).commits)
         assert await contents(paid) == FILES
 
 

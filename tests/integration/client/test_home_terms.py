@@ -273,24 +273,24 @@ def test_a_declined_renewal_changes_nothing(desk: LedgerDesk, capsys: Capture) -
     assert sponsor(desk, "a").end_epoch == 1 + TERM
 
 
-def test_what_has_just_ended_is_renewed_from_now_and_what_is_gone_says_put_again(desk: LedgerDesk, capsys: Capture) -> None:
+def test_what_is_about_to_end_is_renewed_and_what_is_gone_says_put_again(desk: LedgerDesk, capsys: Capture) -> None:
     store(desk, "b")
     desk.run("contract", "set", "custom", "--term", "10")
     store(desk, "a")
     desk.run("contract", "withdraw", "custom", "all")
     content(desk, "gone", a=3, b=3)
-    content(desk, "over", b=3)
+    content(desk, "ending", b=3)
     judge_until(desk, LAG)
     answer(desk, capsys, "list", "--no-health")
-    judge_until(desk, over := 1 + TERM + GRACE + LAG)  # the first epoch without pay for b
+    judge_until(desk, TERM + GRACE + LAG)  # the last epoch of b's grace
     rows = {row["name"]: row for row in answer(desk, capsys, "list", "--no-health")["contents"]}
-    assert {row["term"] for row in rows.values()} == {"ended"}
+    assert (rows["gone"]["term"], rows["ending"]["in_grace"]) == ("ended", True)
     assert rows["gone"]["paid_until"] == when(11 + LAG)
     found = answer(desk, capsys, "renew", "--all", "--term", "50", "--yes", code=exits.FAILED)
     renewed = {row["name"]: row for row in found["contents"]}
-    assert "its term ended on" in renewed["gone"]["problem"] and "dds get" in renewed["gone"]["hint"]
-    assert renewed["over"]["problem"] is None
-    assert sponsor(desk, "b").end_epoch == over - LAG + 50  # not longer for the sake of one that is gone
+    assert "have deleted them" in renewed["gone"]["problem"] and "dds put" in renewed["gone"]["hint"]
+    assert renewed["ending"]["problem"] is None
+    assert sponsor(desk, "b").end_epoch == 1 + TERM + GRACE + 50  # not longer for the sake of one that is gone
 
 
 def test_stripes_that_only_others_pay_for_are_joined_for_as_long_as_was_asked(desk: LedgerDesk, capsys: Capture) -> None:

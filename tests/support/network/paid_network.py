@@ -21,7 +21,6 @@ from msgspec.structs import replace
 from dds.client.discovery.network import Network
 from dds.client.objects.removal import sponsorships
 from dds.client.payment.books import read_books
-from dds.client.payment.executor import Executor
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
 from dds.client.payment.put_quoting import SharedByPuts
@@ -37,6 +36,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
 from dds.storage.client_state.catalog import Catalog
+from dds.wire.ledger import Unsponsor
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR, EPOCH_MS, NETWORK, NODES, LedgerDesk, ledger_desk
 from tests.support.network.node_sites import Site, put, reader, site_key, sites
 
@@ -88,7 +88,8 @@ class PaidNetwork:
         """As another home of the creator might, without telling the one that has this catalog."""
         segments = {segment for needs in catalog.terms.needs(contents).values() for segment in needs}
         books = await read_books(self.ledger, CREATOR.public, segments)
-        await Executor(self.ledger, CREATOR).unsponsor(sponsorships(books, segments))
+        for segment, sponsor in sponsorships(books, segments):
+            await self.ledger.submit(CREATOR, Unsponsor(sponsor.contract, [segment]))
 
     async def pass_epochs(self, count: int, *, without: Collection[Site] = ()) -> None:
         """So many, in each of which the witness says that all the others have proven what they hold, or send heartbeats."""
