@@ -19,7 +19,7 @@ from msgspec.structs import replace
 from benchmarks.rows import Row
 from dds.ledger import rent
 from dds.ledger.events import Event
-from dds.ledger.genesis import GenesisAccount, GenesisNode, GenesisOperator, apply_genesis, hash_of, new_genesis
+from dds.ledger.genesis import GenesisAccount, GenesisNode, GenesisOperator, apply_genesis, new_genesis
 from dds.ledger.machine import Context, apply_block
 from dds.ledger.params import Params
 from dds.ledger.records import ACCOUNTS, RESERVATIONS, contract_id, reservation_id
@@ -132,7 +132,7 @@ class Ledger:
         return len(raw) + sizes(result.events)
 
     def context(self) -> Context:
-        return Context(1, self.day_number * DAY_MS, genesis=hash_of(self.genesis))
+        return Context(1, self.day_number * DAY_MS)
 
     def open(self) -> None:
         self.send(self.anna, OpenContract("standard", 10, 6, TERM, 10**6, 500 * TOKEN))

@@ -14,7 +14,7 @@ import msgspec
 from dds.ledger import rent
 from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
-from dds.ledger.genesis import Genesis, apply_genesis, hash_of
+from dds.ledger.genesis import Genesis, apply_genesis
 from dds.ledger.machine import Context, TxResult, apply_tx, begin_block
 from dds.ledger.params import Params
 from dds.ledger.records import (
@@ -69,7 +69,6 @@ class Ledger:
         self.height = 0
         self._base: dict[bytes, bytes] = {}
         self._state = State(self._base)
-        self._genesis_hash = hash_of(genesis)
         self._sent = 0
         apply_genesis(self._state, genesis)
         self.commit()
@@ -117,7 +116,7 @@ class Ledger:
     def turn(self, time_ms: int) -> tuple[Event, ...]:
         """Apply an empty block at this time, which closes the epochs that are over."""
         self.height += 1
-        return begin_block(self._state, Context(self.height, time_ms, genesis=self._genesis_hash))
+        return begin_block(self._state, Context(self.height, time_ms))
 
     def commit(self) -> Mapping[bytes, bytes | None]:
         """Encode what changed since the last commit, and return it. None: deleted."""

@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from dds.ledger.genesis import apply_genesis, genesis_bytes, hash_of, read_genesis
+from dds.ledger.genesis import apply_genesis, genesis_bytes, read_genesis
 from dds.ledger.machine import Context, apply_block
 from dds.ledger.state import State
 from dds.ledger.tree import BucketTree
@@ -43,10 +43,10 @@ def read(path: Path) -> Recording:
 def applied(raw_genesis: bytes, blocks: Iterable[tuple[int, list[bytes]]]) -> Iterator[Block]:
     """What the present program makes of these (time, transactions)."""
     genesis, tree = read_genesis(raw_genesis), BucketTree()
-    state, name = State(tree), hash_of(genesis)
+    state = State(tree)
     apply_genesis(state, genesis)
     for height, (time_ms, txs) in enumerate(blocks, start=1):
-        results = apply_block(state, txs, Context(height, time_ms, genesis=name)).results
+        results = apply_block(state, txs, Context(height, time_ms)).results
         tree.update(state.changes())
         state.committed()
         yield Block(time_ms, txs, [each.code for each in results], tree.root)

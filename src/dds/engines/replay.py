@@ -94,7 +94,7 @@ class ReplayedState:
         events = 0
         try:
             for block in log.blocks:
-                context = Context(head.height + 1, max(block.time_ms, head.time_ms), genesis=head.genesis_hash)
+                context = Context(head.height + 1, max(block.time_ms, head.time_ms))
                 staged, count = stage_block(self._tree, self._state, block.txs, context)
                 before.update({key: self._tree.get(key) for key in staged.changes if key not in before})
                 self._keep(staged)

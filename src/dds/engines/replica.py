@@ -241,7 +241,7 @@ class Replica:
                 entries.append(_own_entry(CONVERSION_NAME, convert(self._state, self._store.entries, self.genesis_hash)))
                 results.append(TxResult(OK, ""))
                 txs = ()
-            began = begin_block(self._state, Context(height, time_ms, genesis=self.genesis_hash))
+            began = begin_block(self._state, Context(height, time_ms))
             txs = [*txs, *(sign_tx(ENGINE_KEY, self._state.chain.network, height, body) for body in own)] if own else txs
             opened = self._open(self._state, txs)
             entries += [_own_entry(EPOCH_CHANGE, began)] if began else []
@@ -348,7 +348,7 @@ class Replica:
     def _begun(self, time_ms: int) -> State:
         """Return a throwaway state, as the first transaction of a block at this time would see it."""
         state = State(self._tree)
-        begin_block(state, Context(self.height + 1, max(time_ms, self.time_ms), genesis=self.genesis_hash))
+        begin_block(state, Context(self.height + 1, max(time_ms, self.time_ms)))
         return state
 
     def _open(self, state: State, raws: Sequence[bytes], *, remember: bool = False) -> list[Opened]:

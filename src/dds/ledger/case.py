@@ -132,7 +132,7 @@ def _apply(
     state: State, txs: Sequence[bytes], head: Head, votes: Sequence[bytes], challenges: Mapping[int, State]
 ) -> tuple[Slash, ...]:
     require_present(state)
-    block = apply_block(state, txs, Context(head.height, head.time_ms, genesis=head.genesis_hash))
+    block = apply_block(state, txs, Context(head.height, head.time_ms))
     slashes = [_slash(state, event, b"") for event in block.events if event.name in PURSES]
     reports = [(sender, report) for _, sender, report in loss_votes((*votes, *txs), state.signed_networks)]
     for raw, result in zip(txs, block.results, strict=True):

@@ -19,7 +19,6 @@ from dds.ledger.genesis import (
     GenesisNode,
     GenesisOperator,
     apply_genesis,
-    hash_of,
     new_genesis,
 )
 from dds.ledger.machine import Context, TxResult, apply_block, apply_raw, begin_block
@@ -218,7 +217,7 @@ class World:
         self.watch.block(self.params)
         self.time_ms += epochs * EPOCH_MS + 1
         self.blocks.append((self.time_ms, []))
-        events = begin_block(self.state, Context(len(self.blocks), self.time_ms, genesis=hash_of(self.genesis)))
+        events = begin_block(self.state, Context(len(self.blocks), self.time_ms))
         self.watch.boundary(events, self._absorb())
 
     def _durable(self) -> None:
@@ -257,7 +256,7 @@ def root_of(genesis: Genesis, blocks: Sequence[tuple[int, Sequence[bytes]]]) -> 
     apply_genesis(state, genesis)
     _keep(state, base)
     for height, (time_ms, raws) in enumerate(blocks, start=1):
-        apply_block(state, raws, Context(height, time_ms, sha256(height.to_bytes(8, "big")), hash_of(genesis)))
+        apply_block(state, raws, Context(height, time_ms))
         _keep(state, base)
     return _root(base)
 

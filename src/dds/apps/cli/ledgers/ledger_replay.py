@@ -102,7 +102,7 @@ class Copy:
         if block.height != self.height + 1 or block.time_ms < self.time_ms:
             self.problems.append(f"block {block.height} cannot follow {self.height}: its height or time is out of order")
             return False
-        begin_block(self.state, Context(block.height, block.time_ms, genesis=hash_of(self.genesis)))
+        begin_block(self.state, Context(block.height, block.time_ms))
         results = [self._apply_raw(raw, block.height) for raw in block.txs]
         self._keep()
         self.height, self.time_ms = block.height, block.time_ms
