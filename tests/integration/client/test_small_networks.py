@@ -13,7 +13,7 @@ from dds.client.maintenance.tiering.upgrade import Upgrader, UpgradeResult
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
 from dds.ledger.records import ACCOUNTS, CONTRACTS, SEGMENTS, contract_id
-from dds.placement.sizing import default_geometry, upgrade_class, upgrade_geometry
+from dds.placement.sizing import default_class, default_geometry, upgrade_class
 from dds.primitives.errors import LedgerRefused, NotEnoughNodes, OverLimit, PeerUnreachable, UnavailableError
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
@@ -30,18 +30,15 @@ DATA = Random(1).randbytes(200_000)
 def test_the_default_by_size_and_the_sizes_at_which_content_can_be_upgraded() -> None:
     first = {str(default_geometry(nodes)): nodes for nodes in reversed(range(40))}
     assert first == {"None": 0, "1+2": 3, "2+3": 5, "2+4": 7, "3+5": 9, "4+5": 10, "5+5": 12, "6+6": 13, "8+6": 16, "10+6": 18}
-    for holders, m, in_place, before in (
-        (3, 2, 5, 8),
-        (4, 2, 5, 9),
-        (6, 3, 7, 12),
-        (8, 4, 9, 16),
-        (10, 5, 13, 25),
-        (12, 6, 25, 42),
-    ):
-        assert next(nodes for nodes in range(99) if upgrade_class(nodes, holders, m, MIB, in_place=True)) == in_place
-        assert next(nodes for nodes in range(99) if upgrade_geometry(nodes, holders, m, MIB)) == before
-    assert upgrade_class(8, 6, 3, 192 * MIB, in_place=True) is None, "a full segment of 3+3 does not fit 2+4"
-    assert [str(upgrade_geometry(nodes, 3, 2, MIB)) for nodes in (18, 19)] == ["8+6", "10+6"]
+
+    def upgrade(nodes: int, m: int, size: int = MIB) -> str | None:
+        ladder = [default_class(count, size).geometry for count in range(3, nodes + 1)]
+        best = upgrade_class(m, size, ladder)
+        return best and str(best.geometry)
+
+    assert [next(nodes for nodes in range(99) if upgrade(nodes, m)) for m in (2, 3, 4, 5, 6)] == [5, 7, 9, 13, 25]
+    assert upgrade(8, 3, 192 * MIB) is None, "a full segment of 3+3 does not fit 2+4"
+    assert [upgrade(nodes, 2) for nodes in (17, 18)] == ["8+6", "10+6"]
 
 
 async def resize(paid: PaidNetwork, count: int) -> None:
