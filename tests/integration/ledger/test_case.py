@@ -23,7 +23,6 @@ from dds.ledger.facts import asked_of
 from dds.ledger.genesis import GenesisOperator, hash_of
 from dds.ledger.machine import Context, apply_block
 from dds.ledger.records import SEGMENTS, Holding
-from dds.ledger.rules.upgrade import NEWEST
 from dds.ledger.tree import BucketTree, bucket_of
 from dds.primitives.errors import FormatError, IntegrityError, UnsupportedVersion
 from dds.primitives.hashing import sha256
@@ -61,7 +60,7 @@ def shown_of(world: World) -> Iterator[Slash]:
 
 def silence() -> World:
     """One holder is away until it is replaced, another until it is gone."""
-    world = World(rules=3)
+    world = World()
     settle_in(world, Random(1))
     segment_id, segment = max(world.all(SEGMENTS), key=lambda each: each[1].sponsors[0].end_epoch)
     held = [(index, each.node) for index, each in enumerate(segment.assignments) if each.state == Holding.ACTIVE][:2]
@@ -82,14 +81,12 @@ def test_every_kind_of_slash_is_shown_with_what_it_rests_on() -> None:
         "witness-equivocation": "own-signature",
         "loss reported": "own-signature",
         "loss found": "witnesses",
-        "missed": "record",
-        "down for": "record",
         "replaced while": "record",
         "gone for": "record",
         "beacon secret": "record",
     }
     unseen = set(grounds)
-    for world in chain([silence()], (play(seed, 500) for seed in range(0, 80, 2 * (NEWEST - 1)))):  # these begin under rules 1
+    for world in chain([silence()], (play(seed, 500) for seed in range(8))):
         for slash in shown_of(world):
             kind = re.findall("|".join(grounds), slash.reason)[0]
             assert slash.ground == grounds[kind], slash
@@ -139,6 +136,12 @@ def test_a_file_that_was_written_once_holds_for_good() -> None:
     (slash,) = verify_case(raw, HOSTS).slashes
     assert (slash.node_id, slash.reason) == (NODES[2].public, "loss found in epoch 1 by 2 of 2 witnesses")
     assert len(slash.witnesses) == 2 and slash.leaves and encode_case(decode_case(raw)) == raw
+
+
+def test_a_file_from_before_the_ledgers_conversion_is_not_called_a_forgery() -> None:
+    with pytest.raises(UnsupportedVersion) as raised:
+        verify_case(VECTOR.with_name("loss-unconverted.evidence").read_bytes(), HOSTS)
+    assert "dds 0.4" in raised.value.hint
 
 
 def test_the_heads_of_one_file_may_be_signed_by_different_known_hosts() -> None:
