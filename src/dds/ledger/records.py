@@ -299,7 +299,7 @@ class Chain(Message, frozen=True):
     subsidy_scale_ppm: int = 1_000_000  # the share of it that is paid in the present epoch
     lanes: tuple[Lane, ...] = (Lane(),) * len(LANES)  # prices, in the order of LANES
     beacon_mix: bytes = bytes(32)
-    network: str = ""  # the signing domain: the network's name, from rules 2 on with the genesis hash (wire/seal.py)
+    network: str = ""  # the signing domain: the network's name with the genesis hash (wire/seal.py)
 
     def lane(self, role: str) -> Lane:
         """The market of this storage role."""
@@ -345,7 +345,7 @@ class Earning(Message, frozen=True):
 
 
 class Upgrade(Message, frozen=True, forbid_unknown_fields=False):
-    """The current and the scheduled rules. Without this entry, rules 1 apply.
+    """The current and the scheduled rules. Only an unconverted ledger may lack this entry.
 
     Every release reads these fields, whatever later ones append.
     """
@@ -508,7 +508,7 @@ def encoded(record: Message) -> bytes:
 
 
 def _earlier_fields(standing: Standing) -> tuple[Any, ...]:
-    """A standing as the rules up to 10 encode it."""
+    """A standing without its unused last fields."""
     fields = astuple(standing)[:-1]
     if not (standing.steady or standing.is_paused or standing.absence or standing.past_absences):
         return fields[: -4 if standing.refusing_ppm else -5 if standing.silent else -6]

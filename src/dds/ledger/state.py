@@ -34,7 +34,6 @@ from dds.ledger.records import (
     number_key,
     signed_networks,
 )
-from dds.ledger.versions import Rules
 from dds.wire.codec import Message
 
 _decoders: dict[bytes, msgspec.msgpack.Decoder[Any]] = {
@@ -133,12 +132,6 @@ class State:
     @property
     def epoch(self) -> int:
         return self.chain.epoch
-
-    @property
-    def rules(self) -> int:
-        """The rules version in the present epoch."""
-        upgrade = self.find(UPGRADE)
-        return upgrade.version if upgrade else Rules.V1
 
     @property
     def signed_networks(self) -> tuple[str, ...]:

@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from msgspec.structs import replace
 
 from dds.ledger import rent
-from dds.ledger.ended import REMEMBERED_GRACES
 from dds.ledger.notice import expired_epochs, kept_until
 from dds.ledger.point_records import Pauses
 from dds.ledger.records import Course, Ended, Segment
@@ -113,7 +112,8 @@ def _stripe_until(books: LedgerSnapshot, segment: Segment, ended: Ended | None, 
             ends.append(books.epoch + max(1, books.notice_epochs))
     if ends or ended is None:
         return max(ends, default=books.epoch + 1)
-    return books.epoch + ended.until_clock - books.clock - (REMEMBERED_GRACES - 1) * grace  # it ended under earlier rules
+    # A record without lapses dates from before the ledger's conversion. It lasts four periods, and nodes keep the data for one.
+    return books.epoch + ended.until_clock - books.clock - 3 * grace
 
 
 def tombstone_life_ms(books: LedgerSnapshot) -> int:

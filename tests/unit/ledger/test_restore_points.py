@@ -1,9 +1,12 @@
 """A key can only append to its restore points."""
 
+from dds.ledger.ended import remains
+from dds.ledger.params import Params
 from dds.ledger.point_records import point_id, series_id
-from dds.ledger.records import POINT_SERIES, RESTORE_POINTS
+from dds.ledger.records import POINT_SERIES, RESTORE_POINTS, Ended
 from dds.ledger.rules import restore_points
-from dds.protocol.restoring import UndoPeriod
+from dds.protocol.restoring import UndoPeriod, restorable_until
+from dds.protocol.terms import LedgerSnapshot
 from dds.wire.ledger import MarkRestorePoint, SetNotice
 from tests.unit.ledger.test_ledger_notice import NOTICE, stored, wait
 
@@ -58,3 +61,12 @@ def test_a_removal_ages_only_while_the_rent_clock_runs():
         assert period.end_ms(removed) == [each for each in running if each >= removed][9] + 1
     for now in range(31, 60):
         assert period.start_ms(now) == [each for each in running if each < now][-10]
+
+
+def test_what_ended_before_the_ledgers_conversion_is_restorable_for_one_grace_period():
+    ledger = stored()
+    params, at, ended_epoch = Params(), bytes(32), 1_000
+    grace = params.grace_ms // params.epoch_ms
+    record = Ended(remains(ledger.segment()), until_clock=ended_epoch + 4 * grace, is_removed=True)
+    books = LedgerSnapshot(params, ledger.state.chain, ended_epoch + 5, {}, {}, clock=ended_epoch + 5)
+    assert restorable_until(books, {at: record}, {at: 1}) == ended_epoch + grace
