@@ -30,12 +30,13 @@ SEGMENT = Segment(
     registered_epoch=7,
     role="asn",
     former=Former(b"O" * 32, (NARROW,), 2),
+    charged=7,
 )
 CHAIN = Chain(epoch=7, nodes=3, lanes=(Lane(1325, 1300, 4096, 2650), Lane(900, 880)), network="test")
 FROZEN = {  # SHA-256
     "Reencode": "fae0855a13fee7c9daa777cdd3d79e959d50403751f4d808aa949ce2c4c8b849",
     "salted Transfer": "c9a85069ff36fd83ea2636f47ab25874f93f5ee9f4b0a90760fa5fca39c0df70",
-    "Segment": "503ea35674f36755218df27ddc8c16e43680cff405746af1c73250d6d59b26cc",
+    "Segment": "efee489e642bb3205348708c56ff4e2e7e78490784dc64a1fcb79c2fe71d7b94",
     "Chain": "2d1b4a2eb93e59a8c193bb94cfe6988721eed0c38c97a2e7d57c87f9395c8452",
     "Params": "fd63f800f3413e1ab77f3bcfa6736580ccdf518e6a29d41b82a68474e7b31359",
     "devnet Params": "01a8b4e43bd6f77a821fc20c6bab6aa325c20231d024535383d57ceb8e8de755",
