@@ -186,7 +186,7 @@ def _counted_as_passed(state: State, number: int, counted: Any = rates._counted)
     """The rent of missed epochs is the node's too; no money is lost by that."""
     reserve, missed = state.chain.repair_reserve, (state.find(EARNINGS, number_key(number)) or Earning()).missed
     found = counted(state, number)
-    rates._move(state, found.missed - missed)
+    rates.move_between(state, found.missed - missed)
     state.set_chain(repair_reserve=reserve)
     return replace(found, due=found.due + found.missed - missed, missed=missed)
 
@@ -204,14 +204,14 @@ PLANTED: list[tuple[Any, str, Any]] = [
     (holding, "share_ppm", lambda amount, ppm: amount),
     (holding, "take_collateral", _nothing_taken),
     (holding, "_return", _nothing_taken),
-    (holding, "closed_before", lambda state: state.epoch + 1),
+    (holding, "charge", lambda state, segment: replace(segment, charged=rates.rent_of(state).clock)),
     (sponsors, "count_sponsored", _nothing_taken),
     (emission, "released", _whole_budget),
     (retrieval, "_take", _nothing_taken),
     (inventory, "end_segment", _nothing_taken),
     (quorums, "quorum", lambda params, members: 1),
     (rates, "_change_rate", _nothing_taken),
-    (rates, "_owe", _nothing_taken),
+    (rates, "owe", _nothing_taken),
     (rates, "subsidy", lambda params, pay: pay),
     (losses, "share_ppm", lambda amount, ppm: amount),
     (losses, "_burn", _nothing_taken),
@@ -227,7 +227,7 @@ PLANTED: list[tuple[Any, str, Any]] = [
 def test_a_fault_planted_in_a_rule_is_found(module: Any, name: str, fault: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, name, fault)
     with pytest.raises((AssertionError, IndexError, KeyError)):
-        [play(seed, STEPS // 3) for seed in ((10, *SEEDS[::-1]) if module is losses else SEEDS)]  # 10 returns a slash
+        [play(seed, STEPS // 3) for seed in ((14, *SEEDS[::-1]) if module is losses else SEEDS)]  # 14 must keep a slash
 
 
 # -- Hypothesis looks for itself --------------------------------------------------------------------------------------------

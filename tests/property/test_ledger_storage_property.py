@@ -106,11 +106,12 @@ class Machine(RuleBasedStateMachine):
             freed = [i for i, each in enumerate(segment.assignments) if each.state == Holding.FREED]
             self.send(self.ledger.bert, Redraw(sha256(name), freed or [index]))
 
-    @rule(name=names, index=st.integers(0, 2))
-    def add_receipt(self, name: bytes, index: int) -> None:
+    @rule(name=names)
+    def add_receipt(self, name: bytes) -> None:
         segment = self.ledger.state.find(SEGMENTS, sha256(name))
-        if segment is not None and segment.assignments[index].state == Holding.PENDING:
-            self.send(self.ledger.bert, AddReceipts(sha256(name), [self.ledger.late_receipt(index, name)]))
+        pending = [at for at, each in enumerate(segment.assignments if segment else ()) if each.state == Holding.PENDING]
+        if pending:
+            self.send(self.ledger.bert, AddReceipts(sha256(name), [self.ledger.late_receipt(pending[0], name)]))
 
     @rule()
     def cancel(self) -> None:
@@ -122,8 +123,8 @@ class Machine(RuleBasedStateMachine):
     def pass_epochs(self, epochs: int, absent: set[int]) -> None:
         for _ in range(epochs):
             self.ledger.report_all(self.ledger.epoch, [number for number in self.ledger.storing if number not in absent])
-            self.model_freeze()
             self.ledger.to_epoch(self.ledger.epoch + 1)
+            self.model_freeze()
 
     def model_freeze(self) -> None:
         self.frozen = defaultdict(set)

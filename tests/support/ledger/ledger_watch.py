@@ -102,12 +102,12 @@ class Watch:
         for number in nodes:
             self.refusals[epoch, number].append(part)
 
-    def _close(self, changed: Changed) -> Counter[int]:
+    def _close(self, changed: Changed) -> list[set[int]]:
         """Verdicts, counted anew: a quorum of passes, no quorum on a loss, readable, and not caught before.
 
-        Returns the passes by node.
+        Returns who passed, for each epoch that was judged.
         """
-        now, passes = self.tables[CHAIN.prefix][b""].epoch, Counter[int]()
+        now, passes = self.tables[CHAIN.prefix][b""].epoch, []
         for epoch in sorted(epoch for epoch in self.open if epoch <= now - 2):
             seats, audited = self.open.pop(epoch)
             reports, abstentions = self.reports[epoch], self.abstentions[epoch]
@@ -117,22 +117,22 @@ class Watch:
                 fit = {number for number in fit if 2 * self.backing[epoch, number] > 1 - sum(abstentions)}
                 fit = {number for number in fit if not self._was_unread(number, epoch, seats)}
                 self.passed[epoch] = {each for each in fit - self.lost[epoch] if not self._was_caught(each, epoch, changed)}
-                passes.update(self.passed[epoch])
+                passes.append(self.passed[epoch])
         return passes
 
-    def _earned_for_passes(self, passes: Counter[int], changed: Changed) -> None:
+    def _earned_for_passes(self, passes: list[set[int]], changed: Changed) -> None:
         """A node earns its rate for each epoch that a quorum saw it pass, and nothing for any other."""
         for key in self.tables[NODES.prefix]:
             standings = self._before_and_after(STANDINGS, key, Standing(), changed)
             earnings = self._before_and_after(EARNINGS, key, Earning(), changed)
-            count = passes[int.from_bytes(key, "big")]
+            count = sum(int.from_bytes(key, "big") in passed for passed in passes)
             assert standings[1].passed - standings[0].passed == count, f"{count} passes: {standings}"
             rates = [each.rate + Fraction(each.rate_part, NUMERATORS) for each in earnings]
             before, after = (
                 each.due + Fraction(each.due_part, NUMERATORS) + rate * (standing.passed - each.passed)
                 for each, standing, rate in zip(earnings, standings, rates, strict=True)
             )
-            if count < 2:  # between two epochs that close in one block, the rate may have changed
+            if len(passes) < 2 or not count:  # between two epochs that close in one block, the rate may have changed
                 assert after - before == count * rates[0], f"{count} passes: {earnings}"
 
     def _before_and_after(self, table: Table[V], key: bytes, absent: V, changed: Changed) -> tuple[V, V]:
