@@ -76,10 +76,6 @@ def serve(requests: socket.socket) -> int:
     client = (each.name for each in pkgutil.walk_packages([str(ROOT / "src/dds/client")], "dds.client."))
     for name in ("dds.devnet.devnet", "dds.devnet.ledger", *client):
         import_module(name)
-    for name in (*main.COMMANDS, *main.GROUPS):  # tests give many lines that are left to typer
-        root = main.prepared(name)
-        outer = root.make_context("dds", [], resilient_parsing=True)  # it makes its converters when it first parses
-        root.commands[name].make_context(name, [], parent=outer, resilient_parsing=True)
     warm.load([*main.COMMANDS, *main.GROUPS])
     warm.field_types(NodeConfig)
     from tests.support.network import slow_nodes

@@ -5,6 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
+import typer
 from packaging.requirements import Requirement
 
 from dds import platforms
@@ -101,10 +102,11 @@ def test_a_library_without_a_wheel_for_the_c_library_is_left_out(system: tuple[s
 
 
 def test_every_rule_about_linux_applies_to_a_command() -> None:
-    def functions(commands: dict) -> list:
-        return [each for one in commands.values() for each in (functions(one) if isinstance(one, dict) else [one.function])]
+    def functions(app: typer.Typer) -> list:
+        inner = [each for group in app.registered_groups for each in functions(group.typer_instance)]
+        return inner + [each.callback.__wrapped__ for each in app.registered_commands]
 
-    declared = [each for name in (*main.COMMANDS, *main.GROUPS) for each in functions(main.declared(name))]
+    declared = functions(main.build())
     assert set(map(linux_only.rule_for, declared)) == {None, *linux_only.NEEDS}
 
 

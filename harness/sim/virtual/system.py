@@ -73,7 +73,7 @@ def load_product() -> None:
         if not any(word in found.name for word in NOT_LOADED):
             import_module(found.name)
     for name in (*cli.COMMANDS, *cli.GROUPS):
-        cli.declared(name)
+        cli.prepared(name)
 
 
 def hide_place(root: Path) -> None:

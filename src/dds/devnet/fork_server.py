@@ -26,7 +26,6 @@ import msgspec
 
 from dds import node
 from dds.node import daemon
-from dds.runtime import generated_code
 from dds.runtime.processes import python_command, spawn
 from dds.runtime.ready import READY_FD, announce
 
@@ -113,7 +112,7 @@ def main() -> int:
 
 def _load() -> None:
     """Preload everything that a node would import or initialize."""
-    with generated_code.cached_in(f"{generated_code.FILE}.node"), daemon.loading():
+    with daemon.loading():
         parts = (each.name for each in pkgutil.walk_packages(node.__path__, f"{node.__name__}."))
         for name in (*NODE_PROGRAM, *(name for name in parts if not name.startswith(UNUSED_PARTS))):
             import_module(name)

@@ -29,7 +29,6 @@ from typing import TYPE_CHECKING, Final
 
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
-from dds.runtime.generated_code import cached_until_ready
 from dds.runtime.loading import loading_modules
 from dds.runtime.logs import DaemonLog, event
 from dds.runtime.ready import announce
@@ -54,10 +53,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         help="confirm today's date when the clock is far ahead of the ledger",
     )
     arguments = parser.parse_args(argv)
-    with cached_until_ready("ledger", lambda: announce(arguments.ready_fd)) as ready:
-        with loading_modules():
-            import_module("dds.ledger_host.lifecycle")
-        return serve(arguments.home.absolute(), ready, today=arguments.today)
+    with loading_modules():
+        import_module("dds.ledger_host.lifecycle")
+    return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd), today=arguments.today)
 
 
 def serve(root: Path, ready: Callable[[], None], *, today: date | None = None) -> int:

@@ -21,7 +21,6 @@ from pathlib import Path
 
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import printable
-from dds.runtime.generated_code import cached_until_ready
 from dds.runtime.loading import loading_modules
 from dds.runtime.ready import announce
 
@@ -31,8 +30,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--home", type=Path, required=True, help="the node's directory: node.toml, node.key, store/")
     parser.add_argument("--ready-fd", type=int, help="write one byte to this descriptor when the node is ready")
     arguments = parser.parse_args(argv)
-    with cached_until_ready("node", lambda: announce(arguments.ready_fd)) as ready:
-        return serve(arguments.home.absolute(), ready)
+    return serve(arguments.home.absolute(), lambda: announce(arguments.ready_fd))
 
 
 def loading() -> AbstractContextManager[None]:

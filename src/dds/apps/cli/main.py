@@ -20,14 +20,14 @@ from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Final
+from typing import Final
+
+import typer
+from typer.main import get_command
 
 from dds import platforms
-from dds.apps.cli.common import exits, shortcut
+from dds.apps.cli.common import exits, parser
 from dds.apps.cli.common.session import common_options
-
-if TYPE_CHECKING:
-    import typer
 
 YOUNG_OBJECTS_MAX: Final = 5_000  # allocations between collections; loading the program makes about 100,000 live objects
 INTERRUPT_AGAIN_S: Final = 0.05  # by then the finalizer has returned
@@ -124,8 +124,6 @@ GROUPS: Final = {
 @cache
 def build(wanted: str = "") -> typer.Typer:
     """Build the application with only the command or group `wanted`, or with all of them if that name is unknown."""
-    from dds.apps.cli.common import parser
-
     app = parser.program(
         "Store files on a network of untrusted nodes and get them back verified.", _EPILOG, SECTIONS, common_options, DAILY
     )
@@ -140,21 +138,7 @@ def build(wanted: str = "") -> typer.Typer:
 @cache
 def prepared(wanted: str) -> Callable[..., object]:
     """Like `build`, but ready to run."""
-    from typer.main import get_command
-
     return get_command(build(wanted))
-
-
-@cache
-def declared(wanted: str) -> dict[str, Any]:
-    """The command or group `wanted`, as shortcut.py takes it."""
-    if wanted in GROUPS:
-        from dds.apps.cli.common import parser
-
-        return parser.commands_of(build(wanted))
-    commands: dict[str, Any] = {}
-    _module(COMMANDS[wanted]).register(commands)
-    return commands
 
 
 def _module(name: str) -> ModuleType:
@@ -180,42 +164,24 @@ def run(argv: Sequence[str]) -> int:
     """
     as_json = "--json" in argv
     try:
-        code = _dispatch(argv)
+        code = prepared(_wanted(argv))(args=list(argv), prog_name="dds", standalone_mode=False)
         sys.stdout.flush()
         return code if isinstance(code, int) else exits.OK
     except (KeyboardInterrupt, exits.Interrupted) as error:
         return exits.tell_interrupted(error, as_json=as_json)
+    except typer.Exit as error:
+        return error.exit_code
+    except typer.Abort:
+        return exits.tell("cancelled", code="aborted", exit_code=exits.FAILED, as_json=as_json)
+    except typer.TyperException as error:
+        return _usage_error(error, as_json)
     except Exception as error:
         if exits.is_reader_gone(error):
             _drop_output()
             return exits.BROKEN_PIPE
-        if "typer" in sys.modules:  # otherwise the error cannot be typer's
-            import typer
-
-            if isinstance(error, typer.Exit):
-                return error.exit_code
-            if isinstance(error, typer.Abort):
-                return exits.tell("cancelled", code="aborted", exit_code=exits.FAILED, as_json=as_json)
-            if isinstance(error, typer.TyperException):
-                return _usage_error(error, as_json)
         if exits.is_debugging():
             raise
         return exits.tell_error(error, as_json=as_json)
-
-
-def _dispatch(argv: Sequence[str]) -> object:
-    wanted = _wanted(argv)
-    call = shortcut.read(declared(wanted), argv) if wanted else None
-    if call is None:
-        return prepared(wanted)(args=list(argv), prog_name="dds", standalone_mode=False)
-    try:
-        call.command.run(None, call.values, call.given)
-    except EOFError:  # as typer does
-        import typer
-
-        print(file=sys.stderr)
-        raise typer.Abort from None
-    return exits.OK
 
 
 def _usage_error(error: typer.TyperException, as_json: bool) -> int:
@@ -266,7 +232,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":  # as in service files
-    from dds.runtime import generated_code
-
-    with generated_code.cached_in(generated_code.FILE):
-        main()
+    main()

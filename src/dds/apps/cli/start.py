@@ -62,15 +62,13 @@ def _run() -> None:
 
 def _run_here() -> None:
     gc.disable()  # until main.py sets its threshold: loading leaves no garbage
-    from dds.runtime import generated_code
 
     status: list[int] = []
     atexit.register(_exit_at_once, status)  # registered first, so it runs last
     try:
-        with generated_code.cached_in(generated_code.FILE):
-            from dds.apps.cli import main as program
+        from dds.apps.cli import main as program
 
-            program.main()
+        program.main()
     except SystemExit as end:
         if end.code == 0 and sys.argv[1:2] and sys.argv[1] in WARM_COMMANDS:
             status.append(0)

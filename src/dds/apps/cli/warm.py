@@ -24,10 +24,10 @@ from contextlib import redirect_stdout, suppress
 from functools import partial
 from importlib import import_module
 from pathlib import Path
-from typing import Final, Literal, TextIO
+from typing import Any, Final, Literal, TextIO
 
 from dds.apps.cli import main as program
-from dds.apps.cli.common import exits, shortcut
+from dds.apps.cli.common import exits
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.start import (
     ENDED,
@@ -42,7 +42,6 @@ from dds.apps.cli.start import (
     socket_path,
 )
 from dds.primitives.errors import DDSError
-from dds.runtime import generated_code
 from dds.runtime.pidfds import open_pidfd
 from dds.runtime.ready import READY_FD, announce
 from dds.storage.disk.config_file import field_types
@@ -82,11 +81,13 @@ PR_SET_PDEATHSIG: Final = 1  # prctl(2)
 
 
 def load(commands: Sequence[str]) -> None:
-    """Preload everything that these commands need for a well-formed line. typer's parser would take 10 MB more."""
+    """Preload everything that these commands need to run."""
     for name in LOADED:
         import_module(name)
     for name in commands:
-        shortcut.read(program.declared(name), [name])
+        root: Any = program.prepared(name)
+        outer = root.make_context("dds", [], resilient_parsing=True)  # typer makes its converters when it first parses
+        root.commands[name].make_context(name, [], parent=outer, resilient_parsing=True)
     with redirect_stdout(io.StringIO()):
         program.run(["cid", "--quiet", __file__])
     from dds.transport.tls import client_context
@@ -256,8 +257,7 @@ def main() -> None:
         announce(READY_FD)
         return
     daemon = open_pidfd(arguments.with_pid)
-    with generated_code.cached_in(generated_code.FILE):
-        load(WARM_COMMANDS)
+    load(WARM_COMMANDS)
     Session.is_warm = True
     os.chdir("/")
     listener = CommandListener(lock, daemon)

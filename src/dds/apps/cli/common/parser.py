@@ -1,15 +1,15 @@
-"""typer's side of the command line: the program, its groups and its commands. Loaded only when needed (shortcut.py)."""
+"""typer's side of the command line: the program, its groups and its commands."""
 
 from __future__ import annotations
 
 import inspect
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from functools import cache, update_wrapper
 from typing import Annotated, Any, Protocol, TypeVar
 
 import typer
 
 from dds import __version__
-from dds.apps.cli.common.declarations import parameters_of
 from dds.apps.cli.common.help_pages import CommandGroup, ProgramGroup
 
 F = TypeVar("F", bound=Callable[..., None])
@@ -21,9 +21,15 @@ class Command(Protocol):
 
     function: Callable[..., None]
 
-    def parameters(self, typer: object) -> list[inspect.Parameter]: ...
+    def parameters(self) -> list[inspect.Parameter]: ...
 
     def run(self, outer: Any, values: Mapping[str, Any], given: frozenset[str]) -> None: ...
+
+
+@cache
+def parameters_of(function: Callable[..., object]) -> tuple[inspect.Parameter, ...]:
+    """Return the parameters after the session."""
+    return tuple(inspect.signature(function, eval_str=True).parameters.values())[1:]
 
 
 def program(
@@ -46,7 +52,7 @@ def program(
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )
-    _take_common_options(made, common, *parameters_of(_program_options, typer))
+    _take_common_options(made, common, *parameters_of(_program_options))
     return made
 
 
@@ -60,16 +66,8 @@ def add_command(app: typer.Typer, name: str, command: Command, *, hidden: bool) 
     def invoke(ctx: typer.Context, **values: Any) -> None:
         command.run(ctx.find_root().obj, values, _given(ctx, values))
 
-    invoke.command = command  # type: ignore[attr-defined]  # for `commands_of`
-    invoke.__doc__ = command.function.__doc__
-    app.command(name, hidden=hidden)(_taking(invoke, command.parameters(typer)))
-
-
-def commands_of(app: typer.Typer) -> dict[str, Any]:
-    """Return the commands by name. A group is a nested mapping."""
-    groups = [each.typer_instance for each in app.registered_groups if each.typer_instance]
-    commands = {str(each.name): getattr(each.callback, "command", None) for each in app.registered_commands}
-    return commands | {str(each.info.name): commands_of(each) for each in groups}
+    update_wrapper(invoke, command.function, assigned=["__doc__"], updated=[])
+    app.command(name, hidden=hidden)(_taking(invoke, command.parameters()))
 
 
 def _take_common_options(app: typer.Typer, common: CommonOptions, *others: inspect.Parameter) -> None:
@@ -79,7 +77,7 @@ def _take_common_options(app: typer.Typer, common: CommonOptions, *others: inspe
         root = ctx.find_root()
         root.obj = common(root.obj, **values)
 
-    app.callback()(_taking(callback, [*parameters_of(common, typer), *others]))
+    app.callback()(_taking(callback, [*parameters_of(common), *others]))
 
 
 def _taking(function: F, parameters: Iterable[inspect.Parameter]) -> F:

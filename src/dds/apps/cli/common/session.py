@@ -18,9 +18,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
 
+import typer
+
 from dds import platforms
-from dds.apps.cli.common import exits
-from dds.apps.cli.common.declarations import parameters_of
+from dds.apps.cli.common import exits, parser
 from dds.apps.cli.common.linux_only import check_command
 from dds.apps.cli.common.missing_units import with_units
 from dds.primitives.amounts import is_decimal_size, parse_rate
@@ -34,8 +35,6 @@ from dds.primitives.units import CID_BYTES, human_bytes
 from dds.runtime.loading import loading_modules
 
 if TYPE_CHECKING:
-    import typer
-
     from dds.client.results import Progress
     from dds.client.session import ClientSession
     from dds.storage.homes.home import Home
@@ -142,10 +141,10 @@ class Command:
     def __init__(self, function: Callable[..., None], *, transfers: bool) -> None:
         self.function, self._transfers = function, transfers
 
-    def parameters(self, typer: object) -> list[inspect.Parameter]:
-        """Return its own and the common parameters; see `parameters_of`."""
-        rate = parameters_of(_rate_option, typer) if self._transfers else ()
-        return [*parameters_of(self.function, typer), *rate, *parameters_of(common_options, typer)]
+    def parameters(self) -> list[inspect.Parameter]:
+        """Return its own and the common parameters."""
+        rate = parser.parameters_of(_rate_option) if self._transfers else ()
+        return [*parser.parameters_of(self.function), *rate, *parser.parameters_of(common_options)]
 
     def run(self, outer: Session | None, values: Mapping[str, Any], given: frozenset[str]) -> None:
         """`outer` holds the common options given before the command's name, and `given` the explicit parameters."""
@@ -178,36 +177,29 @@ def _then_catching_up(session: Session) -> Iterator[None]:
 
     try:
         yield
-    except Exception as error:
-        if "typer" in sys.modules and isinstance(error, sys.modules["typer"].Exit) and error.exit_code != exits.TERMINATED:
+    except typer.Exit as error:
+        if error.exit_code != exits.TERMINATED:
             catch_up()
         raise
     catch_up()
 
 
 def command(
-    app: typer.Typer | dict[str, Command], name: str | None = None, *, hidden: bool = False, transfers: bool = False
+    app: typer.Typer, name: str | None = None, *, hidden: bool = False, transfers: bool = False
 ) -> Callable[[Callable[..., None]], None]:
     """Register `run(session, ...)` as a command: its own parameters as typer reads them, and the common options.
 
-    `transfers` means that it moves stored data, and takes --limit-rate. A dictionary collects commands without loading typer.
+    `transfers` means that it moves stored data, and takes --limit-rate.
     """
 
     def register(run: Callable[..., None]) -> None:
-        if isinstance(app, dict):
-            app[name or run.__name__] = Command(run, transfers=transfers)
-        else:
-            from dds.apps.cli.common import parser
-
-            parser.add_command(app, name or run.__name__, Command(run, transfers=transfers), hidden=hidden)
+        parser.add_command(app, name or run.__name__, Command(run, transfers=transfers), hidden=hidden)
 
     return register
 
 
 def group(name: str, help_text: str) -> typer.Typer:
     """A group of commands, which takes the common options too."""
-    from dds.apps.cli.common import parser
-
     return parser.group(name, help_text, common_options)
 
 
@@ -286,8 +278,6 @@ def run_async(work: Coroutine[Any, Any, T], *, verbose: bool = False) -> T:
     except asyncio.CancelledError:
         if not terminated:
             raise
-        import typer
-
         raise typer.Exit(exits.TERMINATED) from None
     finally:
         if handler is not None and signal.getsignal(signal.SIGTERM) != handler:  # uvloop leaves one that ignores the signal

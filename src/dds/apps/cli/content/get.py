@@ -10,6 +10,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
+import typer
+
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
 from dds.apps.cli.common.links import split_content as split_content
@@ -23,8 +25,6 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
-    import typer  # loaded only for help and mistakes: it takes a tenth of the time of reading a post
-
     from dds.client.payment.read_quoter import ReadQuoter
     from dds.client.results import GetResult
     from dds.client.session import ClientSession
