@@ -44,6 +44,7 @@ class Machine(RuleBasedStateMachine):
         self.frozen: dict[int, set[tuple[bytes, int, int]]] = {}
         for at in range(2):
             self.ledger.open(self.key(at), term=6)
+        self.store(b"one", 0, {2})
 
     def key(self, at: int) -> SigningKey:
         return (self.ledger.anna, self.ledger.bert)[at]
@@ -116,7 +117,7 @@ class Machine(RuleBasedStateMachine):
     @rule()
     def cancel(self) -> None:
         """Bert's only, and not at once: Anna goes on."""
-        if self.ledger.epoch > 2:
+        if self.ledger.epoch > 0:
             self.send(self.ledger.bert, CancelContract(self.ledger.contract_id(self.ledger.bert)))
 
     @rule(epochs=st.integers(1, 3), absent=st.sets(st.integers(4, 9), max_size=2))

@@ -128,9 +128,9 @@ def test_the_bonds_of_nodes_that_are_gone_do_not_block_a_recovery() -> None:
 # -- witnesses ----------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("dead", [1, 7, 9])
-def test_with_under_half_of_the_witnesses_dead_the_committee_works_again_within_a_day(dead: int) -> None:
-    arena = network(20)
+@pytest.mark.parametrize("dead", [1, 7, 10])
+def test_with_up_to_half_of_the_witnesses_dead_the_committee_works_again_within_a_day(dead: int) -> None:
+    arena = network(20, veterans=[19])  # so that the others have most of the votes
     arena.turn(3)
     arena.down = set(range(dead))
     assert judged_in(arena, DAY // 2) == (DAY // 2 if dead == 1 else 1)

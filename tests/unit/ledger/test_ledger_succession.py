@@ -443,3 +443,12 @@ def test_a_caught_node_comes_back_by_its_ask_and_then_takes_up_what_nobody_has()
     ledger.pass_until(ledger.epoch + 5)
     assert money_of(ledger, one) == POOL
     ledger.assert_sound()
+
+
+@pytest.mark.parametrize(("missed", "code"), [(23, "index-held"), (24, "")])
+def test_a_holder_can_be_replaced_after_exactly_down_epochs_misses(missed, code):
+    ledger = stored(down_epochs=24)
+    one = holders(ledger)[0]
+    away(ledger, one, missed + 1)  # the last of them is not closed
+    assert ledger.standing(one).missed_in_row == missed
+    assert ledger.send(ledger.bert, Redraw(ONE, [0])).code == code
