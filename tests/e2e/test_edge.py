@@ -85,7 +85,7 @@ def served_by(addresses: list[str]) -> int:
         with urllib.request.urlopen(f"https://{address}/metrics", context=trusting, timeout=HANG_S) as page:
             text = page.read().decode()
         for route in ("/v1/content", "/v1/segments", "/v1/fragments", "/v1/read", "/v1/leaves"):
-            found = re.findall(rf'^dds_requests_total{{route="[A-Z ]*{route}[^"]*".*}} (\d+)$', text, re.MULTILINE)
+            found = re.findall(rf'^dds_requests_total{{route="[A-Z ]*{route}[^"]*".*}} (\d+)\.0$', text, re.MULTILINE)
             total += sum(map(int, found))
     return total
 

@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from dds import SyncClient
 from dds.client.discovery import network
 from dds.client.payment.executor import Executor
 from dds.client.results import PutOptions, PutResult
@@ -21,6 +22,7 @@ from dds.ledger import records
 from dds.ledger.records import SEGMENTS, Holding, Node, Segment, SponsorEntry, number_key
 from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import parse_cid
+from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID, id_text, parse_id
 from dds.primitives.money import TOKEN
@@ -29,6 +31,7 @@ from dds.runtime import processes
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home, load_client_config, write_client_config
 from tests.e2e.devnet_cli import Program, running_devnet, running_origin, same_file, sizes, wait_until, write_random
+from tests.support.network.node_sites import unpaid_writes
 from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e]
@@ -165,8 +168,10 @@ def test_an_account_without_money_is_told_what_it_lacks(dds: Program, tmp_path: 
 
 def test_nodes_store_nothing_that_nobody_pays_for(dds: Program, tmp_path: Path) -> None:
     free_rider = other_home(dds, tmp_path / "rider", ledger="")
-    error = free_rider.error("put", *CLASS, write_random(tmp_path / "ride", 100_000, seed=6), code=4)
-    assert error["code"] == "not-enough-nodes"
+    source = write_random(tmp_path / "ride", 100_000, seed=6)
+    assert "names no ledger" in free_rider.error("put", *CLASS, source, code=2)["message"]
+    with unpaid_writes(), SyncClient(free_rider.home) as client, pytest.raises(NotEnoughNodes):
+        client.put(source, class_name="custom", k=4, m=2)
 
 
 def test_a_put_that_is_interrupted_half_way_gets_its_money_back(dds: Program, tmp_path: Path) -> None:

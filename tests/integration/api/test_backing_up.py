@@ -3,13 +3,12 @@
 import json
 import os
 import subprocess
-import sys
-from pathlib import Path
 
 import pytest
 
 from dds import InputError
 from dds.apps.cli.main import run
+from tests.support.network.node_sites import UNPAID_DDS
 
 SMALL = "--class", "custom", "-k", "1", "-m", "2"
 WITHOUT_ROOTS_POWER = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
@@ -33,7 +32,7 @@ def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world,
     def backup(*words):
         command = [
             *WITHOUT_ROOTS_POWER,
-            Path(sys.executable).with_name("dds"),
+            *UNPAID_DDS,
             "backup",
             source,
             "--home",

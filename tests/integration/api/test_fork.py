@@ -15,7 +15,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.upgrade_journal import UpgradeJournal
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from tests.support.network.discovery_samples import NETWORK
-from tests.support.network.node_sites import sites
+from tests.support.network.node_sites import UNPAID_WRITES, sites
 from tests.support.patience import HANG_S
 
 PROGRAM = """
@@ -70,7 +70,8 @@ async def test_what_a_child_puts_is_listed_whichever_client_it_uses_and_whoever_
     home = Home.open(tmp_path / "home")
     async with sites(tmp_path, 3) as nodes:
         write_client_config(home.config_file, ClientConfig(NETWORK, (f"{id_text(nodes[0].node_id)}@{nodes[0].address}",)))
-        command = ["env", f"DDS_HOME={home.root}", sys.executable, "-W", "ignore::DeprecationWarning", "-c", PROGRAM]
+        python = [sys.executable, "-W", "ignore::DeprecationWarning"]
+        command = ["env", f"DDS_HOME={home.root}", *python, "-c", UNPAID_WRITES + PROGRAM]
         done = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True, timeout=HANG_S)
     assert (done.returncode, done.stderr) == (0, "")
     with Catalog(home.catalog_file) as catalog:

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import random
+import subprocess
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -24,10 +26,9 @@ from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.codec import decode, encode
 from dds.wire.retrieval import PopularityReply, PopularityRequest
-from tests.e2e.devnet_cli import Program
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.edge_kit import EdgeSite, edge_site, reader_near, until
-from tests.support.network.node_sites import PUBLISHER, Site, put, reader, sites
+from tests.support.network.node_sites import PUBLISHER, UNPAID_DDS, Site, put, reader, sites
 
 SMALL = PutOptions(class_name="custom", k=2, m=2)
 BYTES = 200_000
@@ -71,7 +72,7 @@ def put_days_ago(home: Path, content: CID, days: int) -> None:
 
 async def dds(home: Path, *argv: str) -> Any:
     """The program itself, while the nodes run here."""
-    return await asyncio.to_thread(Program(home).json, *argv)
+    return json.loads(await asyncio.to_thread(subprocess.check_output, [*UNPAID_DDS, "--home", home, "--json", *argv]))
 
 
 async def test_run_moves_what_is_due_leaves_the_rest_and_brings_back_what_it_was(tmp_path: Path) -> None:

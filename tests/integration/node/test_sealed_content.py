@@ -124,13 +124,6 @@ async def test_what_is_stored_already_is_sealed_where_it_lies_once_and_within_th
         assert len(await sealed_at(paid)) == 3
 
 
-async def test_nothing_is_stored_where_nobody_would_seal_it(tmp_path: Path) -> None:
-    async with creator(tmp_path, 3) as (paid, client, source):
-        connect(paid, ledger="")
-        with pytest.raises(InputError, match="names no ledger"):
-            await client.put(source, SEALED)
-
-
 def test_a_daemon_packs_sealed_puts_apart() -> None:
     plain, sealed = (OriginPut(b"/file", "standard", None, None, "fixed", False, False, sealed=each) for each in (False, True))
     assert terms_of(plain) != terms_of(sealed)

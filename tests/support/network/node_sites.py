@@ -8,6 +8,7 @@ A site may be stopped like a killed node, and any of its routes may be replaced 
 from __future__ import annotations
 
 import asyncio
+import sys
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -178,6 +179,8 @@ class Site:
 
 
 REQUIRE_LEDGER = Network.require_ledger
+UNPAID_WRITES = "from dds.client.discovery.network import Network; Network.require_ledger = lambda self: None\n"  # in a child
+UNPAID_DDS = (sys.executable, "-c", UNPAID_WRITES + "import runpy; runpy.run_module('dds.apps.cli.main', run_name='__main__')")
 _unpaid_networks: list[object] = []
 
 
