@@ -8,10 +8,9 @@ from typing import Final
 from dds.ledger.host_records import Hosting
 from dds.ledger.records import CHAIN, HOSTING, NODES, PARAMS, STANDINGS, Node, NodeStatus, number_key
 from dds.ledger.rules.standing import is_offline
-from dds.ledger_client.failover import is_missing
 from dds.ledger_client.following import ASK_TIMEOUT_S
 from dds.ledger_client.watch import EntriesPort
-from dds.primitives.errors import DDSError, RemoteError
+from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.primitives.units import KIB
 from dds.protocol.ledger_checks import OPERATORS_WANTED, RootTally
@@ -54,10 +53,8 @@ class RootComparison:
         async def ask(node: Node) -> None:
             try:
                 reply = await self._root_of(NodeID(node.node_id), head.height)
-            except DDSError as error:
-                if isinstance(error, RemoteError) and is_missing(error):
-                    tally.outdated.add(node.operator)
-                elif node.status == NodeStatus.ACTIVE:
+            except DDSError:
+                if node.status == NodeStatus.ACTIVE:
                     (standing,) = await entries.find_many([(STANDINGS, number_key(node.number))])
                     if standing is None or not is_offline(standing, params):
                         tally.unknown.add(node.operator)

@@ -35,7 +35,6 @@ class RootTally:
     agreeing: set[bytes] = field(default_factory=set)
     objecting: set[bytes] = field(default_factory=set)
     unknown: set[bytes] = field(default_factory=set)
-    outdated: set[bytes] = field(default_factory=set)  # their release does not replay
 
     @property
     def is_complete(self) -> bool:
@@ -44,10 +43,6 @@ class RootTally:
     @property
     def confirms(self) -> bool:
         return self.is_complete or (bool(self.agreeing) and not self.objecting and self.unknown <= self.agreeing)
-
-    @property
-    def nobody_replays(self) -> bool:
-        return bool(self.outdated) and not (self.agreeing or self.objecting or self.unknown)
 
 
 class Clock(NamedTuple):

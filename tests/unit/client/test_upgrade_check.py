@@ -5,19 +5,14 @@ from types import SimpleNamespace
 import pytest
 
 from dds.client.checks import upgrade
-from dds.ledger.host_records import Voters
-from dds.ledger.records import KNOWN_RULES, PARAMS, UPGRADE, VOTERS, Upgrade
+from dds.ledger.records import PARAMS, UPGRADE, Upgrade
 from dds.ledger.rules.upgrade import NEWEST
-
-READY, BEHIND = b"r" * 32, b"b" * 32
 
 
 def ledger_with(state: Upgrade) -> SimpleNamespace:
     entries = {
         (UPGRADE, b""): state,
-        (VOTERS, b""): Voters(bonds=((BEHIND, 1), (READY, 1))),
         (PARAMS, b""): SimpleNamespace(genesis_ms=0, epoch_ms=86_400_000),
-        (KNOWN_RULES, READY): SimpleNamespace(number=NEWEST + 1),
     }
 
     async def find_many(wanted):
@@ -37,7 +32,7 @@ async def test_scheduled_rules_name_who_must_upgrade(monkeypatch, known, whom):
     assert check.detail == {"code": "rules-scheduled"} and "1971" in check.found and f"upgrade {whom}" in check.todo
 
 
-async def test_the_operators_that_hold_up_newer_rules_are_counted(monkeypatch):
+async def test_a_ledger_that_lags_behind_this_release_is_named(monkeypatch):
     monkeypatch.setattr(upgrade, "NEWEST", NEWEST + 1)
     (check,) = await upgrade.check_rules(ledger_with(Upgrade(version=NEWEST)))
-    assert check.detail == {"code": "rules-waiting"} and "1 of 2 operators" in check.found
+    assert check.detail == {"code": "rules-waiting"} and f"rules {NEWEST}" in check.found

@@ -200,7 +200,7 @@ class LedgerKeeper(Part):
         if self._refusal or head == self._confirmed:
             return ""
         tally = await self._tally(head)
-        if tally.confirms or tally.nobody_replays:
+        if tally.confirms:
             self._confirmed = head
             return ""
         return OBJECTED if tally.objecting else UNCONFIRMED

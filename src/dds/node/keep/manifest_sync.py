@@ -200,7 +200,7 @@ class ManifestSync(Part):
             await gather_all([ask(*each) for each in wave.items()])
 
     async def _compare(self, node: NodeID, segments: list[SegmentID]) -> list[SegmentID] | None:
-        """Return the segments that the node holds, or None if it is unreachable, too old, or sent a forgery."""
+        """Return the segments that the node holds, or None if it is unreachable or sent a forgery."""
         parts, after = self._parts, b""
         await file_all(parts.store)
         digests: list[tuple[bytes, bytes]] = await asyncio.to_thread(

@@ -71,7 +71,7 @@ def _report(session: Session, shown: dict[str, str], trial: Trial, is_from_node:
     rows.append(("sent by", "the running node" if is_from_node else "this command"))
     session.result({**shown, "failures": trial.failures, "answers": trial.answers, "from_node": is_from_node}, facts(rows))
     if not is_from_node:
-        session.say("no node of this release runs here; a service may have other rights and variables than this terminal")
+        session.say("no node runs here; a service may have other rights and variables than this terminal")
     elif shown["command"] and trial.is_confined:
         session.say(f"warning: the node runs with {_confinement(session)}")
     if trial.failures:
