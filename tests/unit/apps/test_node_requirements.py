@@ -13,7 +13,7 @@ from dds.ledger.requirements import capacity_least, requirements
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
 from dds.wire.ledger import CONSENT_TAG, RegisterNode, SetAsk
-from tests.support.ledger.ledger_committee import NETWORK, Ledger, key_of, small_params
+from tests.support.ledger.ledger_committee import Ledger, key_of, small_params
 
 NEW_NODE = key_of("a new node")
 STORER = 1
@@ -26,7 +26,7 @@ def ledger() -> Ledger:
 
 def registration(ledger: Ledger, capacity_bytes: int, roles: Sequence[str]) -> RegisterNode:
     operator = ledger.operators[STORER].public
-    consent = NEW_NODE.sign_tagged(CONSENT_TAG, NETWORK, operator)
+    consent = NEW_NODE.sign_tagged(CONSENT_TAG, ledger.state.chain.network, operator)
     return RegisterNode(NEW_NODE.public, consent, list(roles), "r", "s", capacity_bytes, operator, 1000, 500, 5 * TOKEN)
 
 
