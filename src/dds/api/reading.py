@@ -47,8 +47,8 @@ class Reading(Connection):
             InputError: neither a site, a history nor a ContentID.
             NotFoundError: nothing is published there. UnavailableError: too few holders of the name answer.
         """
+        from dds.client.sites.reading import site_names
         from dds.client.sites.site_head import site_address
-        from dds.client.sites.sites import site_names
 
         client, _ = self._opened()
         if at is None and "/" not in content and content in await site_names(client):

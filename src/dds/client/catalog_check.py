@@ -16,8 +16,7 @@ from dds.client.objects.renewal import RenewalOffer
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.by_address import contents_at
-from dds.client.sites.reading import site_named
-from dds.client.sites.sites import site_names
+from dds.client.sites.reading import site_named, site_names
 from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
 from dds.client.stores.catalog.sync import report
 from dds.client.stores.posts.choice import LABEL as POSTS_LABEL

@@ -18,7 +18,6 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
 from dds.client.links import link_text
 from dds.client.payment.offers import Confirm, accept
-from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.read.private import find_envelope
 from dds.client.reader import Reader, silent
 from dds.client.results import Progress, PutOptions, PutResult
@@ -37,6 +36,7 @@ if TYPE_CHECKING:
     from dds.client.maintenance.tiering.consent import AutoTiering
     from dds.client.objects.adoption import Adopted
     from dds.client.objects.renewal import RenewalOffer, RenewalResult
+    from dds.client.payment.put_quoting import SharedByPuts
     from dds.client.replicated.heads.heads import Heads
     from dds.client.replicated.log.logs import Logs
     from dds.client.stores.catalog.sync import CatalogSync
@@ -82,7 +82,7 @@ class ContentWriter(Reader):
 
     def __init__(self, network: Network, catalog: Catalog, home: Home) -> None:
         super().__init__(network, catalog, home)
-        self._shared, self._standing = SharedByPuts(), StandingTerms(home.terms_dir)
+        self._standing = StandingTerms(home.terms_dir)
         self._group_consent = asyncio.Lock()  # so that only one member of a pack reads it back
         self.batching = SyncScheduler(self._synchronize, home)
 
@@ -103,6 +103,12 @@ class ContentWriter(Reader):
         from dds.client.stores.posts.routing import PostRouting
 
         return PostRouting(self.network, self._catalog, self._home, lambda: self.posts)
+
+    @cached_property
+    def _shared(self) -> SharedByPuts:
+        from dds.client.payment.put_quoting import SharedByPuts
+
+        return SharedByPuts()
 
     @cached_property
     def storing(self) -> Storing:

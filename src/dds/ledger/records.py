@@ -539,3 +539,8 @@ def recovery_id(network: str, contract: bytes, epoch: int, segment_id: bytes, en
 def receipt_contract(reservation: bytes, draw: int) -> bytes:
     """The contract field of a receipt for this draw, so that a node that is selected again cannot reuse an old receipt."""
     return reservation if draw == 0 else tagged_hash(b"dds/redraw/v1", reservation, draw.to_bytes(8, "big"))
+
+
+def is_recovery_open(until: NumberOf | None, epoch: int) -> bool:
+    """Whether RegisterHeld is possible. `until`: the entry of ROLLBACKS without an identifier."""
+    return until is not None and epoch < until.number

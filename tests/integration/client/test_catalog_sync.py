@@ -13,7 +13,8 @@ import pytest
 
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
-from dds.client.sites.sites import publish, site_names
+from dds.client.sites.reading import site_names
+from dds.client.sites.sites import publish
 from dds.ledger.records import Course
 from dds.node.home.session import HomeSession
 from dds.node.home.syncing import CatalogSyncJob

@@ -5,8 +5,18 @@ from __future__ import annotations
 from random import Random
 
 from dds.ledger import rent
-from dds.ledger.records import ENDED, NODES, OPERATORS, ROLLBACKS, SEGMENTS, Holding, NumberOf, recovery_id, room_of
-from dds.ledger.rules.recovery import is_open
+from dds.ledger.records import (
+    ENDED,
+    NODES,
+    OPERATORS,
+    ROLLBACKS,
+    SEGMENTS,
+    Holding,
+    NumberOf,
+    is_recovery_open,
+    recovery_id,
+    room_of,
+)
 from dds.placement.roles import storage_role
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
@@ -22,7 +32,7 @@ def report_rollback(w: World, rng: Random) -> Attempt | None:
 
 def register_held(w: World, rng: Random) -> Attempt | None:
     """With any nodes of the role, fit or not."""
-    if not is_open(w.get(ROLLBACKS, b""), w.epoch):
+    if not is_recovery_open(w.get(ROLLBACKS, b""), w.epoch):
         return None
     (width, _, stripes), term = rng.choice(GEOMETRIES), rng.randint(1, 12)
     size = rent.sponsored_bytes(stripes, (1 << 64) - 1)

@@ -11,8 +11,9 @@ from dds.client.replicated.heads.heads import VALIDITY_MS
 from dds.client.replicated.heads.keys import PublicHead
 from dds.client.session import ClientSession
 from dds.client.sites.delegation import spare_label
+from dds.client.sites.reading import site_names
 from dds.client.sites.site_head import SiteHead, find_site
-from dds.client.sites.sites import publish, site_names
+from dds.client.sites.sites import publish
 from dds.primitives.errors import DDSError
 from dds.wire.codec import encode
 from dds.wire.heads import SEQUENCE_MAX

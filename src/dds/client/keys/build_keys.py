@@ -26,6 +26,7 @@ from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import budget_limit, set_budget, warn_of_draining
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.session import ClientSession, open_client
+from dds.client.sites.reading import site_names
 from dds.client.sites.site_head import (
     SiteHead,
     commit_head,
@@ -39,7 +40,7 @@ from dds.client.sites.site_head import (
     site_key,
     write_head,
 )
-from dds.client.sites.sites import TERM_SLACK_MS, Site, pay_for, promised_until, site_names, site_of
+from dds.client.sites.sites import TERM_SLACK_MS, Site, pay_for, promised_until, site_of
 from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import built_in_contracts
 from dds.ledger.key_records import WorkingKey

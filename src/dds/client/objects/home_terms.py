@@ -31,9 +31,9 @@ from dds.ledger import rent
 from dds.ledger.records import (
     ROLLBACKS,
     contract_id,
+    is_recovery_open,
 )
 from dds.ledger.records import Segment as LedgerSegment
-from dds.ledger.rules.recovery import is_open
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
@@ -230,7 +230,10 @@ async def note_unregistered(
     missing = [cid for cid, segments in needs.items() if any(books.segments.get(each) is None for each in segments)]
     unknown = set[CID]()
     if missing:
-        now_ms, is_recovering = paid_until_ms(books.params, books.epoch), is_open(await ledger.find(ROLLBACKS), books.epoch)
+        now_ms, is_recovering = (
+            paid_until_ms(books.params, books.epoch),
+            is_recovery_open(await ledger.find(ROLLBACKS), books.epoch),
+        )
 
         def payers() -> dict[CID, bytes]:
             ends = catalog.terms.ends(missing)  # an object from before the ledger has none

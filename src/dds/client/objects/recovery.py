@@ -38,9 +38,9 @@ from dds.ledger.records import (
     Ended,
     Segment,
     contract_id,
+    is_recovery_open,
     number_key,
 )
-from dds.ledger.rules.recovery import is_open
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN, storage_role
 from dds.primitives.cid import CID
@@ -181,11 +181,11 @@ class Recovering:
         return entry is None or (segment in self._ended and bool(need.stripes & entry.released))
 
     async def _require_open(self, books: LedgerSnapshot, lost: _Lost) -> None:
-        if is_open(await self.ledger.find(ROLLBACKS), books.epoch):
+        if is_recovery_open(await self.ledger.find(ROLLBACKS), books.epoch):
             return
         contract = self._contract_id(lost.contract)
         await HeldReceipts(self.network, self.catalog, books.chain.network, contract, books.epoch).prompt(min(lost.missing))
-        if not is_open(await self.ledger.find(ROLLBACKS), books.epoch):
+        if not is_recovery_open(await self.ledger.find(ROLLBACKS), books.epoch):
             hint = "nodes report a restore within five minutes, so try again. Otherwise, within a week: dds recover --upload"
             raise UnavailableError("too few nodes have reported that the ledger was restored or replaced", hint=hint)
 
@@ -391,7 +391,7 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
     """
     if (books := found.books) is None:
         return {}
-    paid_end = own_end if is_open(await ledger.find(ROLLBACKS), books.epoch) else content_end
+    paid_end = own_end if is_recovery_open(await ledger.find(ROLLBACKS), books.epoch) else content_end
     promised, unpaid = await asyncio.to_thread(catalog.keeping.promised), {}
     pre_ledger = {note.cid for note in found.notes if note.put_ms < books.params.genesis_ms}
     for cid, needs in found.needs.items():

@@ -9,11 +9,9 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import ADDRESS_PREFIX
 from dds.client.session import ClientSession
 from dds.client.sites.reading import site_at, site_named
-from dds.client.sites.sites import promised_until
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotFoundError
 from dds.protocol.references import Reference, Role, address_of, version_of
@@ -55,6 +53,9 @@ async def _built_sites(
     """Find this home's chosen sites that have a build key, which may have paid for the live version. Returns the reference
     of each of their objects, and its site's date. An address among `listed` stands for its site.
     """
+    from dds.client.objects.adoption import find_foreign
+    from dds.client.sites.sites import promised_until
+
     names, since_ms = dict[CID, Reference](), dict[CID, int]()
     anchors = await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)
     owners = {each.references[0].owner for each in anchors if each.cid in chosen}

@@ -5,6 +5,7 @@ If too few holders answer, the value is the newest that any of them shows, with 
 
 from __future__ import annotations
 
+import asyncio
 from contextlib import suppress
 from dataclasses import dataclass, field
 
@@ -17,6 +18,7 @@ from dds.client.stores.state import Gap, State
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ipns_names import ed25519_public
+from dds.protocol.references import ADDRESS_PREFIX, Role
 from dds.wire.codec import decode
 from dds.wire.heads import anchor_of
 from dds.wire.ipns import Record
@@ -110,3 +112,10 @@ def _state(site: Site, name: str, found: State[Site]) -> State[Site]:
     needs = {} if site.live is None else {site.live: f"the live version of {name}"}
     needs |= {CID(each.content): f"version {each.number} of {name}" for each in reversed(site.history.versions)}
     return State(site, needs | dict.fromkeys(site.anchors, f"the address of {name}"), found.unreadable, found.doubts)
+
+
+async def site_names(client: ClientSession) -> list[str]:
+    """The sites that this home's catalog knows."""
+    await client.refresh_catalog(to_list=True)
+    names = {note.references[0].owner for note in await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)}
+    return sorted(name for name in names if not name.startswith(ADDRESS_PREFIX))

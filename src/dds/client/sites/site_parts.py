@@ -8,9 +8,8 @@ from dataclasses import dataclass
 from typing import Literal
 
 from dds.client.session import ClientSession
-from dds.client.sites.reading import site_named
+from dds.client.sites.reading import site_named, site_names
 from dds.client.sites.site_head import site_address
-from dds.client.sites.sites import site_names
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, RemoteError, UnavailableError
 from dds.protocol.references import Role

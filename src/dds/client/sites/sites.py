@@ -62,7 +62,7 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance, Lim
 from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.quote import parse_term
-from dds.protocol.references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
+from dds.protocol.references import Reference, Role, address_of, version_of
 from dds.protocol.replacement import paying
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
@@ -119,13 +119,6 @@ def site_of(name: str, head: SiteHead) -> Site:
 def catalog_names(name: str) -> tuple[str, str]:
     """Return the catalog names of a site's versions and of its address."""
     return CATALOG_PREFIX + name, name + LABEL_ENDING + ANCHOR_ENDING
-
-
-async def site_names(client: ClientSession) -> list[str]:
-    """The sites that this home's catalog knows."""
-    await client.refresh_catalog(to_list=True)
-    names = {note.references[0].owner for note in await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)}
-    return sorted(name for name in names if not name.startswith(ADDRESS_PREFIX))
 
 
 async def promised_until(client: ClientSession, head: SiteHead) -> int:

@@ -17,11 +17,6 @@ from dds.wire.buckets import LABEL_ENDING
 LOG_NAME: Final = STORE_NAME + LABEL_ENDING + ANCHOR_ENDING  # in the catalog
 
 
-def serves_uploads(role: Role, owner: str) -> bool:
-    """Whether this is an upload, or a pack or the log of the store of owners."""
-    return role == Role.UPLOAD or (owner == STORE_NAME and role.is_of_buckets)
-
-
 async def record_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:
     """Add the reference of an upload where only the store of owners has it: an older release recorded one reference for each
     object. Returns a sentence if the store cannot be read.

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.network import Network
-from dds.client.objects.removal import RemovalPlan
 from dds.client.results import Progress
 from dds.client.write.origin_client import POLL_S, OriginClient, own_daemon
 from dds.primitives.cid import CID
@@ -22,6 +21,9 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import Home
 from dds.storage.node_state.origin_jobs import HeldPut, JobDirectory, held_puts
 from dds.wire.origin import DONE, FAILED, WAITING
+
+if TYPE_CHECKING:
+    from dds.client.objects.removal import RemovalPlan
 
 SEND_HINT: Final = "so far it is only on this machine; upload it with: dds daemon send"
 LOST_HINT: Final = "it was damaged on this machine's disk before it was sent: put it again"
@@ -56,6 +58,8 @@ def notes_of(held: Iterable[HeldPut]) -> list[ContentNote]:
 
 def removal_of_held(held: Iterable[HeldPut]) -> RemovalPlan:
     """Return the removal plan for queued puts, which have cost nothing."""
+    from dds.client.objects.removal import RemovalPlan
+
     return RemovalPlan(notes_of(held), 0, 0, 0, 0, None, [], [])
 
 

@@ -13,8 +13,9 @@ from typing import Final
 from dds.client.replicated.heads.anchors import ANCHOR_ENDING
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.sites.reading import site_names
 from dds.client.sites.site_head import known_heads, label_of
-from dds.client.sites.sites import Site, show_site, site_names
+from dds.client.sites.sites import Site, show_site
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.money import short_tokens

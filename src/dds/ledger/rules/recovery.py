@@ -31,6 +31,7 @@ from dds.ledger.records import (
     NumberOf,
     Reservation,
     Segment,
+    is_recovery_open,
     recovery_id,
 )
 from dds.ledger.rules.funding import Buyer, on_terms, own_contract, require_price
@@ -78,15 +79,10 @@ def report_rollback(state: State, tx: Tx, _body: ReportRollback) -> None:
         state.emit("recovery-open", detail=f"until epoch {state.epoch + span}")
 
 
-def is_open(until: NumberOf | None, epoch: int) -> bool:
-    """Whether RegisterHeld is possible. `until`: the entry of ROLLBACKS without an identifier."""
-    return until is not None and epoch < until.number
-
-
 def register_held(state: State, tx: Tx, body: RegisterHeld, buyer: Buyer | None = None) -> None:
     """Pay for a segment and make its holders active. An index without an acceptable holder is free, for repair to fill."""
     entry, until = body.segment, state.find(ROLLBACKS)
-    require(is_open(until, state.epoch), CLOSED, "too few operators have recently reported a rollback of this ledger")
+    require(is_recovery_open(until, state.epoch), CLOSED, "too few operators have recently reported a rollback of this ledger")
     contract, terms = _terms(state, tx, body, buyer)
     require_new(state, entry.segment_id)
     segment = paid_segment(state, entry, terms, contract, buyer=buyer)

@@ -378,9 +378,12 @@ def _grouped(
 
 
 def _group_name(row: ContentRow) -> str:
-    from dds.client.uploads.removal import serves_uploads
+    from dds.protocol.references import Role
+    from dds.protocol.uploads import STORE_NAME
 
-    return "gateway uploads" if serves_uploads(row.role, row.owner) else BUCKETS_NAME if row.role.is_of_buckets else ""
+    if row.role == Role.UPLOAD or (row.owner == STORE_NAME and row.role.is_of_buckets):
+        return "gateway uploads"
+    return BUCKETS_NAME if row.role.is_of_buckets else ""
 
 
 def _merged(group: Sequence[ContentRow]) -> ContentRow:

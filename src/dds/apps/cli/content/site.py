@@ -42,9 +42,9 @@ def list_sites(session: Session) -> None:
     from dds.client.objects.stored_until import first_to_end, until_fields
 
     async def work(client: ClientSession) -> list[tuple[str, str, ContentRow | None]]:
+        from dds.client.sites.reading import site_names
         from dds.client.sites.site_head import site_address
         from dds.client.sites.site_parts import site_parts
-        from dds.client.sites.sites import site_names
 
         names = await site_names(client)
         needed = [part for part in await site_parts(client) if part.role in ("address", "live")]

@@ -14,8 +14,6 @@ from dataclasses import dataclass, field, replace
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import open_segment
-from dds.client.maintenance.repair.segment import open_stored
-from dds.client.maintenance.tiering.consent import AutoTiering
 from dds.client.maintenance.tiering.handover import complete_handover
 from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.maintenance.tiering.upgrade_plan import (
@@ -137,6 +135,8 @@ class Upgrader:
 
     async def _allow_widening(self, found: HomeTerms, failed: dict[CID, DDSError]) -> int:
         """Consent to widening segments that predate the renewal budget or have just moved. Returns their number."""
+        from dds.client.maintenance.repair.segment import open_stored
+
         narrow, allowed = without_consent(found), 0
         budget = await self.ledger.find(RENEWAL_BUDGETS, self.network.key.public) if narrow else None
         for each in narrow if budget is not None and budget.limit else ():
@@ -169,6 +169,8 @@ class Upgrader:
             self.network, self.catalog, spool, note, step.target, payment, progress=self.progress, only=step.segment
         ).run()
         if entry.tiering is not None and entry.tiering.after_epochs:  # the move has ended its consent to archiving
+            from dds.client.maintenance.tiering.consent import AutoTiering
+
             archive = ARCHIVES.get(self.home.client_config().archive)
             await AutoTiering(self.network, self.catalog, self.ledger, archive, 0).allow_again(
                 step.segment, entry.tiering.after_epochs
