@@ -142,7 +142,7 @@ def test_a_bond_shared_by_more_capacity_weighs_no_more() -> None:
     assert after <= before + 1e-6
 
 
-# -- rules 11: nodes that every segment needs ---------------------------------------------------------------------------------
+# -- nodes that every segment needs -------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

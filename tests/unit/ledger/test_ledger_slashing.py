@@ -11,7 +11,7 @@ from dds.ledger.events import Event
 from dds.ledger.machine import TxResult
 from dds.ledger.money import balance
 from dds.ledger.records import OPERATORS, SEGMENTS, Holding, NodeStatus, Operator, Unbonding
-from dds.ledger.rules.fines import fine
+from dds.ledger.rules.fines import convict, fine
 from dds.ledger.rules.slashing import Cause, fault_node, jail, take_collateral, take_unlocked
 from dds.primitives.hashing import sha256
 from dds.primitives.money import TOKEN
@@ -138,12 +138,16 @@ def test_bond_goes_first_and_then_what_leaves_last(ledger: Ledger) -> None:
     assert ledger.operator(STORER).unbonding == (Unbonding(200 * TOKEN, 5),)
 
 
-def test_a_share_of_a_bond_is_rounded_up(ledger: Ledger) -> None:
+@pytest.mark.parametrize("is_jailed", [False, True])
+def test_a_share_of_a_bond_is_rounded_up(ledger: Ledger, is_jailed: bool) -> None:
     account = ledger.operators[STORER].public
     ledger.state.put(OPERATORS, account, Operator(bond=1001, nodes=(STORER,)))
     ledger.state.set_chain(genesis_supply=ledger.state.chain.genesis_supply - BOND + 1001)
     ledger.state.keep()
-    bond(ledger, 1_000)
+    if is_jailed:
+        do(ledger, lambda: convict(ledger.state, 1_000, 1, Cause("why", b"e", STORER)))
+    else:
+        bond(ledger, 1_000)
     assert ledger.operator(STORER).bond == 1001 - 2
 
 

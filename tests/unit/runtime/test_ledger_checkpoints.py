@@ -30,7 +30,7 @@ from tests.support.ledger.ledger_kit import ANNA, BERT, NETWORK
 from tests.support.ledger.ledger_year import GENESIS, HOST_KEY, apply, block, keeper_of, transfer
 from tests.support.patience import HANG_S
 
-PARTS = 5  # with entries
+PARTS = 6  # with entries
 
 
 @pytest.fixture
