@@ -15,7 +15,7 @@ from dds.primitives.units import KIB
 from dds.transport.connections import Connection
 from dds.transport.routes import Response, Route, requested_span
 from dds.transport.server import PeerServer
-from dds.transport.tls_records import BLOCKED, MORE, Records
+from dds.transport.tls_records import BLOCKED, MORE
 from dds.transport.tls_socket import TlsSocket
 from tests.fuzz.inputs import CHUNKED, bounded_memory, expanded, framed, reference_body, split
 
@@ -59,7 +59,7 @@ class Client:
     """Takes the place of TLS records, so that the input alone decides where the server's reads end."""
 
     def __init__(self):
-        self.sent, self.replies, self.idle_turns = b"", [], 0
+        self.ssl_object, self.sent, self.replies, self.idle_turns = TLS, b"", [], 0
 
     def read_into(self, buffer):
         count = min(len(buffer), len(self.sent))
@@ -82,7 +82,7 @@ async def serve(pieces):
     """Returns what the handlers saw, and whether the first request succeeded."""
     client, (near, far) = Client(), socket.socketpair()
     incoming = SERVER._protocol_for(Connection("127.0.0.1", near.close, 0.0))
-    incoming.connection_made(connection := TlsSocket(near, TLS, Records(client.read_into, client.write), incoming))
+    incoming.connection_made(connection := TlsSocket(near, client, incoming))
     handled.clear()
     for piece in pieces:
         if connection.is_open:

@@ -31,7 +31,7 @@ def test_a_program_that_cannot_be_installed_fails_the_run(tmp_path):
     (tmp_path / "programs").write_text("test bash bash\ntest absent its-package\nrelease other other\n")
     (tmp_path / "bash").symlink_to(shutil.which("bash"))
     done = run(shutil.copy(CI / "install", tmp_path), "test", env={"PATH": str(tmp_path)})  # which has no apt-get
-    assert done.returncode == 1 and done.stderr.endswith("headers) absent\n")
+    assert done.returncode == 1 and done.stderr.endswith("venv) absent\n")
 
 
 def test_a_failed_step_fails_the_run_and_the_later_ones_still_run():
