@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dds.ledger.records import RUNS_MAX, Node, Standing
@@ -67,6 +67,7 @@ def test_the_score_lies_between_nothing_and_all_and_a_verdict_moves_it_its_way(h
 
 @settings(max_examples=repeats(60), deadline=None)
 @given(verdicts(), st.integers(0, 1000))
+@example([(1, True, 0), (12, False, 0)], 0)  # the miss is in a window that is not over
 def test_a_node_is_suspended_exactly_when_too_few_of_the_windows_with_a_verdict_had_a_pass(
     history: list[Verdict], later: int
 ) -> None:

@@ -87,9 +87,11 @@ def test_joining_and_extending_cost_what_the_lane_of_the_segment_costs(ledger: L
     ledger.set_price(ASN, ARCHIVE_PRICE + 7)
     ledger.ok(ledger.anna, Sponsor(ledger.contract_id(), ONE, ALL.to_bytes(8, "little")))
     assert [entry.price for entry in ledger.segment().sponsors] == [ARCHIVE_PRICE, ARCHIVE_PRICE + 7]
+    assert ledger.segment().price == ARCHIVE_PRICE + 7
     ledger.set_price(ASN, ARCHIVE_PRICE + 11)
     ledger.ok(ledger.anna, ExtendSegments(ledger.contract_id(), [ONE], 1))
     assert ledger.segment().sponsors[1].price == ARCHIVE_PRICE + 8  # ten epochs at 7 more and one at 11 more, rounded up
+    assert ledger.segment().price == ARCHIVE_PRICE + 11
     ledger.assert_sound()
 
 

@@ -151,7 +151,7 @@ def test_witnesses_beyond_the_seats_keep_their_chance_by_heartbeats_and_dead_one
 
 
 def test_a_minority_that_alone_reaches_the_ledger_for_six_days_slashes_and_evicts_nobody() -> None:
-    arena = network(9)
+    arena = network(9, veterans=range(4))  # most votes do not shorten the wait
     arena.open(ANNA, term=720)
     (name,) = arena.store(ANNA)
     arena.turn(3)
@@ -170,7 +170,7 @@ def test_a_minority_that_alone_reaches_the_ledger_for_six_days_slashes_and_evict
 
 @pytest.mark.parametrize(("deaf", "is_replaced"), [(7, False), (10, False), (11, True)])
 def test_witnesses_that_hear_no_node_have_none_replaced_unless_they_are_a_majority(deaf: int, is_replaced: bool) -> None:
-    arena = network(20)
+    arena = network(20, veterans=[0])  # the deaf have most of the votes, so the seats decide
     arena.open(ANNA, term=720)
     (name,) = arena.store(ANNA)
     holders = [each.node for each in arena.segment(name).assignments]

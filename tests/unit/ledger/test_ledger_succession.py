@@ -14,6 +14,7 @@ from dds.ledger.turns import repairer
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import (
     AddReceipts,
+    CancelContract,
     CollectPay,
     DrainPool,
     HandOver,
@@ -335,8 +336,9 @@ def test_what_is_back_and_not_needed_any_more_is_given_back_at_once():
     before = money_of(ledger, one)
     ledger.ok(ledger.nodes[one], ReportLoss([Loss(ONE, 0)]))
     ledger.ok(ledger.nodes[one], TakeUp([Loss(ONE, 0)]))
-    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
-    ledger.pass_until(ledger.epoch + 3)
+    assert money_of(ledger, one) < before
+    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
+    ledger.ok(ledger.anna, Settle([ONE]))
     assert money_of(ledger, one) == before
     ledger.assert_sound()
 

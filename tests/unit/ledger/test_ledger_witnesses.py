@@ -48,6 +48,14 @@ def test_a_jailed_operator_is_in_no_committee_until_it_is_free(ledger: Ledger) -
     assert 2 not in ledger.seated(free - 1) and 2 in ledger.seated(free)
 
 
+def test_the_only_witness_is_not_seated_while_it_is_jailed() -> None:
+    ledger = Ledger(witnesses=1)
+    jail(ledger.state, ledger.operators[0].public)
+    ledger.state.keep()
+    ledger.to_epoch(free := ledger.operator(0).jailed_until)
+    assert (ledger.seated(free - 1), ledger.seated(free)) == ([], [0])
+
+
 def test_an_operator_has_one_seat_however_many_witnesses_it_runs(ledger: Ledger) -> None:
     ledger.state.put_node(msgspec.structs.replace(ledger.state.node(1), operator=ledger.operators[0].public))
     ledger.state.keep()
@@ -293,6 +301,20 @@ def test_a_loss_is_found_by_a_quorum_and_not_by_one_vote_less(holding: tuple[Led
     assert ledger.standing(STORER).missed_in_row == 1
 
 
+@pytest.mark.parametrize("votes", [4, 5])
+def test_four_of_seven_are_a_majority_but_neither_pass_a_node_nor_find_a_loss(votes: int) -> None:
+    ledger = Ledger(witnesses=7)
+    ledger.give_leaves(7)
+    segment_id = ledger.give_assignment(8, 10 * TOKEN)
+    ledger.to_epoch(1)
+    for witness in range(7):
+        agrees = witness < votes
+        assert ledger.report(witness, 1, [7] * agrees, losses=[LossFound(8, segment_id, 0)] * agrees).ok
+    assert (state_of(ledger, segment_id) == Holding.FREED) == (votes == 5)
+    ledger.to_epoch(3)
+    assert ledger.standing(7).passed == (votes == 5)
+
+
 def test_a_found_loss_outweighs_passes_of_the_same_node(holding: tuple[Ledger, bytes]) -> None:
     ledger, segment_id = holding
     for witness in ledger.seated(1):
@@ -430,6 +452,18 @@ def test_a_reporting_witness_that_kept_its_secret_is_fined_where_most_votes_told
         assert ledger.report(1, 2, [STORER]).ok
     ledger.to_epoch(4)
     assert [BOND - after for after in bonds(ledger)] == [0, BOND // 1000 * is_fined, 0, 0]
+
+
+@pytest.mark.parametrize(("revealing", "fined"), [((0, 1), {2, 3}), ((0,), set())])
+def test_those_with_most_votes_must_also_be_half_of_those_who_committed(revealing: tuple[int, ...], fined: set[int]) -> None:
+    ledger = Ledger()
+    ledger.state.put(STANDINGS, number_key(0), Standing(passed=90 * 24, judged=90 * 24))
+    ledger.state.keep()
+    commit(ledger, 0, 1, 2, 3)
+    for witness in range(4):
+        assert ledger.report(witness, 2, [STORER], reveal=SECRET[witness] if witness in revealing else b"").ok
+    ledger.to_epoch(4)
+    assert {witness for witness, bond in enumerate(bonds(ledger)) if bond < BOND} == fined
 
 
 def test_nobody_is_fined_where_fewer_than_half_told_their_secret(ledger: Ledger) -> None:
