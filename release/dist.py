@@ -28,7 +28,7 @@ PUT_AND_GET = """
 head -c 3000000 /dev/urandom > original
 ID=$(dds put --class custom -k 2 -m 1 --yes original)
 dds cache clear
-dds get $ID -o copy && cmp original copy
+dds get $ID -o fetched && cmp original fetched
 """
 
 

@@ -270,11 +270,11 @@ def test_a_ctrl_c_that_arrives_in_a_finalizer_is_not_lost() -> None:
 import signal, sys, weakref
 from dds.apps.cli import main
 
-def command(argv):
+def command(**_):
     weakref.finalize(set(), signal.raise_signal, signal.SIGINT)
     sys.stdin.read()
 
-main._dispatch = command
+main.prepared = lambda wanted: command
 main.main()
 """
     with subprocess.Popen([sys.executable, "-c", program], stdin=subprocess.PIPE, stderr=subprocess.PIPE) as process:
