@@ -62,7 +62,9 @@ ALL_TESTS: Final = (
     "tests/property/test_ledger_st*.py",
     "tests/property/test_ledger_tree_property.py",
     "tests/property/test_voucher_hostile.py",
+    "tests/vectors/test_ledger_history_vectors.py",
     "tests/vectors/test_ledger_state_vectors.py",
+    "tests/vectors/test_recorded_blocks.py",
     "tests/vectors/test_voucher_vectors.py",
     "tests/vectors/test_wire_vectors.py",
 )  # that are asked when the likely ones noticed nothing

@@ -116,7 +116,7 @@ def test_repairers_count_an_unreadable_holder_as_gone_and_owners_do_not_write_it
     play(arena, 15 * DAY, unread=[node], by=range(4))
     absences, standing = Absences(), arena.state.find(STANDINGS, number_key(node))
     absences.hear(record_of(arena, arena.epoch - 1), arena.params)
-    absences.learn({node: (arena.state.find(NODES, number_key(node)), standing)}, arena.params, 11)
+    absences.learn({node: (arena.state.find(NODES, number_key(node)), standing)}, arena.params)
     assert node in absences.gone
     assert by_audits(standing, arena.params, arena.epoch, is_audited=True) is Presence.UNKNOWN
 
