@@ -4,6 +4,7 @@ import asyncio
 import json
 import os
 import random
+import shutil
 import signal
 import subprocess
 from collections.abc import Iterator
@@ -12,7 +13,10 @@ from pathlib import Path
 
 import pytest
 
+from dds.devnet.layout import DevnetLayout
 from dds.primitives.cid import cid_text
+from dds.primitives.ids import account_text
+from dds.storage.fragments.store_identity import accept_next_store
 from dds.storage.homes.home import Home
 from harness.outages import bytes_of, put_all, read_all
 from tests.e2e.devnet_cli import COMMAND, Program, running_devnet, same_file, sizes, wait_until, write_random
@@ -230,6 +234,7 @@ def test_objects_outlive_a_region_an_operator_and_twice_six_nodes_and_a_seventh_
     wait_for_slow_nodes(monkeypatch)
     home, output = Home.open(tmp_path / "home"), tmp_path / "out"
     home.config_file.write_bytes(Home(dds.home).config_file.read_bytes())
+    dds.run("wallet", "send", account_text(home.identity().public), 10, "--yes")
     owner, stored = Program(home.root), asyncio.run(put_all(home, ["standard"] * OBJECTS))
     assert len({each.content for each in stored}) == OBJECTS
     for label, value, numbers in (("--region", "region-2", (2, 8, 14, 20)), ("--operator", "operator-7", (7, 18))):
@@ -241,7 +246,11 @@ def test_objects_outlive_a_region_an_operator_and_twice_six_nodes_and_a_seventh_
     large = next(cid_text(each.content) for each in stored if len(bytes_of(each.number)) >= 3_000_000)
     (segment,) = owner.json("stat", large)["segments"]
     first = [holder["node"] for holder in segment["holders"]]
-    dds.run("devnet", "kill", *first[:6])
+    for row in dds.json("devnet", "kill", *first[:6])["nodes"]:  # they come back with empty disks, and wait for their operators
+        files = DevnetLayout(Home(dds.home)).node_home(row["name"])
+        shutil.rmtree(files.store_dir)
+        accept_next_store(files)
+    dds.heal()
     (row,) = owner.json("repair", large)["contents"]
     assert (row["state"], row["made"], row["live"], row["fragments"]) == ("repaired", 6, 16, 16)
     told = owner.json("repair", "--all")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -15,7 +16,7 @@ from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
 from dds.runtime import processes
-from dds.storage.homes.home import Home, load_node_config, parse_host_port
+from dds.storage.homes.home import Home, load_node_config, parse_host_port, write_client_config
 from dds.transport.client import PeerClient
 from dds.wire.workers import WORKERS_BYTES_MAX, WORKERS_PATH
 from tests.e2e.devnet_cli import running_devnet, wait_until, write_random
@@ -60,12 +61,11 @@ def test_the_daemon_lists_its_workers_and_their_errors_to_its_owner_only(tmp_pat
     with running_devnet(tmp_path / "home", "--nodes", "5", "--epoch", "3600") as dds:
         dds.run("put", "--class", "custom", "-k", "2", "-m", "3", write_random(tmp_path / "site", 100_000, seed=1))
         dds.run("devnet", "kill", *dds.names())
+        home = Home(dds.home)
+        write_client_config(home.config_file, replace(home.client_config(), auto_compact=False))  # so that its job succeeds
         dds.run("daemon", "start")
         listed = dds.json_when(lambda listed: by_name(listed)["home-watch"]["errors"], "daemon", "workers")
         assert by_name(listed)["home-watch"]["last_error"] in dds.text("node", "workers")
-        dds.run("daemon", "stop")
-        dds.heal()
-        dds.run("daemon", "start")
         listed = dds.json_when(lambda listed: by_name(listed)["home-compact"]["next_run_ms"], "node", "workers")
         compact = by_name(listed)["home-compact"]
         assert compact["state"] == "idle" and compact["next_run_ms"] - compact["last_run_ms"] > 12 * 3_600_000
