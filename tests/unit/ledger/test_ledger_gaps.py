@@ -149,10 +149,11 @@ def test_where_no_node_at_the_markets_price_is_left_a_dearer_one_is_selected() -
 def test_nodes_at_the_markets_price_are_selected_by_weight_although_the_segment_pays_less() -> None:
     market = Market(storers=20)
     market.raise_asks(1_400)
-    loser = market.stored.assignments[0].node
-    large = next(number for number in market.storing if number != loser and number % 3 == loser % 3)  # in its region
-    market.ok(market.node_key(large), SetAsk(large, 1_400, 1 << 44, 10_000))  # nearly all the weight
-    assert market.replace_holder(0) == large
+    holders = [each.node for each in market.stored.assignments]
+    for index, loser in enumerate(holders):
+        large = next(number for number in market.storing if number != loser and number % 3 == loser % 3)  # in its region
+        market.ok(market.node_key(large), SetAsk(large, 1_400, 1 << 44, 10_000))  # nearly all the weight
+        assert market.replace_holder(index) == large
 
 
 def test_a_gap_beyond_all_reserves_is_paid_in_part_and_the_paid_term_stays() -> None:

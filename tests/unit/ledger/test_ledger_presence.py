@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from dds.ledger.machine import apply_tx
 from dds.ledger.params import Params
-from dds.ledger.records import EPOCHS, OPERATORS, ROSTERS, SEATS, UPGRADE, number_key
+from dds.ledger.records import EPOCHS, OPERATORS, ROSTERS, SEATS, UPGRADE, number_key, reservation_id
 from dds.ledger.rules.market import asks
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.seats import EPOCH_STEPS, steps_of
@@ -19,8 +19,21 @@ from dds.ledger.rules.weights import Wanted, screen
 from dds.ledger.rules.witnesses import beacon_commitment
 from dds.placement.explain import Reason
 from dds.placement.roles import SSN
-from dds.wire.ledger import AcceptRules, Heartbeat, LossFound, Redraw, ReportRollback, RetireNode, Tx, WitnessReport
-from tests.support.ledger.ledger_arena import BOND, Arena, key_of
+from dds.primitives.units import MIB
+from dds.wire.ledger import (
+    AcceptRules,
+    Heartbeat,
+    LossFound,
+    Redraw,
+    RegisterSegments,
+    ReportRollback,
+    Reserve,
+    RetireNode,
+    SegmentEntry,
+    Tx,
+    WitnessReport,
+)
+from tests.support.ledger.ledger_arena import BOND, ROOT, STRIPES, Arena, key_of
 from tests.unit.ledger.test_earned_votes import set_standing
 
 ANNA = key_of("publisher 0")
@@ -117,7 +130,12 @@ def test_the_bonds_of_nodes_that_are_gone_do_not_block_new_rules() -> None:
 
 
 def test_the_bonds_of_nodes_that_are_gone_do_not_block_a_recovery() -> None:
+    """With a pending assignment they are not audited and stay active."""
     arena = network(1, 3, gone_epochs=30)
+    arena.open(ANNA, term=720)
+    arena.ok(ANNA, Reserve(arena.contract_id(ANNA), 1, 3, 1, MIB))
+    entry = SegmentEntry(reservation_id(arena.contract_id(ANNA), 0), ROOT, ROOT, ROOT, list(STRIPES), [])
+    arena.ok(ANNA, RegisterSegments([entry]))
     arena.down = {2, 3}
     for is_opened in (False, True):
         arena.turn(DAY)
@@ -183,6 +201,7 @@ def test_witnesses_that_hear_no_node_have_none_replaced_unless_they_are_a_majori
     assert arena.do(ANNA, Redraw(name, [0])).ok == bool(arena.named("slash")) == is_replaced
     assert is_replaced or selectable(arena) == set(arena.storing)
     assert not any(standing_of(arena.state, number).passed for number in holders), "pay still takes a quorum"
+    assert all(bool(standing_of(arena.state, number).missed_in_row) == is_replaced for number in holders)
     arena.assert_sound()
 
 

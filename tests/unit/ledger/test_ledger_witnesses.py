@@ -301,9 +301,12 @@ def test_a_loss_is_found_by_a_quorum_and_not_by_one_vote_less(holding: tuple[Led
     assert ledger.standing(STORER).missed_in_row == 1
 
 
+@pytest.mark.parametrize("veteran", [0, 4])
 @pytest.mark.parametrize("votes", [4, 5])
-def test_four_of_seven_are_a_majority_but_neither_pass_a_node_nor_find_a_loss(votes: int) -> None:
+def test_four_of_seven_are_a_majority_but_neither_pass_a_node_nor_find_a_loss(votes: int, veteran: int) -> None:
+    """Whichever side has most of the earned votes."""
     ledger = Ledger(witnesses=7)
+    ledger.state.put(STANDINGS, number_key(veteran), Standing(passed=90 * 24, judged=90 * 24))
     ledger.give_leaves(7)
     segment_id = ledger.give_assignment(8, 10 * TOKEN)
     ledger.to_epoch(1)
