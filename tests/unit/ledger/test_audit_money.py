@@ -48,12 +48,13 @@ def entries() -> Entries:
     assert ledger.do(ANNA, Deposit(100)).ok and ledger.do(ANNA, Endow(CONTRACT, 50)).ok
     found: Entries = dict(ledger.entries())
     held = [Assignment(number, Holding.ACTIVE, 10, 1, collateral=7) for number in (0, 1)]
-    sponsor = SponsorEntry(CONTRACT, 1, price=1, start_epoch=0, end_epoch=9, prepaid=30, reserve=3, subsidy=4, subsidy_rate=2)
+    sponsor = SponsorEntry(CONTRACT, 1, price=1, start_epoch=1, end_epoch=9, prepaid=30, reserve=3)  # not begun: no rates yet
     stripes = (StripeRun(1, 1, 1, 10),)
-    found[SEGMENTS.key(SEGMENT)] = Segment(bytes(32), bytes(32), bytes(32), 1, 1, stripes, 0, tuple(held), (sponsor,), 0)
+    found[SEGMENTS.key(SEGMENT)] = Segment(
+        bytes(32), bytes(32), bytes(32), 1, 1, stripes, 0, tuple(held), (sponsor,), 0, charged=0
+    )
     found[RESERVATIONS.key(bytes(32))] = Reservation(CONTRACT, 1, 9, 10, (0, 1), (), earmarked=5)
     _change(found, CONTRACTS, CONTRACT, escrow=40, segments=1, rent_bytes=20, reserved=5)
-    _change(found, CHAIN, b"", subsidy_due=2)
     _change(found, ACCOUNTS, ANNA.public, balance=1_000 * TOKEN - 100 - 50 - 73)
     for number in (0, 1):
         node = found[NODES.key(number_key(number))]
