@@ -1,6 +1,6 @@
 """Converts a state straight to rules 11, as a function of the state alone. No I/O.
 
-Source: docs/spec/ledger.md, "Converting an earlier ledger".
+Source: docs/spec/ledger.md, "Converting older ledgers".
 """
 
 from __future__ import annotations
