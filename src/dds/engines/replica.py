@@ -13,6 +13,7 @@ Source: docs/spec/ledger.md, "Blocks".
 
 from __future__ import annotations
 
+import logging
 import sqlite3
 import threading
 from collections.abc import Callable, Iterator, Sequence
@@ -58,6 +59,7 @@ BEHIND_HINT: Final = (
     "upgrade all hosts: this one then fetches the state from those that had the last block. If none had it, run the previous "
     "release on all hosts until 'dds ledger hosts' shows them in sync, and upgrade again"
 )
+_log: Final = logging.getLogger("dds.ledger")
 _names: dict[type, str] = {}
 _decoders = {prefix: msgspec.msgpack.Decoder(table.kind) for prefix, table in BY_PREFIX.items()}
 
@@ -100,7 +102,7 @@ class Replica:
         self._state, self._scratch = State(self._tree), State(self._tree)
         self._pending: _Pending | None = None
         self.on_durable: Callable[[StoredHead], None] = lambda _: None  # in the committing thread, before the block is visible
-        self.on_converted: Callable[[], None] = lambda: None  # in that thread, once the conversion is visible
+        self.on_new_base: Callable[[], None] = lambda: None  # in that thread, once the state is converted or replaced
 
     @classmethod
     def open(
@@ -218,6 +220,7 @@ class Replica:
             self._head = self._store.head()
             self._tree = BucketTree(self._load, self._store.leaves())
         self._state, self._scratch = State(self._tree), State(self._tree)
+        self.on_new_base()
 
     # ---- applying
 
@@ -309,7 +312,8 @@ class Replica:
         self._pending = None
         self._opener.forget(pending.raws)
         if pending.is_conversion:
-            self.on_converted()
+            _log.warning("converted the ledger in block %d; a copy of its former database is beside it", self.height)
+            self.on_new_base()
 
     def abandon(self) -> None:
         """Forget the applied block, if there is one."""

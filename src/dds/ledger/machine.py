@@ -277,12 +277,10 @@ MISTAKES: Final = (ArithmeticError, AssertionError, LookupError, TypeError, Valu
 
 @dataclass(frozen=True, slots=True)
 class Context:
-    """A block's context. Height and hash identify it; only its time matters to the rules."""
+    """A block's context. Only its time matters to the rules."""
 
     height: int
     time_ms: int
-    block_hash: bytes = b""
-    genesis: bytes = b""  # the genesis hash, which identifies the ledger
 
 
 @dataclass(frozen=True, slots=True)

@@ -109,7 +109,7 @@ class LedgerHost:
         self.node_id, self.engine, self.metrics = NodeID(key.public), engine, Registry()
         self._key, self._keeper = key, keeper
         if keeper is not None:
-            engine.replica.on_converted = keeper.take_converted
+            engine.replica.on_new_base = keeper.take_base
         self._genesis = genesis_bytes(genesis)
         self._signed: tuple[int, bytes] = (-1, b"")  # the last head that was signed, and its height
         self._started_s = time.monotonic()

@@ -140,9 +140,8 @@ class Keeper:
         with self._taking:
             self._take_due()
 
-    def take_converted(self) -> None:
-        """Take a checkpoint of the state that was just converted: nodes and replays begin there."""
-        _log.warning("converted the ledger in block %d; its former file is kept beside it", self.replica.height)
+    def take_base(self) -> None:
+        """Take a checkpoint of a state that no replay leads to: nodes and replays must begin there."""
         with suppress(DDSError):  # `run` tries again, and reports it
             self.take_due()
 

@@ -47,7 +47,7 @@ def shown_of(world: World) -> Iterator[Slash]:
         return sign_head(HOST_KEY, Head(1, NETWORK, ledger, "", height, time_ms, world.params.epoch_of(time_ms), 0, 0, root))
 
     for height, (time_ms, txs) in enumerate(world.blocks, start=1):
-        block = apply_block(copy.state, txs, Context(height, time_ms, genesis=ledger))
+        block = apply_block(copy.state, txs, Context(height, time_ms))
         events = [*block.events, *(event for result in block.results for event in result.events)]
         if taken := [(event.node, event.amount, event.detail) for event in events if event.name in PURSES]:
             after = head(height, time_ms, copy.tree.stage(copy.state.changes()).root)

@@ -35,7 +35,7 @@ def test_a_transfer_signed_on_one_ledger_moves_nothing_on_another_of_the_same_na
     codes = []
     for genesis in (trial, real):
         state = fresh(genesis)
-        codes.append(apply_block(state, [paid], Context(1, 3_600_000, genesis=hash_of(genesis))).results[0].code)
+        codes.append(apply_block(state, [paid], Context(1, 3_600_000)).results[0].code)
     assert codes == ["", "integrity"]
 
 
@@ -76,7 +76,7 @@ def test_who_does_not_know_the_rules_to_come_stops_there_and_is_told_what_to_do(
     before = world.epoch + world.params.unbonding_epochs - 1
     world.end_block(epochs=before)
     with pytest.raises(UnsupportedVersion, match=f"now uses rules {NEXT}") as stopped:
-        begin_block(world.state, Context(9, (before + 1) * world.params.epoch_ms, genesis=hash_of(world.genesis)))
+        begin_block(world.state, Context(9, (before + 1) * world.params.epoch_ms))
     assert stopped.value.hint == "upgrade dds"
 
 
