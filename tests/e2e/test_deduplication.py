@@ -176,7 +176,9 @@ async def test_home_asks_nobody_and_off_not_even_itself(
     part = tmp_path / "part"
     part.write_bytes(large.read_bytes()[: 2 * MIB])
     async with open_client(second) as client:
-        first, again, off = [await client.put(part, replace(SMALL, dedup=mode)) for mode in ("home", "home", "off")]
+        first, again = [await client.put(part, replace(SMALL, dedup="home")) for _ in range(2)]
+        part.write_bytes(part.read_bytes() + b"!")  # the ledger has each segment only once
+        off = await client.put(part, replace(SMALL, dedup="off"))
         with pytest.raises(InputError):
             await client.put(part, replace(SMALL, dedup="sometimes"))
     assert first.reused_bytes == 0
@@ -192,12 +194,10 @@ async def test_weaker_code_of_another_is_not_relied_on(published: PutResult, sec
     assert (await put(second, part, SMALL))[0].sent_bytes == 0  # the stronger one will do
 
 
-async def test_command_says_from_where_it_reused(published: PutResult, dds: Program, large: Path, tmp_path: Path) -> None:
-    part = tmp_path / "part"
-    part.write_bytes(large.read_bytes()[: 2 * MIB])
-    assert (await put(Home.open(dds.home), part))[0].reused_from_others_bytes > 0
+async def test_command_says_from_where_it_reused(published: PutResult, dds: Program, large: Path) -> None:
+    assert (await put(Home.open(dds.home), large))[0].reused_from_others_bytes > 0
     options = ("--class", "custom", "-k", "3", "-m", "2")
-    spoken = dds.run("put", "-v", *options, "--dedup", "home", part).stderr.decode()
+    spoken = dds.run("put", "-v", *options, "--dedup", "home", large).stderr.decode()
     assert "already on the network" in spoken and "from another publisher" in spoken
     assert "sent 0 B" in spoken
 
@@ -265,6 +265,7 @@ async def test_lying_holder_is_named_and_its_segment_not_relied_on(dds: Program,
         segment = catalog.segment(catalog.lookup([first])[first].segment_id)
     assert segment is not None
     liar = id_text(segment.holders[0])
+    source.write_bytes(source.read_bytes() + b"!")  # the ledger has each segment only once
     dds.run("devnet", "kill", liar)
     dds.run("devnet", "start", "--tamper", liar)
     for attempt in range(ATTEMPTS_MAX):  # a reader does without a holder that answers late, and then has seen no lie

@@ -516,8 +516,8 @@ async def test_used_space_in_the_metrics_adds_up_to_the_capacity(node: NodeProce
     async with client_of(node, key=None) as client:
         page = (await _get(client, node, "/metrics")).decode()
     values = dict(line.rsplit(" ", 1) for line in page.splitlines() if not line.startswith("#"))
-    used = sum(int(value) for name, value in values.items() if name.startswith("dds_store_bytes{"))
-    assert used + int(values["dds_store_free_bytes"]) == int(values["dds_store_capacity_bytes"])
+    used = sum(float(value) for name, value in values.items() if name.startswith("dds_store_bytes{"))
+    assert used + float(values["dds_store_free_bytes"]) == float(values["dds_store_capacity_bytes"])
 
 
 async def test_nodes_that_are_bootstrapped_learn_of_each_other(tmp_path: Path, node: NodeProcess) -> None:
