@@ -140,7 +140,7 @@ def test_space_bandwidth_and_key_are_held_against_what_is_required(tmp_path: Pat
     files = NodeHome(tmp_path)
     huge = NodeConfig("n", "net", capacity_bytes=1 << 60)
     assert [check.grade for check in check_disk_of(files, huge, None)] == ["fail"]
-    assert [check.grade for check in check_disk_of(files, huge, {"free_bytes": 1})] == ["ok"]
+    assert [check.grade for check in check_disk_of(files, huge, {"used_bytes": (1 << 60) - 1})] == ["ok"]
     key = tmp_path / "node.key"
     key.touch(mode=0o600)
     assert check_key_file(key).grade == "ok"
