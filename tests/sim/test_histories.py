@@ -211,8 +211,8 @@ async def notes_outlast_an_older_release_in_the_same_home_and_in_another(world):
     await night(it, folder, "one", "--keep-key")
     patch(Histories, in_entry=IN_ENTRY)
     with Catalog(it.home.home.catalog_file) as catalog:
-        catalog.database.execute("INSERT OR REPLACE INTO synced SELECT * FROM synced")
-        catalog.database.execute("DELETE FROM touched")
+        for statement in ("DELETE FROM touched", "DROP TRIGGER versions_delete", "PRAGMA user_version = 1"):
+            catalog.database.execute(statement)
     await it.dds(it.home, "catalog sync")
     other = await it.users.restore(it.owner)
     await it.dds(other, "list")
