@@ -28,7 +28,8 @@ from dds.devnet.shape import Shape
 from dds.ledger.params import devnet_params
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.units import MIB
-from dds.storage.homes.home import Home, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home
 from dds.transport.client import PeerClient
 
 COMMAND = (sys.executable, "-m", "dds.apps.cli.main")

@@ -38,10 +38,11 @@ from benchmarks.compare.isolation import isolate
 from benchmarks.compare.programs import Programs
 from benchmarks.network import Bench, running_devnet
 from benchmarks.rows import Row, print_head, print_rows
-from dds.client.buckets.store import ROOM_BYTES, open_store
+from dds.client.buckets.store import open_store
 from dds.client.session import open_client
 from dds.ledger.records import ACCOUNTS
 from dds.ledger_client.client import open_ledger
+from dds.protocol.store_logs import ROOM_BYTES
 from dds.storage.homes.home import Home, write_client_config
 from dds.storage.homes.keyfile import create_key
 from dds.wire.ledger import Transfer, open_tx

@@ -31,8 +31,9 @@ from dds.apps.cli.common.session import show_log
 from dds.client.discovery.resolver import Resolver
 from dds.client.results import ContentStat, PutOptions
 from dds.client.session import ClientSession
-from dds.devnet.devnet import HOSTILE_DAEMON, Devnet, Shape
+from dds.devnet.devnet import HOSTILE_DAEMON, Devnet
 from dds.devnet.guard import guard
+from dds.devnet.shape import Shape
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID, id_text

@@ -21,7 +21,8 @@ import psutil
 
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
-from dds.storage.homes.home import NodeConfig, NodeHome, NodeState, load_node_config, parse_host_port, write_node_config
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import NodeConfig, NodeHome, NodeState, load_node_config, write_node_config
 from dds.transport.client import PeerClient
 from tests.support.patience import HANG_S
 

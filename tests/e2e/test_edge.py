@@ -16,15 +16,8 @@ import pytest
 from dds.node.node import open_node
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import PeerRefused
-from dds.storage.homes.home import (
-    Home,
-    NodeHome,
-    load_client_config,
-    load_node_config,
-    parse_host_port,
-    write_client_config,
-    write_node_config,
-)
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home, NodeHome, load_client_config, load_node_config, write_client_config, write_node_config
 from dds.transport.client import PeerClient
 from dds.wire.metrics import read_page
 from dds.wire.retrieval import PopularityReply, PopularityRequest

@@ -16,7 +16,8 @@ from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
 from dds.runtime import processes
-from dds.storage.homes.home import Home, load_node_config, parse_host_port, write_client_config
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home, load_node_config, write_client_config
 from dds.transport.client import PeerClient
 from dds.wire.workers import WORKERS_BYTES_MAX, WORKERS_PATH
 from tests.e2e.devnet_cli import running_devnet, wait_until, write_random

@@ -22,7 +22,8 @@ from dds.primitives.errors import ConfigError, PeerRefused, PeerUnreachable
 from dds.primitives.ids import id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import LEAF_BYTES, MIB
-from dds.storage.homes.home import NodeHome, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import NodeHome
 from dds.transport.client import PeerClient
 from dds.wire.api import (
     CONTENT_REPLY_BYTES_MAX,

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from dds.devnet.devnet import Shape
 from dds.devnet.layout import DevnetLayout
+from dds.devnet.shape import Shape
 from dds.primitives.units import GIB
 from dds.storage.homes.home import Home
 from dds.storage.node_state.repair_state import RepairNotes, load_repair_notes

@@ -14,13 +14,15 @@ from pathlib import Path
 import pytest
 
 from dds.client.discovery.network import open_network
-from dds.devnet.devnet import CAPACITY_BYTES, Shape
+from dds.devnet.devnet import CAPACITY_BYTES
 from dds.devnet.layout import DevnetLayout
+from dds.devnet.shape import Shape
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import DDSError, PeerRefused
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.keys import SigningKey
-from dds.storage.homes.home import Home, load_node_config, parse_host_port, write_node_config
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home, load_node_config, write_node_config
 from dds.transport.client import PeerClient
 from dds.wire.codec import encode
 from dds.wire.origin import OriginPut

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 
 from dds import NotFoundError, SyncClient
-from dds.devnet.devnet import EDGE_FREE_READ_BYTES_PER_DAY
+from dds.devnet.parameters import EDGE_FREE_READ_BYTES_PER_DAY
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.registered_nodes import assigned_holders
 from dds.node.reads.meter import BOOK_FILE

@@ -15,7 +15,8 @@ from dds.engines.embedded import EmbeddedEngine
 from dds.engines.outcome import Outcome
 from dds.engines.replica import Replica
 from dds.ledger.records import ACCOUNTS, CONTRACTS, Account, contract_id
-from dds.ledger_client.client import LedgerClient, TxDone, open_ledger
+from dds.ledger_client.client import LedgerClient, open_ledger
+from dds.ledger_client.results import TxDone
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text

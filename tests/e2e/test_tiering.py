@@ -21,7 +21,8 @@ from dds.primitives.cid import cid_text
 from dds.primitives.ids import NodeID, parse_id
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB
-from dds.storage.homes.home import Home, load_node_config, parse_host_port, write_client_config, write_node_config
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home, load_node_config, write_client_config, write_node_config
 from dds.transport.client import PeerClient
 from tests.e2e.devnet_cli import Program, running_devnet, write_random
 from tests.support.patience import HANG_S

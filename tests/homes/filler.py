@@ -10,9 +10,9 @@ import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from dds.content.anchors import anchor_blocks
 from dds.erasure.geometry import Geometry, stripe_shapes
 from dds.erasure.stripes import encode_stripe
-from dds.protocol.log_anchor import anchor_blocks
 from dds.storage.fragments.image import build_image
 from dds.wire.segment import CODEC_PLAIN, IndexEntry, encode_index
 

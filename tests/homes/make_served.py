@@ -15,9 +15,9 @@ from typing import Any
 
 import aiohttp
 
-from dds.client.buckets.store import ROOM_BYTES
 from dds.client.replicated.log.keys import derive_log_key
 from dds.primitives.units import MIB
+from dds.protocol.store_logs import ROOM_BYTES
 from dds.storage.homes.home import Home
 from harness.soak.s3_client import Bucket
 from tests.homes import filler

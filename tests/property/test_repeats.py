@@ -5,8 +5,7 @@ from bisect import bisect_right
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.client.write.packer import PlacedRun
-from dds.client.write.repeats import Repeats
+from dds.client.write.repeats import PlacedRun, Repeats
 from dds.content.block import Block
 from dds.primitives.cid import cid_of
 

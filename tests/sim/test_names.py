@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from dds.protocol.log_anchor import anchor_bytes
+from dds.content.anchors import anchor_bytes
 from dds.wire.heads import ANCHOR_BYTES
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_small_networks import village

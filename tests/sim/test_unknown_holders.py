@@ -5,13 +5,14 @@ from unittest.mock import patch
 import pytest
 
 from dds import Client
-from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
+from dds.client.buckets.store import open_store
 from dds.client.discovery.survival import segment_survival
 from dds.client.objects.recovery import Recovering
 from dds.client.results import PutOptions
 from dds.ledger.records import SEGMENTS
 from dds.primitives.errors import UnavailableError
 from dds.protocol.lookup import Presence
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.buckets import LABEL_ENDING
 from tests.sim.test_carrying_over import begin, say

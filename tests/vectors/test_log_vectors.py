@@ -1,7 +1,8 @@
 """Every release must arrive at the same anchor, or it would not find the logs of the others."""
 
+from dds.content.anchors import ROOM_BYTES_MAX, ROOM_UNIT_BYTES, anchor_blocks
 from dds.erasure.compression import compress
-from dds.protocol.log_anchor import ROOM_BYTES_MAX, ROOM_UNIT_BYTES, anchor_blocks, anchor_of
+from dds.protocol.log_anchor import anchor_of
 from dds.wire.segment import CODEC_PLAIN
 
 

@@ -12,7 +12,8 @@ import pytest
 
 from dds.primitives.cid import cid_text
 from dds.primitives.units import MIB
-from dds.storage.trees.source import SourceOptions, build_dag, measure_dag
+from dds.storage.trees.source import build_dag, measure_dag
+from dds.storage.trees.source_types import SourceOptions
 
 VECTORS = Path(__file__).with_name("unixfs_metadata.json")
 FLAGS = ("--preserve-mode", "--preserve-mtime", "--preserve-mode --preserve-mtime")

@@ -25,7 +25,8 @@ from dds.content.builder import (
 from dds.content.chunking import FixedChunker
 from dds.primitives.cid import RAW, cid_of, cid_text
 from dds.primitives.errors import SourceChangedError
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from tests.support.content.content_trees import Node, children, file_bytes, keystream_slices, kubo_names, materialize
 from tests.support.effort import IS_THOROUGH
 

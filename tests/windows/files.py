@@ -31,7 +31,8 @@ from dds.storage.disk.removal import remove
 from dds.storage.homes.keyfile import create_key, load_key
 from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.sink import TreeWriter
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.source import build_dag, compute_cid
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport import tls_socket
 
 REF = Ref(CID(b""))

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from dds.client.buckets.store import ROOM_BYTES as BUCKET_LOG_BYTES
 from dds.client.stores.posts.choice import ROOM_BYTES as POSTS_LOG_BYTES
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.erasure.geometry import STANDARD, Geometry, contract_class, stored_bytes, stripe_shapes
@@ -24,6 +23,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import KIB
+from dds.protocol.store_logs import ROOM_BYTES as BUCKET_LOG_BYTES
 from dds.protocol.upload import enough_receipts
 from dds.wire.ledger import (
     CancelReservations,

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from dds.client.buckets.store import DEFAULT_STORE
 from dds.ledger.danger import needed_shape
 from dds.ledger.params import Params
 from dds.ledger.records import Holding
 from dds.protocol.references import STORE_ENDING
+from dds.protocol.store_logs import DEFAULT_STORE
 from dds.protocol.uploads import STORE_NAME
 from harness.sim.tester.faults import Faults
 from harness.sim.tester.history import Violation

@@ -13,7 +13,8 @@ from typing import Final
 from dds.node.repair import own_losses, rebuild_notice
 from dds.primitives.ids import id_text
 from dds.primitives.units import KIB
-from dds.storage.trees.source import SourceOptions, compute_cid
+from dds.storage.trees.source import compute_cid
+from dds.storage.trees.source_types import SourceOptions
 from harness.sim.tester.faults import SETTLING_S, Faults
 from harness.sim.tester.history import Violation
 from harness.sim.tester.invariants import Invariants

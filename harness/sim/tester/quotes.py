@@ -31,7 +31,8 @@ from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posting import Posting
 from dds.client.stores.posts.posts import Posts
 from dds.client.undo import wording
-from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.results import TxDone
 from dds.node.origin.sending import Sending
 from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import id_text

@@ -7,7 +7,7 @@ from typing import Any, Final
 from dds.client.maintenance.compaction import repack, usage
 from dds.client.write import missing, publishing, reuse_paid
 from dds.client.write.manifest_bodies import section_sizes_max
-from dds.client.write.packer import PlacedRun
+from dds.client.write.repeats import PlacedRun
 from dds.erasure.geometry import Geometry
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.primitives.cid import CID

@@ -18,14 +18,11 @@ import logging
 from collections.abc import Callable, Sequence
 
 from dds.api import names, patrons
-from dds.api.arguments import Options as Options
 from dds.api.arguments import checked_term
 from dds.api.checking import checking
-from dds.api.connection import CONNECT_HINT as CONNECT_HINT
 from dds.api.connection import silent
 from dds.api.costs import read_consent
 from dds.api.names import span_of
-from dds.api.reading import Opening as Opening
 from dds.api.results import (
     Audited,
     Compacted,

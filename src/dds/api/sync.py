@@ -20,9 +20,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
 
 from dds import platforms
+from dds.api.arguments import Options
 from dds.api.backups import BackedUp, BackupOptions
 from dds.api.checking import checked, checking
-from dds.api.client import Client, Options
+from dds.api.client import Client
 from dds.api.names import Version
 from dds.api.results import (
     Audited,

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import nullcontext, suppress
 from dataclasses import replace
 
-from dds.client.buckets.store import DEFAULT_STORE, ROOM_BYTES, open_store
+from dds.client.buckets.store import open_store
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.adoption import Adopted, Adoption, find_foreign
 from dds.client.objects.checking import Check, CheckResult
@@ -17,7 +17,7 @@ from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.by_address import contents_at
 from dds.client.sites.reading import site_named, site_names
-from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
+from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
 from dds.client.stores.catalog.sync import report
 from dds.client.stores.posts.choice import LABEL as POSTS_LABEL
 from dds.client.uploads import store as uploads
@@ -35,6 +35,7 @@ from dds.protocol.references import (
     stated,
     version_of,
 )
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.protocol.uploads import STORE_NAME, Owners
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.addresses import no_ledger

@@ -27,7 +27,8 @@ from dds.runtime.logs import event
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.fragments.disk_space import DiskUse
 from dds.storage.fragments.disks import FIRST, REMOVING, added_disks, disk_limits
-from dds.storage.homes.home import NodeConfig, NodeHome, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import NodeConfig, NodeHome
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
 from dds.wire.discovery import READY_PATH

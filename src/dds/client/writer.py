@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from dds.client.write.class_choice import Explanation
     from dds.client.write.continuing import Continuing
     from dds.client.write.importing import CarSources, ImportedRoot
-    from dds.client.write.put import Blocks
+    from dds.client.write.put_source import Blocks
     from dds.client.write.storing import Storing
     from dds.wire.rooms import Room
 

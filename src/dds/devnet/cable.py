@@ -20,7 +20,8 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.units import KIB
 from dds.runtime.ports import free_ports
 from dds.runtime.tasks import cancel_all, finished, gather_all
-from dds.storage.homes.home import load_node_config, parse_host_port, write_node_config
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import load_node_config, write_node_config
 
 HOST: Final = "127.0.0.1"
 PIECE_BYTES: Final = 256 * KIB

@@ -21,12 +21,9 @@ import psutil
 
 from dds.devnet.engines import LedgerProcesses, LedgerStatus
 from dds.devnet.fork_server import spawn_nodes
-from dds.devnet.layout import PLAN_VERSION as PLAN_VERSION
 from dds.devnet.layout import DevnetLayout
-from dds.devnet.parameters import EDGE_FREE_READ_BYTES_PER_DAY as EDGE_FREE_READ_BYTES_PER_DAY
 from dds.devnet.parameters import Difference, differences
-from dds.devnet.shape import Member
-from dds.devnet.shape import Shape as Shape
+from dds.devnet.shape import Member, Shape
 from dds.primitives.errors import ConfigError, InputError, UnavailableError
 from dds.primitives.units import GIB
 from dds.runtime import processes

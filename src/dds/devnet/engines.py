@@ -27,13 +27,14 @@ import psutil
 
 from dds.engines import nats_net
 from dds.engines.nats_net import NatsServer
-from dds.engines.programs import require_program as require_program
+from dds.engines.programs import require_program
 from dds.ledger.genesis import Genesis
 from dds.primitives.errors import ConfigError, UnavailableError
 from dds.primitives.ids import id_text
 from dds.runtime import processes
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.home import private_directory, write_atomic
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import private_directory
 from dds.storage.homes.keyfile import load_key, load_or_create_key
 from dds.storage.ledger_state.ledger_home import LedgerConfig, LedgerHome, create_ledger_home
 

@@ -15,14 +15,16 @@ from typing import Final
 
 import msgspec
 
-from dds.devnet.engines import PORTS_MAX, LedgerProcesses, require_program
+from dds.devnet.engines import PORTS_MAX, LedgerProcesses
 from dds.devnet.parameters import home_config, node_config
 from dds.devnet.shape import HOME_REGION, Member, Shape, Site, places
+from dds.engines.programs import require_program
 from dds.ledger.params import Params
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import id_text
 from dds.primitives.units import human_bytes
 from dds.runtime.ports import free_ports
+from dds.storage.disk.fileops import write_atomic
 from dds.storage.homes.home import (
     PRIVATE_DIRECTORY_MODE,
     ClientConfig,
@@ -31,7 +33,6 @@ from dds.storage.homes.home import (
     NodeHome,
     load_client_config,
     load_node_config,
-    write_atomic,
     write_client_config,
     write_node_config,
 )

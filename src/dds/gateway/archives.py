@@ -13,11 +13,12 @@ from dds.content.car import car_header, car_section
 from dds.content.reader import Window, read_tree
 from dds.gateway import headers
 from dds.gateway.formats import TYPES, Form, read_car
-from dds.gateway.reply import Answer, GatewayRequest, Pieces, about, not_in, part_of_block
+from dds.gateway.reply import Answer, GatewayRequest, about, not_in, part_of_block
 from dds.gateway.scopes import car_blocks
 from dds.gateway.tar import tar_pieces
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.units import KIB, MIB
+from dds.runtime.file_streams import Pieces
 
 JOINED_BYTES: Final = 64 * KIB
 TAR_WINDOW: Final = Window(bytes_max=8 * MIB, requests_max=64)

@@ -22,11 +22,11 @@ from dds.gateway.blobs import Blobs
 from dds.gateway.bodies import Writes, as_refusals, body_pieces, read_body, spooled
 from dds.gateway.errors import Refusal, refusal_of
 from dds.gateway.interfaces import Refused
-from dds.gateway.reply import Pieces
 from dds.gateway.types import UNKNOWN, accepted_type, ending_of, type_by_name
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, FormatError
 from dds.protocol.uploads import Policy, Upload
+from dds.runtime.file_streams import Pieces
 from dds.runtime.proxies import Origin
 from dds.wire.nostr import HEX_32, Token, open_token
 

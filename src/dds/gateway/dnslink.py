@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dds.client.discovery.domains import SYSTEM as SYSTEM
 from dds.client.discovery.domains import DomainLinks, Pointer
 from dds.gateway.errors import Refusal
 from dds.primitives.errors import UnavailableError

@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
 
+from dds.client.discovery.domains import Pointer
 from dds.client.discovery.pointers import is_indexed
 from dds.client.read_probe import probe_reads
 from dds.client.recent_work import RecentWork
@@ -26,16 +27,16 @@ from dds.gateway.board import BOARD_BYTES, Board
 from dds.gateway.bodies import Writes
 from dds.gateway.certificates import COUNT_FILE, Certificates, certificate_route
 from dds.gateway.feeds import Feeds
-from dds.gateway.front import REQUESTS_LOG
+from dds.gateway.front import REQUESTS_LOG, REQUESTS_MAX, STREAMS_MAX
 from dds.gateway.interfaces import RouteHandler, refused_by
 from dds.gateway.kubo_rpc import KuboRpc
-from dds.gateway.names import Names, Pointer
+from dds.gateway.names import Names
 from dds.gateway.page.moderation import Moderation, about
 from dds.gateway.page.routes import page_routes
 from dds.gateway.publishers import Publishers
 from dds.gateway.routing import Routing
 from dds.gateway.served import ServedContents
-from dds.gateway.server import DOMAINS, REQUESTS_MAX, STREAMS_MAX, Gateway
+from dds.gateway.server import DOMAINS, Gateway
 from dds.gateway.status import status_routes
 from dds.gateway.subscriptions import Subscriptions
 from dds.gateway.visitors import REQUESTS_PER_MINUTE, Visitors

@@ -15,8 +15,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from dds.client.discovery.domains import Pointer as Pointer
-from dds.client.discovery.domains import filed_link
+from dds.client.discovery.domains import Pointer, filed_link
 from dds.gateway.address import Named, Place, names_of
 from dds.gateway.errors import Refusal
 from dds.primitives.errors import FormatError, InputError, StorageError, UnavailableError

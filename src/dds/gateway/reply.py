@@ -17,8 +17,7 @@ from dds.gateway.names import Resolution
 from dds.gateway.ranges import read_range
 from dds.gateway.walk import Found
 from dds.primitives.cid import CID
-from dds.runtime.file_streams import Pieces as Pieces
-from dds.runtime.file_streams import Span as Span
+from dds.runtime.file_streams import Pieces, Span
 
 _PERCENT_ENCODED: Final = re.compile(r"(?:[\w.~-]|%[0-9A-F]{2})+", re.ASCII)
 

@@ -40,21 +40,21 @@ from dds.gateway.compression import Compressor
 from dds.gateway.deny_rules import DenyRules
 from dds.gateway.errors import Refusal, is_unservable, refusal_of
 from dds.gateway.formats import Form, read_form
-from dds.gateway.front import ANSWER_S as ANSWER_S
-from dds.gateway.front import HELD_MAX as HELD_MAX
-from dds.gateway.front import REASON_CHARS_MAX as REASON_CHARS_MAX
-from dds.gateway.front import REQUESTS_MAX as REQUESTS_MAX
-from dds.gateway.front import SPECIAL as SPECIAL
-from dds.gateway.front import STALLED_S as STALLED_S
-from dds.gateway.front import STREAMS_MAX as STREAMS_MAX
-from dds.gateway.front import TERMS_HEADER, WHOLE_MAX, Front, error_response, header_of
-from dds.gateway.front import UNSENT_BYTES_MAX as UNSENT_BYTES_MAX
-from dds.gateway.front import Times as Times
+from dds.gateway.front import (
+    REQUESTS_MAX,
+    STREAMS_MAX,
+    TERMS_HEADER,
+    WHOLE_MAX,
+    Front,
+    Times,
+    error_response,
+    header_of,
+)
 from dds.gateway.interfaces import Contents, Refused, RouteHandler, nothing_refused
 from dds.gateway.names import Names, Resolution
 from dds.gateway.page import assets
 from dds.gateway.record_answer import record_answer
-from dds.gateway.reply import Answer, GatewayRequest, Pieces
+from dds.gateway.reply import Answer, GatewayRequest
 from dds.gateway.response_cache import SMALL_BYTES_MAX, Request, Terms
 from dds.gateway.types import UNKNOWN
 from dds.gateway.visitors import Visitors
@@ -63,6 +63,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.foreign_cid import is_kept
 from dds.primitives.ipns_names import is_dns_name
 from dds.protocol.erasure import CACHE_LEASE_MS
+from dds.runtime.file_streams import Pieces
 from dds.runtime.http_server import listening
 from dds.runtime.proxies import Origin, Proxies
 

@@ -22,14 +22,20 @@ from dds.gateway.compression import is_compressible, takes_gzip
 from dds.gateway.data import data_block
 from dds.gateway.errors import Refusal
 from dds.gateway.files import INDEX, file_headers, file_or_directory, media_type, send_file
-from dds.gateway.reply import Answer, GatewayRequest, Span
-from dds.gateway.site_paths import NOT_FOUND_DEPTH_MAX as NOT_FOUND_DEPTH_MAX
-from dds.gateway.site_paths import NOT_FOUND_PAGE as NOT_FOUND_PAGE
-from dds.gateway.site_paths import PARSED_FILES_MAX, Target, find_target, forced_target, other_spelling, read_rules
+from dds.gateway.reply import Answer, GatewayRequest
+from dds.gateway.site_paths import (
+    PARSED_FILES_MAX,
+    Target,
+    find_target,
+    forced_target,
+    other_spelling,
+    read_rules,
+)
 from dds.gateway.types import is_page, type_by_name
 from dds.gateway.walk import Found, Reading, is_data
 from dds.primitives.cid import DAG_PB, cid_text, codec_of
 from dds.primitives.errors import NoEntryError
+from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all
 
 MOVED_S: Final = 3600  # for which browsers go straight to a page's own origin

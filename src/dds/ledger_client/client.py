@@ -42,8 +42,7 @@ from dds.ledger_client.journal import Journal
 from dds.ledger_client.prefetch import Prefetch, Wanted
 from dds.ledger_client.reader import ROLLED_BACK, LedgerReader
 from dds.ledger_client.refusal_text import refusal_text
-from dds.ledger_client.results import LedgerEvent as LedgerEvent
-from dds.ledger_client.results import TxDone as TxDone
+from dds.ledger_client.results import TxDone
 from dds.ledger_client.sender import AccountSender
 from dds.ledger_client.spending import note_events, record_spending
 from dds.primitives.errors import LedgerRefused, RemoteError, StorageError

@@ -13,7 +13,6 @@ from dds.primitives.money import MILLION, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import ask_text, node_text, percent_text, period_text, ppm_text
-from dds.protocol.offer import TIB as TIB
 from dds.protocol.offer import bond_needed, is_pool_short, pool_to_add, token_argument
 from dds.protocol.verdict import Check
 from dds.runtime.dates import date_text

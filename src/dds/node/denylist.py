@@ -16,7 +16,6 @@ from typing import Final
 
 from dds.ledger_client.client import LedgerClient
 from dds.node.exit.handover import ShareHandover
-from dds.node.keep.service import named_segments, own_manifest
 from dds.node.part import Part
 from dds.node.repair.inventory import own_entry
 from dds.node.repair.manifests import hand_on
@@ -26,7 +25,9 @@ from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.runtime.logs import event
 from dds.runtime.workers import NOW, Wait, Worker
+from dds.storage.fragments.manifest_order import named_segments
 from dds.storage.fragments.pack_members import all_manifests
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.node_state.denylist import DenylistFile, Refused
 
 SEGMENTS_AT_ONCE: Final = 16

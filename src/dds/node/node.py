@@ -60,17 +60,8 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.fragments.disks import DiskMissingError
 from dds.storage.fragments.fragment_store import FragmentStore, Stats
 from dds.storage.fragments.store_identity import journal_copies
-from dds.storage.homes.home import (
-    Home,
-    NodeConfig,
-    NodeHome,
-    NodeState,
-    Ports,
-    keep_ports,
-    load_node_config,
-    parse_host_port,
-    private_directory,
-)
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home, NodeConfig, NodeHome, NodeState, Ports, keep_ports, load_node_config, private_directory
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.head_store import HeadStore

@@ -19,7 +19,8 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes import known_nodes
-from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig, NodeHome
 from dds.storage.node_state.denylist import DenylistFile
 from dds.storage.node_state.exit_state import ExitFiles
 

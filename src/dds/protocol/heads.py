@@ -15,9 +15,6 @@ from typing import Final, NamedTuple
 
 from dds.primitives.ids import NodeID
 from dds.protocol.group import FIRST, Group, has_caught_up
-from dds.protocol.group import Holder as Holder
-from dds.protocol.group import claimed_group as claimed_group
-from dds.protocol.group import registered_group as registered_group
 from dds.wire.heads import NOTHING, Numbered
 from dds.wire.standing import Standing
 

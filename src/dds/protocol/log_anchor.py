@@ -8,13 +8,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from dds.content.anchors import ANCHOR_ROOMS, LEAF_BYTES, ROOT_DATA_BYTES, find_anchor
-from dds.content.anchors import LEAVES_PER_UNIT as LEAVES_PER_UNIT
-from dds.content.anchors import ROOM_BYTES_MAX as ROOM_BYTES_MAX
-from dds.content.anchors import ROOM_UNIT_BYTES as ROOM_UNIT_BYTES
-from dds.content.anchors import anchor_blocks as anchor_blocks
-from dds.content.anchors import anchor_bytes as anchor_bytes
-from dds.content.anchors import is_room as is_room
+from dds.content.anchors import (
+    ANCHOR_ROOMS,
+    LEAF_BYTES,
+    ROOM_UNIT_BYTES,
+    ROOT_DATA_BYTES,
+    anchor_bytes,
+    find_anchor,
+    is_room,
+)
 from dds.primitives.units import KIB
 from dds.wire.heads import ANCHOR_BYTES, Anchor
 from dds.wire.ledger import StripeRun

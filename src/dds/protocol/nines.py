@@ -16,8 +16,6 @@ from dds.ledger.params import Params
 from dds.placement.selection import Bend
 from dds.primitives.units import GIB
 from dds.protocol.deaths import LINK_BYTES_PER_S, Conditions, loss_before_repair, losses_per_year
-from dds.protocol.deaths import NODE_LIFE_YEARS as NODE_LIFE_YEARS
-from dds.protocol.deaths import REPAIR_DAYS as REPAIR_DAYS
 from dds.protocol.durability import waits_of
 from dds.protocol.plan import nines_of
 

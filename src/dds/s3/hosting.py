@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 
 from aiohttp import web
 
-from dds.client.buckets.store import ROOM_BYTES, Store, open_store
+from dds.client.buckets.store import Store, open_store
 from dds.client.buckets.usage import describe, uploads_of
 from dds.client.results import PutOptions
 from dds.client.revoked import revocation_note
@@ -26,6 +26,7 @@ from dds.primitives.errors import DDSError, NotFoundError, RemoteError, Unavaila
 from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Fenced, Outdated
 from dds.protocol.buckets.frames import under
+from dds.protocol.store_logs import ROOM_BYTES
 from dds.runtime.handover import Gate, Predecessor, Reopen, Restarting
 from dds.runtime.http_server import SharedPort, listening
 from dds.runtime.logs import TOLD

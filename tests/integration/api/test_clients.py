@@ -14,7 +14,8 @@ from dds.content.car import car_header, car_section
 from dds.primitives.cid import cid_text, parse_cid
 from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 
 
 def test_every_way_to_read_finds_a_part_of_ones_own_directory_by_its_contentid(world, tmp_path):

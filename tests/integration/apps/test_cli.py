@@ -14,13 +14,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dds.apps.cli.admin.doctor import check_clock, check_keys
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.session import Session, parse_size, plain
+from dds.apps.cli.common.links import split_content
+from dds.apps.cli.common.session import Session, plain
 from dds.apps.cli.content import get, ls
-from dds.apps.cli.content.get import default_name, parse_range, split_content
+from dds.apps.cli.content.get import parse_range
 from dds.apps.cli.main import COMMANDS, GROUPS, build, run
+from dds.client.checks.machine import check_clock, check_keys
 from dds.client.results import Entry, GetResult, LeftOut
+from dds.content.names import default_name
+from dds.primitives.amounts import parse_size
 from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import (
     BadBytesError,

@@ -19,16 +19,7 @@ from msgspec.structs import replace
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.ledger_session import HINTS, with_ledger
-from dds.apps.cli.common.ledger_text import (
-    about_tokens,
-    duration_text,
-    parse_price,
-    parse_span,
-    ppm_text,
-    price_text,
-    span_text,
-    table,
-)
+from dds.apps.cli.common.ledger_text import parse_price, parse_span, table
 from dds.apps.cli.common.session import Session
 from dds.apps.cli.ledgers.ledger_replay import Copy
 from dds.apps.cli.main import run
@@ -36,7 +27,7 @@ from dds.apps.cli.money.contract_standing import ContractStanding, paying, rent_
 from dds.apps.cli.money.endow import coverage
 from dds.apps.cli.money.gifts import fund_gifts
 from dds.apps.cli.money.market import estimate
-from dds.apps.cli.nodes.node_standing import NodeStanding, check_offer, check_witnesses
+from dds.apps.cli.nodes.node_standing import check_offer, check_witnesses
 from dds.erasure.geometry import ARCHIVE, STANDARD
 from dds.ledger import rent
 from dds.ledger.params import Params, devnet_params
@@ -59,11 +50,14 @@ from dds.ledger.records import NODES as NODE_TABLE
 from dds.ledger_client import sender as ledger_sender
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.journal import Record
+from dds.ledger_client.node_standing import NodeStanding
+from dds.primitives.amounts import duration_text
 from dds.primitives.errors import FormatError, InputError, PeerUnreachable
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import id_text
-from dds.primitives.money import AMOUNT_MAX, TOKEN, short_tokens
+from dds.primitives.money import AMOUNT_MAX, TOKEN, about_tokens, short_tokens
 from dds.primitives.units import GIB, MIB
+from dds.protocol.ledger_words import ppm_text, price_text, span_text
 from dds.runtime.ports import free_ports
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import ClientConfig, Home, load_node_config, write_client_config

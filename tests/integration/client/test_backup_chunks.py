@@ -9,7 +9,8 @@ from dds.content.chunking import FASTCDC_BYTES_MIN
 from dds.content.private import small_chunks
 from dds.primitives.cid import RAW, codec_of
 from dds.primitives.units import GIB, KIB, MIB
-from dds.storage.trees.source import SourceOptions, measure_dag
+from dds.storage.trees.source import measure_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.histories import Retention
 from tests.integration.client.test_private import KEYS, encrypt, opened
 

@@ -24,7 +24,8 @@ from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import UnavailableError
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.distinct import DistinctBlocks
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.manifest import Manifest
 from dds.wire.segment import CODEC_PLAIN
 from tests.support.network.node_sites import put, reader, sites

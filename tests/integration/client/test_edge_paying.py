@@ -30,9 +30,11 @@ from dds.primitives.units import GIB, KIB, MIB
 from dds.protocol import edge_choice
 from dds.protocol.reading_account import ReadingPolicy
 from dds.storage.client_state.payment_channels import ChannelStore
-from dds.storage.homes.home import NodeConfig, NodeHome, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import NodeConfig, NodeHome
 from dds.storage.homes.keyfile import create_key
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.api import encode_frames
 from dds.wire.codec import decode

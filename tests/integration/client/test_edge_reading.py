@@ -22,8 +22,9 @@ from dds.primitives.cid import CID, cid_of, cid_text
 from dds.primitives.errors import NotFoundError, PaymentRequired, PeerRefused
 from dds.primitives.units import MIB
 from dds.protocol import edge_choice
-from dds.storage.homes.home import parse_host_port
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response
 from dds.wire.api import encode_frames

@@ -33,7 +33,7 @@ from dds.runtime.tasks import finished
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from dds.storage.trees.sink import Room
-from dds.storage.trees.source import BuiltTree, SourceOptions
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.node_sites import put, reader, sites
 

@@ -15,14 +15,16 @@ from dds.client.payment.put_payment import open_payment
 from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.results import PutOptions
 from dds.client.write import dedup
-from dds.client.write.put import KeptPack, KeptSource, Put
+from dds.client.write.put import Put
+from dds.client.write.put_source import KeptPack, KeptSource
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import ClientConfig
 from dds.storage.node_state.block_file import BlockFileWriter
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from tests.integration.client.test_mend import read
 from tests.integration.node.test_node_healing import AWAY, EXPIRES, OPTIONS, healing, mended, stored
 from tests.support.ledger.ledger_desk import CREATOR, NETWORK

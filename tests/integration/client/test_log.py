@@ -16,13 +16,13 @@ from dds.client.replicated.log.keys import LogKey, derive_log_key
 from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions
 from dds.client.session import open_client
+from dds.content.anchors import anchor_bytes
 from dds.ledger_client.client import LedgerClient
 from dds.node.anchored import SYNC_EVERY_MS
 from dds.node.keep.service import own_encoding
 from dds.primitives.errors import LogFenced, LogFull, LogIncomplete, NotEnoughNodes, NotFoundError, PeerRefused
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
-from dds.protocol.log_anchor import anchor_bytes
 from dds.transport.routes import Request, Response, message_response
 from dds.wire.log import (
     LOG_PATH,

@@ -12,7 +12,7 @@ from dds.client.maintenance.repair.explain import explain
 from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.ledger.records import SEGMENTS, Holding, receipt_contract
-from dds.ledger_client.client import TxDone
+from dds.ledger_client.results import TxDone
 from dds.primitives.cid import CID
 from dds.primitives.errors import NotFoundError, PaymentRequired, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID, id_text

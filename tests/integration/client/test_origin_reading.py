@@ -25,7 +25,8 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import BLOCK_BYTES_MAX
 from dds.storage.homes.home import ClientConfig
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport.client import PeerClient
 from dds.transport.dht import DHTNode
 from dds.transport.routes import Request, Response, Route

@@ -18,14 +18,16 @@ from dds.client.objects.adoption import find_foreign
 from dds.client.results import PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.content.car import car_header, car_section
-from dds.node.keep.service import NodeService, own_manifest
+from dds.node.keep.service import NodeService
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport.routes import Request, Response
 from dds.wire.api import CommitRequest
 from tests.e2e.sample_share import CREATOR, make_share

@@ -25,7 +25,8 @@ from dds.client.sites.sites import publish
 from dds.client.stores.posts.choice import BUSY_MS, wants_anchor
 from dds.client.stores.posts.post_log import PostLog
 from dds.client.stores.posts.post_packs import PostPacks
-from dds.client.write.put import KeptPack, Packed, Put
+from dds.client.write.put import Put
+from dds.client.write.put_source import KeptPack, Packed
 from dds.node.home.packing import AGE_MS_MAX, PackingJob
 from dds.node.home.session import HomeSession
 from dds.node.peers.provider_lists import read_lists

@@ -18,7 +18,7 @@ from dds.client.read.opened import open_content
 from dds.client.read.private import PlainContents
 from dds.client.results import PutOptions
 from dds.client.write.private import PrivateSource, encrypted_dag_max
-from dds.client.write.put import KeptSource
+from dds.client.write.put_source import KeptSource
 from dds.content.block import Block, Built, Ref
 from dds.content.builder import PostOrder, build_directory
 from dds.content.private import (
@@ -36,7 +36,8 @@ from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import FormatError, InputError, IntegrityError, LimitError, PrivateError, SourceChangedError
 from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
-from dds.storage.trees.source import SourceOptions, build_dag, measure_dag
+from dds.storage.trees.source import build_dag, measure_dag
+from dds.storage.trees.source_types import SourceOptions
 from tests.support.content.private_format import derive, piece, write_format_1
 from tests.support.network.gateway_kit import ContentsHere, HeldHere
 

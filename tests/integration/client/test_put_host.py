@@ -18,7 +18,7 @@ import pytest
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions
 from dds.client.write.manifest_bodies import split_runs
-from dds.client.write.packer import PlacedRun
+from dds.client.write.repeats import PlacedRun
 from dds.erasure import segment_builder
 from dds.node.keep.service import NodeService
 from dds.primitives.cid import CID

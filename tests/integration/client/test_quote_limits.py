@@ -27,7 +27,8 @@ from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.node_state.block_file import BlockFileWriter
 from dds.storage.node_state.origin_jobs import SavedJob
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.ledger import OpenContract, Pay, SetContract
 from dds.wire.origin import OriginPut
 from tests.support.ledger.ledger_desk import BEGAN_MS, CREATOR

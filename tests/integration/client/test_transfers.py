@@ -12,7 +12,7 @@ from dds.devnet.cable import Cable
 from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import InputError, LinkDown
 from dds.primitives.units import KIB, MIB
-from dds.storage.homes.home import parse_host_port
+from dds.storage.homes.addresses import parse_host_port
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.routes import refusal
 from tests.integration.transport.kit import DATA as SERVED

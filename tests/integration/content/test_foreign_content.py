@@ -20,7 +20,7 @@ from dds.content.unixfs import DIRECTORY_DATA, DataType, UnixFSData, encode_unix
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, digest_of
 from dds.primitives.errors import InputError
 from dds.primitives.varint import encode_varint
-from dds.storage.trees.source import BuiltTree, SourceOptions
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from tests.support.network.node_sites import put, reader, sites
 
 OPTIONS = PutOptions(class_name="custom", k=2, m=3)

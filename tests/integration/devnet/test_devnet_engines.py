@@ -9,9 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from dds.devnet.devnet import Devnet, Shape
-from dds.devnet.engines import PORTS_MAX, Engine, LedgerProcesses, require_program
+from dds.devnet.devnet import Devnet
+from dds.devnet.engines import PORTS_MAX, Engine, LedgerProcesses
+from dds.devnet.shape import Shape
 from dds.engines import comet_net
+from dds.engines.programs import require_program
 from dds.ledger.genesis import new_genesis
 from dds.ledger.params import devnet_params
 from dds.primitives.errors import ConfigError, UnavailableError

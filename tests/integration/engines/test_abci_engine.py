@@ -12,7 +12,8 @@ import pytest
 from dds.engines.abci import AbciEngine
 from dds.engines.replica import Replica
 from dds.ledger.records import ACCOUNTS, Account
-from dds.ledger_client.client import TxDone, open_ledger
+from dds.ledger_client.client import open_ledger
+from dds.ledger_client.results import TxDone
 from dds.ledger_host.host import LedgerHost
 from dds.primitives.errors import PeerRefused
 from dds.primitives.ids import id_text

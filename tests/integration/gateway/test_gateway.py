@@ -24,8 +24,8 @@ from dds.content.dagpb import PBLink, PBNode, encode_node
 from dds.content.reader import read_tree, run
 from dds.content.unixfs import DataType, Metadata, UnixFSData, encode_unixfs
 from dds.gateway import front, listing
+from dds.gateway.front import Times
 from dds.gateway.interfaces import refused_by
-from dds.gateway.server import Times
 from dds.primitives.cid import CID, DAG_CBOR, DAG_PB, RAW, cid_of, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnoughFragments, PeerTimeout
 from dds.primitives.foreign_cid import as_dag_json, cid_in_text

@@ -13,11 +13,10 @@ from dds.client.read.memory_cache import MemoryCache
 from dds.client.read.opened import open_ref
 from dds.content.block import Ref
 from dds.gateway import server
-from dds.gateway.reply import Span
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.units import MIB
 from dds.runtime import file_streams
-from dds.runtime.file_streams import PIECE_BYTES, FileStreams
+from dds.runtime.file_streams import PIECE_BYTES, FileStreams, Span
 from tests.support.content.content_dags import stored
 from tests.support.network.gateway_kit import ContentsHere, HeldHere, browsing
 

@@ -16,7 +16,8 @@ from dds.gateway.kubo_rpc import KuboRpc
 from dds.gateway.page.token import make_token
 from dds.gateway.server import Gateway, serving
 from dds.primitives.cid import cid_text
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from tests.integration.gateway.test_gateway_hosting import home_of
 from tests.support.network.node_sites import sites
 

@@ -13,7 +13,8 @@ from dds.devnet.faults import Kind, flip_bit
 from dds.devnet.shape import Member, Shape, places
 from dds.primitives.errors import PeerTimeout, PeerUnreachable
 from dds.protocol.repair.policy import Policy
-from dds.storage.homes.home import Home, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home
 from dds.storage.node_state.repair_state import Outcome
 from harness.soak.__main__ import keep_logs
 from harness.soak.health import Health, SegmentHolders

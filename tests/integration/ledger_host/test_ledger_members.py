@@ -18,7 +18,8 @@ from dds.engines.replica import Replica
 from dds.ledger.genesis import hash_of
 from dds.ledger_host.cluster.comet_sidecar import agreed_anchor
 from dds.ledger_host.cluster.light_rpc import PATH, relay_route
-from dds.ledger_host.cluster.membership import Member, checked_members, parse_ticket
+from dds.ledger_host.cluster.membership import parse_ticket
+from dds.ledger_host.members import Member, checked_members
 from dds.primitives.errors import InputError, PeerRefused
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey

@@ -17,12 +17,13 @@ from dds.client.objects.health import troubles
 from dds.node.keep import manifest_exchange
 from dds.node.keep.manifest_exchange import ManifestExchange, file_all
 from dds.node.keep.manifest_sync import SLICES, STEP_S, ManifestSync, SyncParts, ledger_holders
-from dds.node.keep.service import own_manifest
 from dds.node.node import open_node
 from dds.primitives.cid import cid_of
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.fragments.manifest_anchors import anchored, anchors_of, unsettled_after
+from dds.storage.fragments.manifest_anchors import anchored, unsettled_after
+from dds.storage.fragments.manifest_order import anchors_of
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.homes.home import Home, NodeConfig, NodeHome, private_directory
 from dds.storage.homes.keyfile import create_key
 from dds.storage.node_state.loss_decision import LossDecision, write_loss_decision

@@ -16,7 +16,8 @@ from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.client.transfer.share import ShareUpload
 from dds.ledger.records import SEGMENTS, Holding
-from dds.ledger_client.client import TxDone, open_ledger
+from dds.ledger_client.client import open_ledger
+from dds.ledger_client.results import TxDone
 from dds.ledger_client.watch import EpochClock
 from dds.node.keep.garbage_collector import LAST_ID
 from dds.node.node import open_node

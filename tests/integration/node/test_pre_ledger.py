@@ -17,11 +17,12 @@ from dds.ledger.records import CONTRACTS, PREDECESSORS, Contract
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.recovery import Recovery
-from dds.node.keep.service import own_encoding, own_manifest
+from dds.node.keep.service import own_encoding
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey
 from dds.protocol.garbage_collection import grace_epochs
 from dds.runtime.metrics import Registry
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.node_state.pre_ledger import FILE_NAME
 from dds.wire.segment import EncodingRecord
 from tests.support.network.discovery_samples import NETWORK

@@ -17,7 +17,7 @@ from dds.primitives.ids import NodeID
 from dds.primitives.keys import SigningKey
 from dds.protocol.probing import SUSPECT_EPOCHS, Outcome, Read, Suspects, is_refusing
 from dds.runtime.metrics import Registry
-from dds.storage.homes.home import parse_host_port
+from dds.storage.homes.addresses import parse_host_port
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response, ranged_response
 from dds.wire.ledger import PauseIntake

@@ -19,7 +19,6 @@ from dds.client.results import PutOptions
 from dds.client.stores.posts.choice import wants_anchor
 from dds.client.write.placing import Placing
 from dds.node.home.session import HomeSession
-from dds.node.keep.service import own_manifest
 from dds.node.origin import packs
 from dds.node.origin.gathering import PACK_BYTES_MAX, SMALL_BYTES_MAX, Small, close_packs, is_small
 from dds.node.origin.puts import Origin, OriginParts
@@ -29,6 +28,7 @@ from dds.primitives.errors import InputError
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.homes.home import Home, NodeConfig, private_directory
 from dds.storage.node_state.origin_jobs import JobDirectory, held_puts
 from dds.storage.trees.source import compute_cid

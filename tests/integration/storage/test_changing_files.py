@@ -10,7 +10,8 @@ from dds import platforms
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
 from dds.storage.trees import walk
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.source import build_dag, compute_cid
+from dds.storage.trees.source_types import SourceOptions
 
 LIVE = SourceOptions(may_change=True)
 

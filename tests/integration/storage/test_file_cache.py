@@ -17,7 +17,8 @@ from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
 from dds.storage.trees import file_cache
 from dds.storage.trees.file_cache import SECOND_NS, UNUSED_DAYS_MAX, FileCache, Unread, is_settled
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid, measure_dag
+from dds.storage.trees.source import build_dag, compute_cid, measure_dag
+from dds.storage.trees.source_types import SourceOptions
 from tests.integration.client.test_private import KEYS, OPTIONS, encrypt
 
 DAY_NS = 86_400 * SECOND_NS

@@ -15,7 +15,8 @@ from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
 from dds.storage.trees import file_cache, walk
 from dds.storage.trees.file_cache import UNUSED_DAYS_MAX, FileCache, Unread
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid, measure_dag
+from dds.storage.trees.source import build_dag, compute_cid, measure_dag
+from dds.storage.trees.source_types import SourceOptions
 from tests.integration.client.test_private import KEYS, OPTIONS
 from tests.integration.storage import test_file_cache
 from tests.integration.storage.test_file_cache import DAY_NS, overwrite

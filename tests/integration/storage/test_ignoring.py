@@ -12,8 +12,9 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.main import run
 from dds.primitives.errors import InputError
 from dds.storage.trees.ignoring import IGNORE_FILE, Ignoring
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.source import build_dag, compute_cid
 from dds.storage.trees.source_facts import check_patterns
+from dds.storage.trees.source_types import SourceOptions
 from dds.storage.trees.typed_patterns import as_meant
 
 FILES = (

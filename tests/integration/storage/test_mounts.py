@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from dds.apps.cli.admin.doctor import check_disk
 from dds.apps.cli.admin.doctor_node import check_disk_of
 from dds.apps.cli.main import run
 from dds.apps.cli.nodes.disks import _offered
+from dds.client.checks.machine import check_disk
 from dds.platforms import mounts as platform_mounts
 from dds.platforms.mounts import file_system, parse_mount
 from dds.primitives.errors import InputError

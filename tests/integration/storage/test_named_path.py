@@ -18,7 +18,8 @@ from dds.apps.cli.content.cid import check_paths
 from dds.apps.cli.main import run
 from dds.primitives.errors import InputError
 from dds.storage.trees.named_path import own_descriptor, readable
-from dds.storage.trees.source import SourceOptions, build_stream
+from dds.storage.trees.source import build_stream
+from dds.storage.trees.source_types import SourceOptions
 from tests.support.descriptors import descriptors
 from tests.support.patience import HANG_S
 

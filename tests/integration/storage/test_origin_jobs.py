@@ -21,7 +21,8 @@ from dds.primitives.errors import InputError, LimitError
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.home import Home, NodeConfig, private_directory
 from dds.storage.node_state.origin_jobs import JobDirectory, SavedJob
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport.bandwidth import Bandwidth
 from dds.wire.origin import DONE, FAILED, ORIGIN_JOBS_MAX, WAITING, OriginJob, OriginPut
 from tests.support.network.dht_network import dht_network

@@ -13,7 +13,7 @@ import pytest
 from dds.content.reader import read_tree, run
 from dds.primitives.errors import DDSError
 from dds.storage.trees.sink import TreeWriter
-from dds.storage.trees.source import SourceOptions
+from dds.storage.trees.source_types import SourceOptions
 from tests.integration.storage.test_restoring import BOTH, build, mode
 from tests.support.photo_archives import files_in, write_files
 

@@ -12,7 +12,8 @@ from dds.content.reader import Window, read_tree, run
 from dds.primitives.units import MIB
 from dds.storage.trees.file_cache import FileCache
 from dds.storage.trees.sink import TreeWriter
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.source import build_dag, compute_cid
+from dds.storage.trees.source_types import SourceOptions
 from tests.integration.storage import test_file_cache
 from tests.vectors.test_metadata_vectors import make_tree, stamp
 

@@ -23,8 +23,10 @@ from dds.primitives.units import MIB
 from dds.storage.disk.parts import STRAY_S
 from dds.storage.disk.removal import remove
 from dds.storage.trees.output_file import HOLE_BYTES
-from dds.storage.trees.sink import StreamWriter, TreeWriter
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.sink import TreeWriter
+from dds.storage.trees.source import build_dag, compute_cid
+from dds.storage.trees.source_types import SourceOptions
+from dds.storage.trees.stream_output import StreamWriter
 from tests.integration.storage.test_source import DEPTH, open_descriptors, open_files_at_most
 from tests.support.content.content_dags import Tree, stored
 

@@ -24,8 +24,9 @@ from dds.primitives.units import MIB
 from dds.storage.disk.removal import remove
 from dds.storage.homes.home import Home
 from dds.storage.homes.keyfile import create_key
-from dds.storage.trees.source import BuiltTree, NotKept, SourceOptions, build_dag, compute_cid, measure_dag
+from dds.storage.trees.source import build_dag, compute_cid, measure_dag
 from dds.storage.trees.source_facts import facts_of, look_at
+from dds.storage.trees.source_types import BuiltTree, NotKept, SourceOptions
 from tests.support.content.content_dags import Store, tree_of
 from tests.support.content.content_trees import keystream
 from tests.support.descriptors import descriptors

@@ -22,7 +22,8 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions, PutResult
-from dds.client.write.put import Put, Source
+from dds.client.write.put import Put
+from dds.client.write.put_source import Source
 from dds.ledger_client.client import LedgerClient
 from dds.node.audit.committee import Committee
 from dds.node.heads import HeadKeeper

@@ -27,7 +27,7 @@ from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, KIB
 from dds.protocol.reading_account import ReadingPolicy
 from dds.storage.fragments.fragment_store import FragmentStore, StoreConfig
-from dds.storage.homes.home import parse_host_port
+from dds.storage.homes.addresses import parse_host_port
 from dds.transport.client import PeerClient
 from dds.transport.server import PeerServer
 from dds.wire.discovery import format_address

@@ -12,21 +12,22 @@ from dds.apps.cli.admin.doctor_node import (
     check_capacity,
     check_clock_skew,
     check_disk_of,
-    check_key_file,
     check_speed,
     observed,
     observed_rows,
 )
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.checks import OUTSIDE, SERVES, Check, Grade, exit_code_of
+from dds.apps.cli.common.checks import exit_code_of
 from dds.apps.cli.main import run
 from dds.apps.cli.nodes.requirements import Requirements
+from dds.client.checks.machine import check_key_file
 from dds.ledger.params import Params
 from dds.ledger.records import Node, NodeStatus, Operator, Standing
 from dds.ledger_client.standing_text import standing_checks, vetting_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import TOKEN
 from dds.primitives.units import GIB, MIB
+from dds.protocol.verdict import OUTSIDE, SERVES, Check, Grade
 from dds.storage.homes.home import NodeConfig, NodeHome
 from dds.wire.dialback import AddressSeen, DialbackReply, Observation, SelfTestReply
 

@@ -19,7 +19,8 @@ from dds.erasure.stripes import EncodedStripe, encode_stripe
 from dds.primitives.errors import SourceChangedError, StorageError
 from dds.primitives.units import KIB, MIB
 from dds.storage.trees.large_file import OPEN_FILES_MAX
-from dds.storage.trees.source import SourceOptions, build_dag, compute_cid
+from dds.storage.trees.source import build_dag, compute_cid
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.segment import StripeShape
 from tests.support.descriptors import descriptors
 

@@ -30,7 +30,8 @@ from dds.protocol.quote import (
     sizes_by_index,
     taken_bytes,
 )
-from dds.storage.trees.source import SourceOptions, build_dag, measure_dag
+from dds.storage.trees.source import build_dag, measure_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.segment import INDEX_HEAD_BYTES, INDEX_ROW_BYTES, EncodingRecord, StripeShape
 
 GEOMETRIES = [STANDARD, HOT, ARCHIVE_SMALL, ARCHIVE, Geometry(2, 1), Geometry(1, 2)]

@@ -13,7 +13,8 @@ from dds.content.block import Ref
 from dds.node.edge import warming
 from dds.node.edge.warming import JOBS_AT_ONCE, Warmer
 from dds.primitives.cid import CID, cid_of
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 
 FILES = 200
 

@@ -3,9 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from dds.client.payment.put_terms import PRICE_HEADROOM
 from dds.ledger import rent
 from dds.ledger.params import Params
+from dds.ledger.price_limit import PRICE_HEADROOM
 from dds.ledger.records import Node
 from dds.ledger.rules.supply_price import Seller, margin
 from dds.primitives.money import MILLION, TOKEN

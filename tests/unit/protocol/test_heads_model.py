@@ -14,9 +14,9 @@ from typing import NamedTuple
 import pytest
 
 from dds.primitives.ids import NodeID
+from dds.protocol.group import Holder
 from dds.protocol.heads import (
     Group,
-    Holder,
     Outcome,
     Replica,
     accepted,

@@ -12,7 +12,8 @@ from typing import Any
 
 import pytest
 
-from dds.apps.cli.ledgers.ledger_hosts import HostRow, HostsState, as_engine_counts, graded, host_rows
+from dds.apps.cli.ledgers.ledger_hosts import HostsState, as_engine_counts
+from dds.client.checks.hosts import HostRow, graded, host_rows
 from dds.engines.embedded import EmbeddedEngine
 from dds.engines.outcome import BAD_NONCE, Outcome
 from dds.engines.replica import Replica, outcomes

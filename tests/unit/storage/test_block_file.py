@@ -13,7 +13,8 @@ from dds.content.block import Block
 from dds.primitives.cid import CID, RAW, cid_of
 from dds.primitives.errors import CorruptError, DiskFullError, LimitError
 from dds.storage.node_state.block_file import BLOCKS_NAME, INDEX_NAME, BlockFile, BlockFileWriter
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 
 MIB = 1 << 20
 Walk = list[tuple[CID, int, bytes]]

@@ -20,8 +20,8 @@ from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.units import GIB, MIB
 from dds.storage.homes.home import Home
 from dds.storage.homes.policy_file import BUILT_IN, default_policy_text, load_policy, read_policy, write_default_policy
-from dds.storage.trees.source import SourceOptions
 from dds.storage.trees.source_facts import facts_of
+from dds.storage.trees.source_types import SourceOptions
 
 FILM = Facts("holiday.MP4", "file", "video/mp4", 2 * GIB)
 NOTE = Facts("note.txt", "file", "text/plain", 500)

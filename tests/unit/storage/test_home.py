@@ -13,6 +13,7 @@ from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import id_text
 from dds.storage.disk.config_file import keys_of, load_config
 from dds.storage.disk.fileops import FileOps, write_atomic
+from dds.storage.homes.addresses import parse_host_port, parse_node_address
 from dds.storage.homes.home import (
     ClientConfig,
     Home,
@@ -24,8 +25,6 @@ from dds.storage.homes.home import (
     keep_ports,
     load_client_config,
     load_node_config,
-    parse_host_port,
-    parse_node_address,
     write_client_config,
     write_node_config,
 )

@@ -7,10 +7,11 @@ from functools import partial
 from typing import Any, Final
 
 from dds.client.buckets.journal import ATTEMPTS_MAX, Journal
-from dds.client.buckets.store import ROOM_BYTES, Store
+from dds.client.buckets.store import Store
 from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.uploads.store import Uploads
 from dds.protocol.buckets.changes import DELETE_KEYS_MAX
+from dds.protocol.store_logs import ROOM_BYTES
 from dds.s3.core.metadata import ACL
 from dds.wire.buckets import Root, seal
 from dds.wire.catalog import SALT_BYTES

@@ -15,7 +15,7 @@ from dds.client.replicated.heads.holders import Poll
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.stores.catalog.points import SCOPE
-from dds.client.stores.catalog.sync import LABEL
+from dds.client.stores.catalog.reading import LABEL
 from dds.client.write.storing import BytesSource
 from dds.primitives.errors import DDSError
 from dds.protocol.heads import Replica

@@ -13,7 +13,7 @@ from dds.client.session import ClientSession
 from dds.ledger.notice import notice_epochs_max
 from dds.ledger.pins import pins_of
 from dds.ledger.records import ACCOUNTS, Contract, Segment, SponsorEntry, contract_id
-from dds.ledger_client.client import TxDone
+from dds.ledger_client.results import TxDone
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX

@@ -19,7 +19,7 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import PublisherID, SegmentID
 from dds.storage.fragments.manifest_fallbacks import FALLBACKS_MAX
 from dds.storage.fragments.manifest_order import named_segments
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.annotations import Annotation, Purpose
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
 from dds.wire.pack_manifest import pack_manifest

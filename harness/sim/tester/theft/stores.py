@@ -9,7 +9,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.client.buckets.points import scope_of
+from dds.client.buckets.reader import scope_of
 from dds.client.buckets.store import open_store
 from dds.client.keys.stores import USUAL_STORES
 from dds.client.objects.restore_points import RestorePoints

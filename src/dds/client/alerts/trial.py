@@ -19,7 +19,8 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import KIB
-from dds.storage.homes.home import NodeConfig, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import NodeConfig
 from dds.transport.client import PeerClient
 
 TRIAL_PATH: Final = "/v1/alerts/test"

@@ -19,7 +19,6 @@ from weakref import WeakSet
 from msgspec.structs import replace as replace_fields
 
 from dds import platforms
-from dds.client.objects.dependencies import INDEX_MARK
 from dds.client.objects.paid import paid_ends
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
@@ -38,11 +37,11 @@ from dds.primitives.errors import (
 )
 from dds.primitives.units import CHUNK_BYTES, MIB
 from dds.protocol.buckets.errors import REPAIR_HINT, OutOfMoney
-from dds.protocol.references import Reference, Role
+from dds.protocol.references import INDEX_MARK, Reference, Role
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.fileops import disk_errors
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.buckets import CATALOG_PREFIX, Pack, Piece, Root
 from dds.wire.catalog import Entry
 

@@ -12,8 +12,7 @@ from msgspec.structs import replace
 
 from dds.client.buckets.journal import Journal
 from dds.client.buckets.packs import BucketPacks
-from dds.client.buckets.reader import SCAN_ROWS_MAX, read_points
-from dds.client.buckets.reader import scope_of as scope_of
+from dds.client.buckets.reader import SCAN_ROWS_MAX, read_points, scope_of
 from dds.client.objects.restore_points import RestorePoints, undo_period
 from dds.client.session import ClientSession
 from dds.client.stores.packs import anchor_ends_ms

@@ -32,8 +32,7 @@ from dds.protocol.buckets.history import History
 from dds.protocol.buckets.listing import rows_under
 from dds.protocol.buckets.salvage import lost_buckets
 from dds.protocol.buckets.short_commits import expand
-from dds.protocol.store_logs import DEFAULT_STORE as DEFAULT_STORE
-from dds.protocol.store_logs import ROOM_BYTES as ROOM_BYTES
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.runtime.dates import date_text
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.homes.home import private_directory

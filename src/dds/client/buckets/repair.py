@@ -18,7 +18,7 @@ from dds.client.buckets.finding import Found
 from dds.client.buckets.layers import described
 from dds.client.buckets.packs import BucketPacks, Health, paying, writer_of
 from dds.client.buckets.reader import Index
-from dds.client.buckets.store import RANDOM_ID_BYTES, ROOM_BYTES, pack_pieces_max
+from dds.client.buckets.store import RANDOM_ID_BYTES, pack_pieces_max
 from dds.client.buckets.terms import Terms
 from dds.client.discovery.survival import segment_survival
 from dds.client.objects.giving_up import object_presence, require_lost
@@ -32,6 +32,7 @@ from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.continuity import Stretch
 from dds.protocol.buckets.salvage import LostObject, reconcile, without_regressions
 from dds.protocol.lookup import Presence, after_failure, at_least
+from dds.protocol.store_logs import ROOM_BYTES
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.bucket_index import BucketIndex
 from dds.storage.client_state.catalog import ContentNote

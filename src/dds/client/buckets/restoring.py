@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from dds.client.buckets.reader import Index, read_points, read_store, unreadable_point, whole
 from dds.client.buckets.sponsoring import Sponsoring
-from dds.client.buckets.store import ROOM_BYTES, Store, open_store
+from dds.client.buckets.store import Store, open_store
 from dds.client.objects.restore_points import undo_period
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
@@ -31,6 +31,7 @@ from dds.protocol.buckets.errors import NoSuchBucket
 from dds.protocol.buckets.history import History
 from dds.protocol.buckets.restoring import Plan, Planner, Selection, is_shared
 from dds.protocol.buckets.view import View
+from dds.protocol.store_logs import ROOM_BYTES
 from dds.runtime.dates import date_text, exact_text
 from dds.storage.homes.server_lock import is_served
 from dds.wire.buckets import Pack

@@ -32,8 +32,6 @@ from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import described
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.points import StorePoints
-from dds.client.buckets.reader import DEFAULT_STORE as DEFAULT_STORE
-from dds.client.buckets.reader import ROOM_BYTES as ROOM_BYTES
 from dds.client.buckets.reader import Index
 from dds.client.buckets.removals import RemovalWatch
 from dds.client.buckets.terms import Terms
@@ -49,6 +47,7 @@ from dds.protocol.buckets.changes import Condition, Data, Transaction, cut
 from dds.protocol.buckets.errors import BucketError, Damaged, InvalidArgument, NoSuchKey, NoSuchUpload
 from dds.protocol.buckets.frames import KeyRange, under
 from dds.protocol.buckets.view import PARTS_MAX, View
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.runtime.file_streams import Span
 from dds.runtime.tasks import cancel_all, finished
 from dds.runtime.workers import Wait, Worker, start_workers

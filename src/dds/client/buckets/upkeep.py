@@ -11,8 +11,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property, partial
 from typing import Final
 
-from dds.client.buckets.bodies import PACK_BYTES_MAX as PACK_BYTES_MAX
-from dds.client.buckets.bodies import READS_AT_ONCE as READS_AT_ONCE
 from dds.client.buckets.bodies import Bodies
 from dds.client.buckets.checkpoints import Checkpoints
 from dds.client.buckets.journal import Journal

@@ -22,7 +22,8 @@ from dds.primitives.ids import NodeID
 from dds.protocol.addresses import Address, all_loopback, dht_addresses, dial_addresses, is_loopback, is_private_daemon
 from dds.protocol.landmarks import LOOK_UP_FROM_PEERS
 from dds.protocol.providers import Ring, by_turns
-from dds.storage.homes.home import ClientConfig, parse_host_port, parse_node_address
+from dds.storage.homes.addresses import parse_host_port, parse_node_address
+from dds.storage.homes.home import ClientConfig
 from dds.storage.homes.known_hosts import present_hosts
 from dds.storage.homes.known_nodes import NODES_KEPT_MAX, save_known_nodes
 from dds.transport.client import PeerClient

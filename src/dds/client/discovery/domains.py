@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from dds.primitives.encoding import decode_text
 from dds.primitives.errors import ConfigError, InputError, StorageError, UnavailableError
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.home import parse_host_port
+from dds.storage.homes.addresses import parse_host_port
 
 if TYPE_CHECKING:
     import dns.asyncresolver  # the library is loaded only if DNSLink is on

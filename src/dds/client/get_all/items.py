@@ -16,7 +16,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
-from dds.client.buckets.reader import DEFAULT_STORE, ROOM_BYTES, Index, read_store
+from dds.client.buckets.reader import Index, read_store
 from dds.client.links import link_text
 from dds.client.objects.shares import origin_of
 from dds.client.replicated.heads.holders import Poll
@@ -39,6 +39,7 @@ from dds.primitives.units import CID_BYTES
 from dds.protocol.catalog import merge, promised_ms, references_of
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, stated, united
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.protocol.uploads import STORE_NAME, Owners, subject_of
 from dds.runtime.dates import exact_text, iso_text
 from dds.runtime.tasks import finished

@@ -43,7 +43,7 @@ from dds.storage.client_state.sources import source_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import is_stream
 from dds.storage.trees.probing import take_probe
-from dds.storage.trees.source import SourceOptions
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.histories import Retention, Run, Settings, VersionNote
 
 if TYPE_CHECKING:

@@ -18,7 +18,7 @@ from dds.client.payment.executor import Executor
 from dds.client.replicated.heads.holders import Poll, ledger_group
 from dds.client.replicated.heads.keys import HeadKey, derive_key
 from dds.client.results import PutOptions
-from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
+from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
 from dds.ledger.key_records import WorkingKey
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import cid_text

@@ -13,14 +13,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from dds.client.erasing import purge_due
-from dds.client.keys.catalogs import OUTAGES, entries_in, note_entries, rows_of, tombstones_in
-from dds.client.keys.catalogs import distrusting as distrusting  # released here, as are the next four
-from dds.client.keys.catalogs import note_unverified as note_unverified
-from dds.client.keys.catalogs import read_catalog as read_catalog
+from dds.client.keys.catalogs import (
+    OUTAGES,
+    entries_in,
+    note_entries,
+    rows_of,
+    tombstones_in,
+)
 from dds.client.keys.differences import changes_of_live, removed_text, stored_text
 from dds.client.keys.plan import Aspect
-from dds.client.keys.posts import empty_posts as empty_posts
-from dds.client.keys.posts import inherit_posts as inherit_posts
 from dds.client.keys.succession import Succession
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.removal import Release

@@ -18,7 +18,7 @@ from dds.client.keys.site_labels import recover_addresses
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.revoked import FORGOTTEN
 from dds.client.session import open_client
-from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
+from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
 from dds.ledger.key_records import WorkingKey
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError

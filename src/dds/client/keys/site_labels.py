@@ -19,9 +19,9 @@ from dds.client.sites.delegation import (
     record_delegation,
     recorded_delegation,
     remember_delegation,
+    site_of,
     spare_label,
 )
-from dds.client.sites.delegation import site_of as site_of
 from dds.client.sites.site_head import is_site_name, label_of, mark_head, read_head, site_key
 from dds.primitives.cid import CID
 from dds.primitives.keys import SigningKey

@@ -12,7 +12,7 @@ from msgspec import structs
 from dds.client.keys.addresses import anchor_options, builder_of, delegate, inherit_versions, repoint
 from dds.client.keys.build_keys import freeze, register, retire
 from dds.client.keys.plan import Aspect
-from dds.client.keys.site_labels import inherited_labels, label_register, registered_labels, site_of
+from dds.client.keys.site_labels import inherited_labels, label_register, registered_labels
 from dds.client.keys.site_versions import history_after_theft, name_again
 from dds.client.keys.succession import Succession
 from dds.client.payment.books import read_books
@@ -21,7 +21,7 @@ from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.replicated.heads.names import TTL_S
 from dds.client.session import ClientSession
-from dds.client.sites.delegation import find_delegation
+from dds.client.sites.delegation import find_delegation, site_of
 from dds.client.sites.site_head import SiteHead, commit_head, label_of, mark_head, read_head, site_key
 from dds.client.stores.packs import anchor_ends_ms
 from dds.erasure.geometry import Geometry

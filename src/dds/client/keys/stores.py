@@ -18,7 +18,7 @@ from dds.client.buckets.layers import Layers
 from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.reader import scope_of
 from dds.client.buckets.restoring import options_like
-from dds.client.buckets.store import DEFAULT_STORE, RANDOM_ID_BYTES, ROOM_BYTES, open_store, pack_pieces_max
+from dds.client.buckets.store import RANDOM_ID_BYTES, open_store, pack_pieces_max
 from dds.client.keys.objects import NAMES_SHOWN_MAX
 from dds.client.keys.plan import Aspect
 from dds.client.keys.sites import UNVERIFIED_MS_MAX
@@ -51,6 +51,7 @@ from dds.protocol.catalog import references_of, with_references
 from dds.protocol.inherited_uploads import Merge
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.references import INDEX_MARK, Role, stated
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES, Changes, Owners
 from dds.runtime.dates import date_text
 from dds.storage.client_state.sync_state import SyncState

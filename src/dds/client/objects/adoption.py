@@ -22,8 +22,6 @@ from dds.client.objects.removal import note_borrowed
 from dds.client.objects.renewal import RenewalResult
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.executor import new_contract
-from dds.client.payment.put_terms import PRICE_HEADROOM as PRICE_HEADROOM
-from dds.client.payment.put_terms import TERM as TERM
 from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher

@@ -15,14 +15,10 @@ from typing import TYPE_CHECKING, Final
 
 from dds.primitives.cid import CID
 from dds.protocol import references
-from dds.protocol.references import ADDRESS_PREFIX as ADDRESS_PREFIX
-from dds.protocol.references import HEAD_ENDING as HEAD_ENDING
-from dds.protocol.references import INDEX_MARK as INDEX_MARK
-from dds.protocol.references import LOG_ENDING as LOG_ENDING
-from dds.protocol.references import SITE_ENDING as SITE_ENDING
-from dds.protocol.references import SITE_PREFIX as SITE_PREFIX
-from dds.protocol.references import STORE_ENDING as STORE_ENDING
-from dds.protocol.references import Owner, Role
+from dds.protocol.references import (
+    Owner,
+    Role,
+)
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.term_records import OWN_PREFIX
 

@@ -16,7 +16,7 @@ from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
 from dds.client.objects.home_terms import HomeTerms, current_terms, needs_of_home, noted_terms, terms_of
-from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, look_of, renew_command, scope, word_for
+from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, renew_command, scope, word_for
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
@@ -25,7 +25,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.client_state.daemon_records import HealthRecord
+from dds.storage.client_state.daemon_records import HealthRecord, look_of
 from dds.storage.client_state.term_records import Need, soon_ms
 
 

@@ -16,10 +16,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import upkeep
-from dds.client.payment.books import ENTRIES_AT_ONCE as ENTRIES_AT_ONCE
-from dds.client.payment.books import QUERIES_AT_ONCE as QUERIES_AT_ONCE
-from dds.client.payment.books import find_all as find_all
-from dds.client.payment.books import read_books as read_books
+from dds.client.payment.books import read_books
 from dds.client.payment.contracts import cancelled
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage

@@ -35,8 +35,7 @@ from dds.protocol.terms import LedgerSnapshot, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.daemon_records import HealthRecord
-from dds.storage.client_state.daemon_records import look_of as look_of
+from dds.storage.client_state.daemon_records import HealthRecord, look_of
 from dds.storage.client_state.selection import EVERYTHING, Selection, sharers, sum_up
 from dds.storage.client_state.term_records import Need
 

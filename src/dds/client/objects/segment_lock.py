@@ -9,7 +9,6 @@ from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Final
 
-from dds.client.payment.holds import POLL_S as POLL_S
 from dds.client.payment.holds import locked
 from dds.storage.client_state.catalog import Catalog
 

@@ -31,8 +31,9 @@ from dds.ledger.records import (
     number_key,
 )
 from dds.ledger.tiering import open_lease, sponsorship_obstacle
-from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.heirs import account_names
+from dds.ledger_client.results import TxDone
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, NotFoundError, UnavailableError
 from dds.primitives.ids import SegmentID

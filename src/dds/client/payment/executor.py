@@ -25,7 +25,8 @@ from dds.ledger.pins import pins_of
 from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger.records import SEGMENTS, Contract, SponsorEntry
 from dds.ledger.rent import Quote
-from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.results import TxDone
 from dds.ledger_client.spending import spendable
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID

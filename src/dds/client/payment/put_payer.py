@@ -29,7 +29,8 @@ from dds.ledger.records import (
     Rent,
 )
 from dds.ledger.rent import quote
-from dds.ledger_client.client import LedgerClient, TxDone
+from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.results import TxDone
 from dds.platforms.shielding import shielded
 from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID

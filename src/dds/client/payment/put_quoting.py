@@ -15,7 +15,7 @@ from dds.client.payment.executor import new_contract
 from dds.client.payment.offers import Confirm, Offer, Spent
 from dds.client.payment.put_payer import Payer
 from dds.client.payment.put_plan import Demand, Missing, plan_put
-from dds.client.payment.put_terms import PRICE_HEADROOM, PRICE_SLACK_PPM, PutTerms, settle_terms
+from dds.client.payment.put_terms import PRICE_SLACK_PPM, PutTerms, settle_terms
 from dds.client.payment.space import SpaceCheck
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.erasure.geometry import (
@@ -23,6 +23,7 @@ from dds.erasure.geometry import (
     Geometry,
     built_in_contracts,
 )
+from dds.ledger.price_limit import PRICE_HEADROOM
 from dds.ledger.records import (
     ACCOUNTS,
     CONTRACTS,

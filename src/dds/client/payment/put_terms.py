@@ -12,7 +12,6 @@ from typing import Final
 
 from dds.client.payment.offers import Offer
 from dds.ledger.params import Params
-from dds.ledger.price_limit import PRICE_HEADROOM as PRICE_HEADROOM
 from dds.ledger.price_limit import purchase_limit
 from dds.ledger.records import Chain, Contract
 from dds.ledger.rules.market import ceiling

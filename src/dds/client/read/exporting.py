@@ -24,7 +24,8 @@ from dds.content.events import CLOSE, Data, OpenFile
 from dds.primitives.cid import CID
 from dds.primitives.errors import NotFoundError
 from dds.runtime.tasks import finished
-from dds.storage.trees.sink import StreamWriter, TreeWriter
+from dds.storage.trees.sink import TreeWriter
+from dds.storage.trees.stream_output import StreamWriter
 
 
 @dataclass(frozen=True, slots=True)

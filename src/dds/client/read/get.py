@@ -52,7 +52,8 @@ from dds.runtime.logs import TOLD
 from dds.runtime.tasks import finished
 from dds.storage.trees.named_path import open_output, takes_stream
 from dds.storage.trees.screening import KEEP_GOING_HINT, NOT_FETCHED
-from dds.storage.trees.sink import Room, StreamWriter, TreeWriter
+from dds.storage.trees.sink import Room, TreeWriter
+from dds.storage.trees.stream_output import StreamWriter
 from dds.wire.manifest import SegmentRow
 
 if TYPE_CHECKING:

@@ -5,8 +5,13 @@ from __future__ import annotations
 import asyncio
 from dataclasses import replace
 
-from dds.client.payment.dependency_offers import DEFAULT_GEOMETRIES as DEFAULT_GEOMETRIES
-from dds.client.payment.dependency_offers import affordable, catalog_dependencies, catalog_parts, default_geometries, including
+from dds.client.payment.dependency_offers import (
+    affordable,
+    catalog_dependencies,
+    catalog_parts,
+    default_geometries,
+    including,
+)
 from dds.client.payment.offers import Confirm, Offer, accept
 from dds.client.results import Payment, PutOptions
 from dds.client.session import ClientSession

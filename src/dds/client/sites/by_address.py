@@ -9,12 +9,11 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from dds.client.objects.dependencies import ADDRESS_PREFIX
 from dds.client.session import ClientSession
 from dds.client.sites.reading import site_at, site_named
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotFoundError
-from dds.protocol.references import Reference, Role, address_of, version_of
+from dds.protocol.references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
 from dds.runtime.logs import TOLD
 
 if TYPE_CHECKING:

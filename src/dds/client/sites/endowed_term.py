@@ -37,7 +37,8 @@ from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import Need
 from dds.storage.trees.named_path import readable
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 
 if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer

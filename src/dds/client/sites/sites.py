@@ -18,7 +18,6 @@ from msgspec import structs
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
-from dds.client.objects.dependencies import SITE_PREFIX
 from dds.client.payment.books import read_books
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.put_terms import TERM
@@ -62,7 +61,7 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance, Lim
 from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_public
 from dds.protocol.quote import parse_term
-from dds.protocol.references import Reference, Role, address_of, version_of
+from dds.protocol.references import SITE_PREFIX, Reference, Role, address_of, version_of
 from dds.protocol.replacement import paying
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
@@ -70,7 +69,8 @@ from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.emptiness import has_data
 from dds.storage.trees.named_path import readable
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from dds.wire.heads import anchor_of
 from dds.wire.log import POST_BYTES_MAX
 from dds.wire.site_history import KEEP_MAX, History, Version

@@ -21,7 +21,7 @@ from dds.client.payment.books import read_books
 from dds.client.payment.executor import Executor
 from dds.client.read.get import Reading
 from dds.client.results import PutOptions, PutResult
-from dds.client.write.put import Blocks
+from dds.client.write.put_source import Blocks
 from dds.client.write.storing import Storing
 from dds.ledger.params import EPOCHS_PER_YEAR
 from dds.ledger_client.outage import surviving_outages

@@ -18,7 +18,7 @@ from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.client.sites.reading import site_named
 from dds.client.sites.site_head import site_address
-from dds.client.stores.catalog.sync import LABEL as CATALOG_LABEL
+from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
 from dds.client.stores.posts import choice as posts
 from dds.client.stores.posts.reading import read_posts
 from dds.client.stores.state import State

@@ -79,7 +79,8 @@ from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
-from dds.storage.trees.source import BuiltTree, compute_cid
+from dds.storage.trees.source import compute_cid
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.ipns import Record
 from dds.wire.labels import blob_label, labelled_id, record_id
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.content.block import Built
 from dds.content.builder import Sink
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.rooms import Room
 
 

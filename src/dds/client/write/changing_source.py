@@ -11,7 +11,7 @@ from pathlib import Path
 
 from dds.client.results import PutOptions, PutResult
 from dds.content.names import name_text
-from dds.storage.trees.source import BuiltTree, SourceOptions
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 
 
 def reading_options(options: PutOptions) -> SourceOptions:

@@ -41,8 +41,9 @@ from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.protocol.space import Disk, Layout, layout
 from dds.runtime.logs import TOLD
 from dds.storage.homes.policy_file import is_built_in
-from dds.storage.trees.source import MeasuredTree, SourceOptions, measure_dag
+from dds.storage.trees.source import MeasuredTree, measure_dag
 from dds.storage.trees.source_facts import STREAM, check_patterns, may_have_patterns, measure_source, notes_on
+from dds.storage.trees.source_types import SourceOptions
 
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 SMALL_NOTE: Final = f"class {SMALL_CLASS}, because the network has"  # summaries know these two notes by their beginnings

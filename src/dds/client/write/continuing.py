@@ -31,7 +31,7 @@ from dds.storage.client_state.migration import adopted_note
 from dds.storage.client_state.sources import source_of
 from dds.storage.trees.emptiness import has_data
 from dds.storage.trees.sampling import SampledSource, is_elsewhere
-from dds.storage.trees.source import SourceOptions
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.histories import HISTORY_ID_BYTES, Place, Run, Settings, VersionNote
 
 NAME_BYTES_MAX: Final = 255

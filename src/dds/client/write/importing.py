@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from dds.client.results import Progress, PutOptions, PutResult
-from dds.client.write.put import KeptSource
+from dds.client.write.put_source import KeptSource
 from dds.client.write.resume_key import dag_key
 from dds.client.write.stoppable_input import StoppableInput
 from dds.erasure.geometry import class_geometry

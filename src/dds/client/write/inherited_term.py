@@ -14,7 +14,8 @@ from dds.primitives.money import short_tokens
 from dds.protocol.quote import segments_of
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.trees.source import SourceOptions, compute_cid
+from dds.storage.trees.source import compute_cid
+from dds.storage.trees.source_types import SourceOptions
 
 
 def inherited_term_notes(

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from dds.client.write.packer import PlacedRun
+from dds.client.write.repeats import PlacedRun
 from dds.primitives.ids import ID_BYTES, SegmentID
 from dds.primitives.units import SECTION_BYTES_MAX
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Run, SegmentRow

@@ -37,7 +37,8 @@ from dds.primitives.errors import (
     UnavailableError,
 )
 from dds.primitives.ids import NodeID, id_text, parse_id
-from dds.storage.homes.home import Home, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode, encode
 from dds.wire.discovery import READY_PATH

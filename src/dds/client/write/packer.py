@@ -11,8 +11,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from typing import Protocol
 
-from dds.client.write.repeats import PlacedRun as PlacedRun
-from dds.client.write.repeats import Repeats
+from dds.client.write.repeats import PlacedRun, Repeats
 from dds.content.anchors import find_anchor
 from dds.content.block import Block
 from dds.erasure.compression import store_block

@@ -18,7 +18,8 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import LimitError
 from dds.primitives.ids import SegmentID
 from dds.primitives.units import KIB
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 
 SMALL_PUT_BYTES_MAX: Final = 256 * KIB  # up to here round trips matter more than bytes
 

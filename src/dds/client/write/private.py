@@ -22,8 +22,7 @@ from dds.client.results import Progress, PutOptions
 from dds.client.write.changing_source import carry_vanished, reading_options
 from dds.client.write.ciphertext import Ciphertext
 from dds.client.write.job_keys import JobKeys
-from dds.client.write.put import KeptSource
-from dds.client.write.put_source import file_cache
+from dds.client.write.put_source import KeptSource, file_cache
 from dds.client.write.resume_key import private_key
 from dds.client.write.slow_paths import warn_if_chunking_is_slow
 from dds.client.write.stoppable_input import StoppableInput
@@ -40,7 +39,8 @@ from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees.file_cache import FileCache, Unread
 from dds.storage.trees.recording import Recording
-from dds.storage.trees.source import BuiltTree, MeasuredTree, build_dag, build_stream
+from dds.storage.trees.source import MeasuredTree, build_dag, build_stream
+from dds.storage.trees.source_types import BuiltTree
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
 END_PIECES: Final = 2  # the padding, and the table with the footer

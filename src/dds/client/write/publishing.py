@@ -15,16 +15,16 @@ from dds.client.discovery.network import Network
 from dds.client.results import PutOptions
 from dds.client.transfer.manifest import are_enough, require_enough, spread_manifest
 from dds.client.write.manifest_bodies import body_of, split_runs
-from dds.client.write.packer import Outlet, Packer, PlacedRun
+from dds.client.write.packer import Outlet, Packer
 from dds.client.write.put_segments import NewSegments, SentSegment
-from dds.client.write.repeats import ADDED_BYTES_MAX
+from dds.client.write.repeats import ADDED_BYTES_MAX, PlacedRun
 from dds.content.block import Block
 from dds.erasure.geometry import class_geometry
 from dds.erasure.segment_builder import ClosedSegment
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.protocol.quote import packed_bytes_max
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, Body, Manifest, Section, SegmentRow, encode_body, section_cid
 
 QUOTED_SPARE_BYTES: Final = 64  # by which quotes overestimate a segment's row and run

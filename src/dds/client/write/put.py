@@ -39,13 +39,7 @@ from dds.client.write.preview import SMALL_PUT_BYTES_MAX, preview_segment
 from dds.client.write.publishing import Publishing
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.put_segments import NewSegments
-from dds.client.write.put_source import Blocks as Blocks
-from dds.client.write.put_source import KeptPack as KeptPack
-from dds.client.write.put_source import KeptSource as KeptSource
-from dds.client.write.put_source import Packed as Packed
-from dds.client.write.put_source import Source as Source
-from dds.client.write.put_source import listed_name as listed_name
-from dds.client.write.put_source import resume_key, stated_references
+from dds.client.write.put_source import KeptPack, KeptSource, Packed, Source, listed_name, resume_key, stated_references
 from dds.client.write.put_thread import PutThread
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.reuse_paid import pay_for_reused
@@ -65,7 +59,7 @@ from dds.protocol.safety import fatal_losses
 from dds.storage.client_state.catalog import ContentNote, TierNote
 from dds.storage.client_state.drafts import DAEMON, NO_JOB
 from dds.storage.fragments.manifest_order import parse_stored
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.transport.heap import return_freed
 from dds.transport.link import Operation
 from dds.wire.manifest import Manifest, SegmentRow

@@ -25,7 +25,8 @@ from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
 from dds.protocol.references import Reference, Role, reference_of, stated
 from dds.storage.trees.file_cache import CACHE_NAME, FileCache, Unread
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag, build_stream
+from dds.storage.trees.source import build_dag, build_stream
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from dds.wire.rooms import Room
 
 STREAM_COPY_BYTES_MAX: Final = 16 * MIB  # a stream up to this size is kept in memory, so that it can be reread

@@ -52,7 +52,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import human_bytes
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.trees.file_cache import Unread
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, SegmentRow
 from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord

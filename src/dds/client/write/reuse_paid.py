@@ -14,7 +14,8 @@ from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.reusing import Reused
 from dds.client.write.manifest_bodies import section_sizes_max
-from dds.client.write.packer import Packer, PlacedRun
+from dds.client.write.packer import Packer
+from dds.client.write.repeats import PlacedRun
 from dds.client.write.reuse_cost import Choice, Copies, Costs, blocks_to_copy, sparse_blocks
 from dds.client.write.stored_segments import StoredSegments
 from dds.erasure.savings import rows_of

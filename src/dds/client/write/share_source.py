@@ -28,7 +28,7 @@ from dds.primitives.foreign_cid import is_kept
 from dds.primitives.units import MIB
 from dds.runtime.tasks import cancel_all
 from dds.storage.trees.file_cache import FileCache
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 
 BATCH_BYTES: Final = 4 * MIB  # handed from the loop to the put's thread at once
 BATCH_BLOCKS_MAX: Final = 256

@@ -36,8 +36,8 @@ from dds.client.write.origin_client import own_daemon
 from dds.client.write.partial_import import stored_already
 from dds.client.write.preview import is_small_file
 from dds.client.write.private import LINK_BYTES_MAX, PrivateSource, name_of, plain_source
-from dds.client.write.put import Blocks, KeptSource, Put, Source, listed_name
-from dds.client.write.put_source import file_cache
+from dds.client.write.put import Put
+from dds.client.write.put_source import Blocks, KeptSource, Source, file_cache, listed_name
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.repeated_put import offer_missing, put_missing
 from dds.client.write.stoppable_input import read_ahead
@@ -71,7 +71,8 @@ from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.homes.home import Home
 from dds.storage.trees.car_file import CarDag
-from dds.storage.trees.source import BuiltTree, MeasuredTree, SourceOptions, build_stream, measure_dag
+from dds.storage.trees.source import MeasuredTree, build_stream, measure_dag
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from dds.wire.rooms import Room
 
 COPIED_BYTES_MAX: Final = (STANDARD.k - 1) * SLOT_BYTES_MIN  # of a file that class standard stores as copies

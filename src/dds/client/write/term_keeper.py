@@ -15,8 +15,8 @@ from typing import Final
 
 from dds.client.payment.put_payment import PutPayment
 from dds.client.payment.reusing import Reused
-from dds.client.write.packer import PlacedRun
 from dds.client.write.put_segments import NewSegments
+from dds.client.write.repeats import PlacedRun
 from dds.client.write.reuse_paid import cached_segment, pay_for_reused
 from dds.erasure.savings import rows_of
 from dds.ledger.records import CHAIN, SEGMENTS

@@ -10,10 +10,6 @@ from __future__ import annotations
 import base64
 from typing import Final, Literal
 
-from dds.ledger_host.members import MEMBERS_MIN as MEMBERS_MIN  # released names
-from dds.ledger_host.members import PORT_MAX as PORT_MAX
-from dds.ledger_host.members import Member as Member
-from dds.ledger_host.members import checked_members as checked_members
 from dds.primitives.errors import FormatError, InputError
 from dds.primitives.hashing import tagged_hash
 from dds.storage.homes.home import LedgerHosts

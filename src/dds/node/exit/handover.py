@@ -19,8 +19,9 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import open_segment
 from dds.client.maintenance.repair.new_share import NewShare
-from dds.client.maintenance.repair.places import Assigned, Place, assigned
-from dds.client.maintenance.repair.segment import AtHand, repair_segment
+from dds.client.maintenance.repair.places import Place, assigned
+from dds.client.maintenance.repair.rebuilder import AtHand
+from dds.client.maintenance.repair.segment import repair_segment
 from dds.ledger.awaited import awaited
 from dds.ledger.records import CHAIN, SEGMENTS, Holding, Segment
 from dds.ledger.rules.rebalancing import BALANCED
@@ -28,6 +29,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, LedgerRefused
 from dds.primitives.ids import NodeID, SegmentID, id_text, short_id
 from dds.primitives.keys import SigningKey
+from dds.protocol.repair.assigned import Assigned
 from dds.runtime.tasks import gather_all
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.wire.api import SEGMENT_REPLY_BYTES_MAX, SegmentReply

@@ -21,7 +21,8 @@ from dds.node.part import Part
 from dds.protocol.addresses import all_loopback
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.home import ClientConfig, Home, NodeConfig, parse_host_port, parse_node_address
+from dds.storage.homes.addresses import parse_host_port, parse_node_address
+from dds.storage.homes.home import ClientConfig, Home, NodeConfig
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.dht import DHTNode
 

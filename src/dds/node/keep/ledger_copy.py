@@ -19,8 +19,7 @@ from dds.ledger.host_records import Hosting, digest_of
 from dds.ledger.records import HOSTING, UPGRADE
 from dds.ledger.rules.upgrade import UNCONVERTED, needs_conversion
 from dds.ledger_client.client import LedgerClient
-from dds.ledger_client.roots import KEEPERS as KEEPERS
-from dds.ledger_client.roots import RootComparison
+from dds.ledger_client.roots import KEEPERS, RootComparison
 from dds.ledger_client.roots import is_keeper as is_keeper
 from dds.node.keep.copy_reader import CopyReader
 from dds.node.part import Part

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import Executor
 
 from dds.node.keep.erased_pointers import ErasedPointers
-from dds.node.keep.service import NodeService, own_manifest
+from dds.node.keep.service import NodeService
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import ContentRefused, NotFoundError
 from dds.primitives.ids import SegmentID
@@ -22,6 +22,7 @@ from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.pack_members import all_manifests, members
 from dds.storage.fragments.pointers import pointed_to
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
 from dds.wire.annotations import (
     POINTERS_PATH,

@@ -24,7 +24,7 @@ from typing import Final
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, PREDECESSORS, SEGMENTS, Contract, Segment
 from dds.ledger_client.watch import LedgerPort
 from dds.node.keep.manifest_exchange import file_all
-from dds.node.keep.service import has_encoded, named_segments, own_manifest
+from dds.node.keep.service import has_encoded
 from dds.node.part import Part
 from dds.primitives.cid import CID
 from dds.primitives.errors import CorruptError, DDSError
@@ -38,7 +38,8 @@ from dds.storage.fragments.heirs import heirs_of, note_heir
 from dds.storage.fragments.manifest_anchors import unsettled_after
 from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
-from dds.storage.fragments.manifest_order import parse_stored
+from dds.storage.fragments.manifest_order import named_segments, parse_stored
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.node_state.pre_ledger import Owner
 from dds.wire.manifest import Manifest
 from dds.wire.withdrawals import KIND as WITHDRAWAL

@@ -6,7 +6,6 @@ import asyncio
 from itertools import islice
 from typing import Final
 
-from dds.node.keep.service import own_manifest
 from dds.node.peers.address_lookup import Learn, locate
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, PeerRefused
@@ -16,6 +15,7 @@ from dds.runtime.tasks import gather_all
 from dds.storage.fragments.fragment_store import FragmentStore
 from dds.storage.fragments.manifest_anchors import UNDELIVERED, anchored
 from dds.storage.fragments.manifest_index import Rank
+from dds.storage.fragments.served_manifests import own_manifest
 from dds.transport.client import PeerClient
 from dds.wire.api import ManifestReply, ManifestRequest
 from dds.wire.withdrawals import missed_by

@@ -35,10 +35,9 @@ from dds.storage.fragments.heirs import heirs_of, is_heir
 from dds.storage.fragments.image import ImageBuffer
 from dds.storage.fragments.manifest_anchors import file_now
 from dds.storage.fragments.manifest_index import Rank
-from dds.storage.fragments.manifest_order import named_segments as named_segments
+from dds.storage.fragments.manifest_order import named_segments
 from dds.storage.fragments.pack_members import members
-from dds.storage.fragments.served_manifests import is_withdrawn, served_manifests
-from dds.storage.fragments.served_manifests import own_manifest as own_manifest
+from dds.storage.fragments.served_manifests import is_withdrawn, own_manifest, served_manifests
 from dds.storage.fragments.strangers import drop_ended
 from dds.storage.fragments.upkeep import Upkeep
 from dds.storage.node_state.denylist import DenylistFile

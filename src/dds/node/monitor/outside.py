@@ -19,7 +19,7 @@ from dds.primitives.ids import NodeID
 from dds.protocol.dialback import NOT_TRIED
 from dds.protocol.verdict import Finding, clock_findings
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.home import parse_node_address
+from dds.storage.homes.addresses import parse_node_address
 from dds.wire.dialback import Count, Observation
 from dds.wire.discovery import READY_PATH
 

@@ -44,7 +44,8 @@ from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.home import NodeConfig
 from dds.storage.node_state.block_file import BlockFile, BlockFileWriter
 from dds.storage.node_state.origin_jobs import REMOVED, JobDirectory, SavedJob
-from dds.storage.trees.source import SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import SourceOptions
 from dds.transport.dht import DHTNode
 from dds.wire.origin import (
     DONE,

@@ -18,7 +18,8 @@ from dds.client.payment.put_payment import PutPayment, open_payment
 from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.write.pack_publishing import PackObject, PackPut
-from dds.client.write.put import KeptSource, Packed, Put
+from dds.client.write.put import Put
+from dds.client.write.put_source import KeptSource, Packed
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.spending import spending_limit
 from dds.ledger_client.unattended import unattended
@@ -30,7 +31,7 @@ from dds.primitives.ids import NodeID
 from dds.protocol.quote import packed_bytes_max
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.standing_terms import StandingTerms
-from dds.storage.trees.source import BuiltTree
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.origin import NOTES_MAX, TEXT_CHARS_MAX, OriginPut, OriginResult
 
 OnEnough = Callable[[OriginResult, Network, list[NodeID]], None]

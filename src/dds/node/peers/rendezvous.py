@@ -20,7 +20,8 @@ from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.protocol.connectivity import knows_too_few
 from dds.runtime.workers import Wait, Worker
-from dds.storage.homes.home import NodeConfig, parse_node_address
+from dds.storage.homes.addresses import parse_node_address
+from dds.storage.homes.home import NodeConfig
 from dds.transport.client import PeerClient
 from dds.wire.discovery import NODE_PATH
 

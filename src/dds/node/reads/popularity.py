@@ -26,8 +26,8 @@ from dds.protocol.popularity import CONTENTS_MAX, READ, SEGMENTS_MAX, Popularity
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
+from dds.storage.disk.fileops import write_atomic
 from dds.storage.fragments.fragment_store import FragmentStore
-from dds.storage.homes.home import write_atomic
 
 FOLD_EVERY_S: Final = 60.0
 SAVE_EVERY_S: Final = 900.0

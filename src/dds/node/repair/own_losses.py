@@ -28,8 +28,7 @@ from dds.node.part import Part
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.own_client import OwnClient, RepairContext
 from dds.node.repair.rebuild_notice import RebuildNotice
-from dds.node.repair.taking_back import Share as Share
-from dds.node.repair.taking_back import TakingBack
+from dds.node.repair.taking_back import Share, TakingBack
 from dds.primitives.errors import DDSError, LedgerRefused, StorageError
 from dds.primitives.ids import SegmentID, id_text
 from dds.runtime.logs import event

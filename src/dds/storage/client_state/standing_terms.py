@@ -13,7 +13,8 @@ from pathlib import Path
 
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text, parse_id
-from dds.storage.homes.home import private_directory, write_atomic
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import private_directory
 
 
 @dataclass(frozen=True, slots=True)

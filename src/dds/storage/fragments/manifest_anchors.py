@@ -22,8 +22,7 @@ from dds.storage.fragments.heirs import heirs_of
 from dds.storage.fragments.index import Blob, Index
 from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
-from dds.storage.fragments.manifest_order import anchors_of as anchors_of
-from dds.storage.fragments.manifest_order import named_segments, parse_stored
+from dds.storage.fragments.manifest_order import anchors_of, named_segments, parse_stored
 from dds.storage.fragments.pack_members import file_members
 from dds.storage.fragments.pointers import file_pointers
 from dds.storage.fragments.reader import FragmentReader

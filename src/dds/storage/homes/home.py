@@ -56,11 +56,8 @@ from dds.storage.disk.config_file import (
     seconds,
     write_config,
 )
-from dds.storage.disk.fileops import FileOps
-from dds.storage.disk.fileops import write_atomic as write_atomic
-from dds.storage.homes.addresses import LedgerAccess
-from dds.storage.homes.addresses import parse_host_port as parse_host_port
-from dds.storage.homes.addresses import parse_node_address as parse_node_address
+from dds.storage.disk.fileops import FileOps, write_atomic
+from dds.storage.homes.addresses import LedgerAccess, parse_host_port, parse_node_address
 from dds.storage.homes.config_types import *  # noqa: F403 - one import path for a configuration and its types
 from dds.storage.homes.config_types import (
     DAY_S,

@@ -14,7 +14,8 @@ from typing import Final
 from dds.placement.policy import POLICY_BYTES_MAX, Policy, parse_policy
 from dds.primitives.errors import InputError
 from dds.storage.disk.config_file import read_text
-from dds.storage.homes.home import Home, write_atomic
+from dds.storage.disk.fileops import write_atomic
+from dds.storage.homes.home import Home
 
 BUILT_IN: Final = "the built-in policy"
 _parsed: Final = lru_cache(1)(parse_policy)  # a session reads the file for every put

@@ -26,9 +26,8 @@ from dds.primitives.cid import CID, cid_text, matches
 from dds.primitives.errors import ConfigError, CorruptError, LimitError, StorageError, UnsupportedVersion
 from dds.primitives.hashing import sha256
 from dds.primitives.units import BLOCK_BYTES_MAX, CID_BYTES, human_bytes
-from dds.storage.disk.fileops import disk_errors
-from dds.storage.homes.home import write_atomic
-from dds.storage.trees.source import BuiltTree
+from dds.storage.disk.fileops import disk_errors, write_atomic
+from dds.storage.trees.source_types import BuiltTree
 from dds.wire.codec import UPGRADE_HINT, newer
 
 BLOCKS_NAME: Final = "blocks"

@@ -25,8 +25,8 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import ConfigError, CorruptError, FormatError, StorageError
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
-from dds.storage.disk.fileops import FileOps, disk_errors
-from dds.storage.homes.home import private_directory, write_atomic
+from dds.storage.disk.fileops import FileOps, disk_errors, write_atomic
+from dds.storage.homes.home import private_directory
 from dds.storage.node_state.block_file import BLOCKS_NAME, INDEX_NAME, BlockFile
 from dds.wire.codec import Message, check_version, decode, decode_versioned, encode, version_of
 from dds.wire.origin import FAILED, ORIGIN_JOB_BYTES_MAX, READING, SENDING, OriginPut, OriginResult

@@ -24,7 +24,8 @@ from dds.primitives.foreign_cid import cid_in_text, inline_block, kept_cid, why_
 from dds.primitives.units import MIB
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.trees.decompress import Decompressed
-from dds.storage.trees.source import BuiltTree, Readable
+from dds.storage.trees.source import Readable
+from dds.storage.trees.source_types import BuiltTree
 
 READ_BYTES: Final = 4 * MIB
 MISSING_SHOWN_MAX: Final = 5

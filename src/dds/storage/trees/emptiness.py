@@ -6,7 +6,8 @@ from dataclasses import replace
 from pathlib import Path
 
 from dds.content.chunking import FIXED
-from dds.storage.trees.source import SourceOptions, measure_dag
+from dds.storage.trees.source import measure_dag
+from dds.storage.trees.source_types import SourceOptions
 
 
 class _Found(Exception):

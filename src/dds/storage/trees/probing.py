@@ -12,7 +12,8 @@ from dds import platforms
 from dds.protocol.probes import PROBE_FILES, probe_of, rank
 from dds.protocol.samples import HEAD_BYTES
 from dds.storage.trees.pattern_check import PatternUse
-from dds.storage.trees.source import SourceOptions, list_tree
+from dds.storage.trees.source import list_tree
+from dds.storage.trees.source_types import SourceOptions
 
 
 class _Choice(PatternUse):

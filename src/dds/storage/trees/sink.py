@@ -47,7 +47,6 @@ from dds.storage.trees.restoring import Restorer
 from dds.storage.trees.scratch import Scratch
 from dds.storage.trees.screening import KEEP_GOING_HINT, Screen, unwritable
 from dds.storage.trees.staging import DATA, SCRATCH, Staging, open_staging, remove_abandoned
-from dds.storage.trees.stream_output import StreamWriter as StreamWriter
 from dds.storage.trees.stream_output import disk_error
 from dds.storage.trees.target import Target
 

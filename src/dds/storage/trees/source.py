@@ -26,11 +26,7 @@ from dds.primitives.cid import CID
 from dds.primitives.units import CHUNK_BYTES
 from dds.storage.trees.caveats import Caveats
 from dds.storage.trees.file_cache import FileCache
-from dds.storage.trees.source_types import BuiltTree as BuiltTree
-from dds.storage.trees.source_types import Chosen as Chosen
-from dds.storage.trees.source_types import NotKept as NotKept
-from dds.storage.trees.source_types import SourceOptions as SourceOptions
-from dds.storage.trees.walk import FOLLOWED_DEPTH_MAX as FOLLOWED_DEPTH_MAX
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from dds.storage.trees.walk import Listing, Walk
 
 if TYPE_CHECKING:

@@ -19,7 +19,8 @@ from dds.primitives.text import counted
 from dds.storage.trees.caveats import EXAMPLES_MAX
 from dds.storage.trees.named_path import is_stream
 from dds.storage.trees.pattern_check import IGNORE_NAME, PatternUse
-from dds.storage.trees.source import BuiltTree, MeasuredTree, SourceOptions, list_tree, measure_dag
+from dds.storage.trees.source import MeasuredTree, list_tree, measure_dag
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 
 STREAM = Facts("-", "stream", UNKNOWN, None)
 

@@ -14,11 +14,12 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.node_home import daemon_start_hint, service_hint
-from dds.apps.cli.common.session import Session, command, command_hint, fields, group, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, group, progress_on, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.nodes.node_workers import workers
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
+from dds.primitives.text import printable
 
 if TYPE_CHECKING:
     from psutil import Process

@@ -13,16 +13,16 @@ import typer
 from dds import __version__
 from dds.apps.cli.admin.version import LIBRARIES, is_required
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.checks import VERDICT, Check, Grade, exit_code_of
+from dds.apps.cli.common.checks import exit_code_of
 from dds.apps.cli.common.session import Session, command, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
-from dds.client.checks.machine import CLOCK_FAR_UNIX_S as CLOCK_FAR_UNIX_S
-from dds.client.checks.machine import DISK_FREE_BYTES_MIN as DISK_FREE_BYTES_MIN
-from dds.client.checks.machine import RELEASED_UNIX_S as RELEASED_UNIX_S
-from dds.client.checks.machine import check_clock as check_clock
-from dds.client.checks.machine import check_disk as check_disk
-from dds.client.checks.machine import check_keys as check_keys
+from dds.client.checks.machine import (
+    check_clock,
+    check_disk,
+    check_keys,
+)
 from dds.primitives.errors import DDSError
+from dds.protocol.verdict import VERDICT, Check, Grade
 
 if TYPE_CHECKING:
     from dds.client.objects.home_terms import HomeTerms
@@ -236,7 +236,7 @@ def _guarded(name: str, check: Callable[[], Check]) -> Check:
 def check_bootstrap(config: ClientConfig, *, is_joined: bool = False) -> Check:
     """Dial every bootstrap node, which must prove its NodeID. `is_joined` means that the home has joined through others."""
     from dds.apps.cli.common.peer import health_of
-    from dds.storage.homes.home import parse_node_address
+    from dds.storage.homes.addresses import parse_node_address
 
     if not config.bootstrap:
         return Check("bootstrap", "fail", "no bootstrap nodes", "add bootstrap = [...] to config.toml")

@@ -14,25 +14,24 @@ from statistics import median
 from typing import TYPE_CHECKING, Any, Final
 
 from dds.apps.cli.admin.doctor_sizes import check_sizes
-from dds.apps.cli.common.checks import OUTSIDE, PEERS, SERVES, Check, Grade
 from dds.apps.cli.common.node_home import start_hint
 from dds.apps.cli.common.session import Session, fields, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
-from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing
+from dds.apps.cli.nodes.node_standing import read_standing
 from dds.apps.cli.nodes.node_status import SHOWN_APART
 from dds.apps.cli.nodes.requirements import Requirements, requirements_of, upload_text
-from dds.client.checks.machine import check_key_file as check_key_file
-from dds.client.checks.own_node import GRADES as GRADES
+from dds.client.checks.machine import check_key_file
 from dds.client.checks.own_node import OF_PEERS, finding_check, health_check
+from dds.ledger_client.node_standing import NodeStanding
 from dds.placement.roles import STORAGE_ROLES
 from dds.platforms.mounts import file_system
 from dds.primitives.errors import ConfigError, DDSError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import roles_text
-from dds.protocol.verdict import CLOCK_FAIL_MS
+from dds.protocol.verdict import CLOCK_FAIL_MS, OUTSIDE, PEERS, SERVES, Check, Grade
 from dds.storage.homes.node_roles import require_ledger
 
 if TYPE_CHECKING:
@@ -284,7 +283,7 @@ def _observer_names(patient: ExaminedNode, reply: SelfTestReply) -> dict[str, st
 
 async def _self_test(patient: ExaminedNode, address: str) -> SelfTestReply:
     from dds.node.peers.dialback import ask_self_test
-    from dds.storage.homes.home import parse_host_port
+    from dds.storage.homes.addresses import parse_host_port
     from dds.transport.client import PeerClient
     from dds.wire.dialback import OBSERVERS_MAX, SelfTestRequest
 

@@ -7,8 +7,7 @@ from collections.abc import Iterator
 from dataclasses import asdict
 from typing import Final
 
-from dds.apps.cli.common.checks import Check, Grade
-from dds.apps.cli.common.session import printable, run_async
+from dds.apps.cli.common.session import run_async
 from dds.client.checks.contents import check_alerts
 from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.session import open_client
@@ -16,6 +15,8 @@ from dds.client.undo.daily_check import Coverage, check_releases
 from dds.client.undo.schedule import INCOMPLETE_SINCE
 from dds.client.undo.watch import has_content
 from dds.primitives.errors import DDSError
+from dds.primitives.text import printable
+from dds.protocol.verdict import Check, Grade
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.catalog_mode import catalog_mode

@@ -18,19 +18,21 @@ from typing import Final, NamedTuple
 import dns.exception
 
 from dds.apps.cli.admin.doctor_sizes import check_sizes
-from dds.apps.cli.common.checks import Check, Grade
-from dds.apps.cli.common.session import printable
+from dds.client.discovery.domains import SYSTEM
 from dds.client.named_links import find_address
 from dds.gateway.certificates import ORIGIN_HEADER
 from dds.gateway.configured import settings_of
-from dds.gateway.dnslink import SYSTEM, DnsLinks
+from dds.gateway.dnslink import DnsLinks
 from dds.gateway.errors import Refusal
 from dds.gateway.names import RECORD_ENDING, Names
 from dds.primitives.errors import DDSError
 from dds.primitives.ipns_names import is_dns_name
+from dds.primitives.text import printable
+from dds.protocol.verdict import Check, Grade
 from dds.runtime.service_control import proxy_log_command, service_command
 from dds.runtime.services import Service, gateway_node, gateway_service, node_service, s3_service
-from dds.storage.homes.home import Home, parse_host_port
+from dds.storage.homes.addresses import parse_host_port
+from dds.storage.homes.home import Home
 from dds.storage.homes.server_config import GatewayConfig, S3Config, ServerConfig, gateway_config, s3_config
 
 CONNECT_S: Final = 5.0

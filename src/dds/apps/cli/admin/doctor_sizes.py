@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from dds.apps.cli.common.checks import Check
 from dds.primitives.amounts import QUOTA_BYTES_PLAUSIBLE, SPACE_BYTES_PLAUSIBLE, bare_number
+from dds.protocol.verdict import Check
 
 PLAUSIBLE_BYTES: Final = {
     **dict.fromkeys(("monthly_traffic_bytes", "edge_bytes_max", "origin_bytes_max"), SPACE_BYTES_PLAUSIBLE),

@@ -10,13 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.asking import GiveUpOption, ask_yes
-from dds.apps.cli.common.session import Session, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, progress_on, with_client
 from dds.apps.cli.nodes import node_refuse
 from dds.apps.cli.nodes.node_refuse import ItemsArgument, ListOption, RemoveOption, WhyOption
-from dds.gateway.upload_options import upload_policy as upload_policy  # released name
 from dds.primitives.amounts import parse_size
 from dds.primitives.errors import InputError
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import CID_BYTES, human_bytes
 
 if TYPE_CHECKING:

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 from dds.apps.cli.admin.network_node import public_host, require_free_port
 from dds.apps.cli.common.session import Session
-from dds.apps.cli.nodes.node_join import bond_needed, pool_needed
 from dds.ledger.genesis import GenesisAccount, hash_of, new_genesis
 from dds.ledger.host_records import FUND
 from dds.ledger.params import Params
@@ -14,6 +13,7 @@ from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens
 from dds.primitives.units import human_bytes
+from dds.protocol.offer import bond_needed, pool_needed
 from dds.runtime.services import ledger_service
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.homes.addresses import parse_node_address

@@ -17,14 +17,14 @@ from dds.apps.cli.admin.gateway import READ_LIMIT, HostOption, ProxyOption, Requ
 from dds.apps.cli.admin.server_setup import s3_setup, with_options_of, with_s3_file
 from dds.apps.cli.common.asking import GiveUpOption, ask_yes
 from dds.apps.cli.common.ledger_text import table
-from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
+from dds.apps.cli.common.session import Session, command, fields, group, with_client
 from dds.apps.cli.content.auto_renew import parse_limit, set_limit
 from dds.apps.cli.content.publish import run_publication
 from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Final
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.checks import Check, exit_code_of
-from dds.apps.cli.common.session import Session, command, printable, run_async
+from dds.apps.cli.common.checks import exit_code_of
+from dds.apps.cli.common.session import Session, command, run_async
 from dds.primitives.errors import DDSError
+from dds.primitives.text import printable
+from dds.protocol.verdict import Check
 
 if TYPE_CHECKING:
     from dds.client.checks.summary import Status

@@ -17,11 +17,11 @@ from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_session import YesOption, confirm, with_ledger
 from dds.apps.cli.common.ledger_text import epoch_date, table
 from dds.apps.cli.common.root_key import BackupOption, PassphraseOption, root_key
-from dds.apps.cli.common.session import Session, command_hint, printable, run_async
+from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.ids import account_text
 from dds.primitives.money import parse_tokens, short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.storage.disk.fileops import write_atomic
 
 if TYPE_CHECKING:

@@ -6,12 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from dds.apps.cli.common import exits
-from dds.protocol.verdict import OUTSIDE as OUTSIDE
-from dds.protocol.verdict import PEERS as PEERS
-from dds.protocol.verdict import SERVES as SERVES
-from dds.protocol.verdict import VERDICT as VERDICT
-from dds.protocol.verdict import Check as Check
-from dds.protocol.verdict import Grade as Grade
+from dds.protocol.verdict import OUTSIDE, PEERS, SERVES, VERDICT, Check
 
 OF_OTHERS: Final = frozenset({SERVES, OUTSIDE, PEERS})  # these fail when nodes cannot reach each other
 

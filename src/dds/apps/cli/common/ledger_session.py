@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from dds.ledger.events import Event
     from dds.ledger.params import Params
     from dds.ledger.records import Chain, Contract, Node, Table, V
-    from dds.ledger_client.client import LedgerClient, TxDone
+    from dds.ledger_client.client import LedgerClient
+    from dds.ledger_client.results import TxDone
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import Home, NodeConfig
     from dds.wire.ledger import AnyBody

@@ -9,20 +9,21 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from dds.ledger.months import month_epochs as month_epochs
-from dds.ledger.months import month_price as month_price
-from dds.primitives.amounts import YEAR_MS
-from dds.primitives.amounts import duration_text as duration_text
+from dds.ledger.months import month_epochs
+from dds.primitives.amounts import YEAR_MS, duration_text
 from dds.primitives.errors import InputError
-from dds.primitives.money import AMOUNT_MAX, SYMBOL, format_tokens, largest, parse_tokens, short_tokens, without_commas
-from dds.primitives.money import about_tokens as about_tokens
+from dds.primitives.money import (
+    AMOUNT_MAX,
+    SYMBOL,
+    format_tokens,
+    largest,
+    parse_tokens,
+    short_tokens,
+    without_commas,
+)
 from dds.primitives.text import printable
 from dds.primitives.units import GIB, MIB
 from dds.protocol.ledger_words import ask_text
-from dds.protocol.ledger_words import period_text as period_text
-from dds.protocol.ledger_words import ppm_text as ppm_text
-from dds.protocol.ledger_words import price_text as price_text
-from dds.protocol.ledger_words import span_text as span_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params

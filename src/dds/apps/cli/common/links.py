@@ -7,12 +7,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common.session import Session, command_hint, printable, run_async, with_client
+from dds.apps.cli.common.session import Session, command_hint, run_async, with_client
 from dds.client.links import Link, parse_link
 from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NoEntryError
-from dds.primitives.text import valid_name
+from dds.primitives.text import printable, valid_name
 
 if TYPE_CHECKING:
     from dds.client.own_names import Named, NamedVersion

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.asking import GiveUpOption
-from dds.apps.cli.common.links import refresh_catalog as refresh_catalog
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import format_tokens

@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, with_client
 from dds.apps.cli.content import catalog
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import format_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 
 if TYPE_CHECKING:
     from dds.client.objects.checking import CheckResult

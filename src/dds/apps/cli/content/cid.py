@@ -14,7 +14,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 
 if TYPE_CHECKING:
-    from dds.storage.trees.source import SourceOptions
+    from dds.storage.trees.source_types import SourceOptions
 
 Chunker = Literal["fixed", "fastcdc"]
 ChunkerOption = Annotated[
@@ -63,7 +63,7 @@ def cid(
     preserve_mtime: MtimeOption = False,
 ) -> None:
     """Compute a ContentID without storing anything."""
-    from dds.storage.trees.source import SourceOptions
+    from dds.storage.trees.source_types import SourceOptions
 
     paths = check_paths(paths)
     options = SourceOptions(chunker, hidden, follow_symlinks, tuple(exclude or ()), preserve_mode, preserve_mtime)

@@ -14,14 +14,13 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
-from dds.apps.cli.common.links import split_content as split_content
 from dds.apps.cli.common.read_prompt import read_prompt
-from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
-from dds.content.names import default_name as default_name
+from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.content.names import default_name
 from dds.primitives.errors import DDSError, InputError, StorageError
 from dds.primitives.money import short_tokens
 from dds.primitives.node_names import node_label
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

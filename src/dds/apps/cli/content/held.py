@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 from dds.apps.cli.common.ends_notice import contents_text
-from dds.apps.cli.common.session import Session, command_hint, printable
+from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.cid import cid_text
+from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
 
 SHOWN_MAX = 20  # lines for people; --json has all

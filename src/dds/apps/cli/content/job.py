@@ -8,9 +8,9 @@ from typing import Annotated
 import typer
 
 from dds.apps.cli.common.asking import ask_yes
-from dds.apps.cli.common.session import Session, command, fields, group, printable, with_client
+from dds.apps.cli.common.session import Session, command, fields, group, with_client
 from dds.primitives.errors import InputError
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 

@@ -12,14 +12,14 @@ import typer
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import objects_named
-from dds.apps.cli.common.session import Session, command, command_hint, fields, plain, printable, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, plain, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.content.own_contents import BUCKETS_NAME
 from dds.apps.cli.content.restore_bucket import BucketOption, list_removed_keys
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import largest, short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text
 

@@ -12,8 +12,9 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
-from dds.apps.cli.common.session import Session, command, command_hint, printable, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, with_client
 from dds.primitives.cid import CID, cid_text
+from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

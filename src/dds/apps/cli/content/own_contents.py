@@ -24,12 +24,12 @@ from dds.apps.cli.common.links import (
     split_content,
     whole_content,
 )
-from dds.apps.cli.common.session import Session, command_hint, printable, with_client
+from dds.apps.cli.common.session import Session, command_hint, with_client
 from dds.apps.cli.content.cid import STDIN
 from dds.client.named_links import find_address
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
-from dds.primitives.text import counted, valid_name
+from dds.primitives.text import counted, printable, valid_name
 
 if TYPE_CHECKING:
     from dds.client.own_names import Named

@@ -246,8 +246,8 @@ def _market(session: Session, data_bytes: int) -> Market | str:
 
 def _month(option: Option, size: int, market: Market) -> int:
     """Return the total cost of 30 days at today's price, in base units."""
-    from dds.apps.cli.common.ledger_text import month_epochs
     from dds.apps.cli.money.market import estimate
+    from dds.ledger.months import month_epochs
 
     epochs = month_epochs(market.params)
     return estimate(market.params, market.chain, size, option.class_name, option.geometry, epochs).quote.total
@@ -286,7 +286,8 @@ def _nines(option: Option) -> str:
 
 
 def _lines(wish: Wish, costs: dict[Option, float], best: Option | None, no_price: str, default: list[str]) -> list[str]:
-    from dds.apps.cli.common.ledger_text import Tokens, duration_text, table
+    from dds.apps.cli.common.ledger_text import Tokens, table
+    from dds.primitives.amounts import duration_text
 
     head = ["class", "k+m", "nodes", "stored", "nines", "chance of any loss", "after losing a region"]
     rows = [
@@ -342,7 +343,7 @@ def _none(wish: Wish, costs: dict[Option, float]) -> list[str]:
 
 def _would_do(wish: Wish, costs: dict[Option, float]) -> list[tuple[Option, dict[str, float], str]]:
     """List the options that would meet the target under relaxed conditions, each with the change as data and as text."""
-    from dds.apps.cli.common.ledger_text import duration_text
+    from dds.primitives.amounts import duration_text
     from dds.protocol.plan import sooner, wider
 
     ways: list[tuple[Option, dict[str, float], str]] = []
@@ -362,7 +363,7 @@ def _put(option: Option) -> str:
 
 
 def _assumptions(wish: Wish) -> str:
-    from dds.apps.cli.common.ledger_text import duration_text
+    from dds.primitives.amounts import duration_text
     from dds.protocol.nines import link_text
 
     life, repair = duration_text(round(wish.node_life_years * YEAR_MS)), duration_text(round(wish.repair_days * DAY_MS))

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.session import Session, command, group, plain, printable, with_client
+from dds.apps.cli.common.session import Session, command, group, plain, with_client
 from dds.apps.cli.content.cid import STDIN, HiddenOption, check_paths
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:
@@ -73,8 +73,8 @@ def explain(
 
     from dds.placement.policy import decide
     from dds.storage.homes.policy_file import load_policy
-    from dds.storage.trees.source import SourceOptions
     from dds.storage.trees.source_facts import facts_of
+    from dds.storage.trees.source_types import SourceOptions
 
     path = Path(*check_paths([str(path)]))
     policy = load_policy(session.open_home(create=True))

@@ -13,7 +13,7 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.link_scope import tell_scope
-from dds.apps.cli.common.session import Session, command, fields, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import (
     STDIN,
@@ -31,7 +31,7 @@ from dds.apps.cli.content.own_contents import has_private_version, newest_privat
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import K_MAX, N_MAX, human_bytes
 
 if TYPE_CHECKING:

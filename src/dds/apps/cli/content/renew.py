@@ -10,7 +10,7 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.node_home import daemon_start_hint
-from dds.apps.cli.common.session import Session, command, command_hint, fields, printable, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, with_client
 from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
 from dds.apps.cli.content.own_contents import (
     ContentsArgument,
@@ -24,7 +24,7 @@ from dds.client.named_links import find_address, find_name
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -182,7 +182,7 @@ def quote_prompt(session: Session, question: str, *, accept: bool) -> Callable[[
 
 
 def quote_lines(offer: RenewalOffer) -> list[str]:
-    from dds.apps.cli.common.ledger_text import duration_text
+    from dds.primitives.amounts import duration_text
 
     count = sum(row.problem is None for row in offer.contents)
     shares = any(row.beside for row in offer.contents if row.problem is None)

@@ -11,11 +11,11 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.read_prompt import read_prompt
-from dds.apps.cli.common.session import Session, command, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.apps.cli.content.repair_views import show_reasons, show_status
 from dds.primitives.errors import InputError
-from dds.primitives.text import and_more, counted
+from dds.primitives.text import and_more, counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

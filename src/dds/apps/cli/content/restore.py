@@ -8,11 +8,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.asking import ask_yes
-from dds.apps.cli.common.session import Session, command, command_hint, printable, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, with_client
 from dds.apps.cli.content import restore_bucket
 from dds.apps.cli.content.restore_bucket import BucketOption, PublicOption, UploadsOption
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text, span_text
 from dds.runtime.time_parsing import AT_EXAMPLES, parse_span

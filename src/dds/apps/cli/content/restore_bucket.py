@@ -13,10 +13,10 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ledger_text import table
-from dds.apps.cli.common.session import Session, command_hint, fields, printable, with_client
+from dds.apps.cli.common.session import Session, command_hint, fields, with_client
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.money import short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 from dds.runtime.dates import date_text, exact_text
 

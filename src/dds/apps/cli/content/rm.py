@@ -12,7 +12,7 @@ import typer
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.links import refresh_catalog, span_of
-from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.compact import compaction_json, show_quote, summary
 from dds.apps.cli.content.own_contents import (
     ContentsArgument,
@@ -24,7 +24,7 @@ from dds.apps.cli.content.own_contents import (
 )
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
-from dds.primitives.text import counted, valid_name
+from dds.primitives.text import counted, printable, valid_name
 
 if TYPE_CHECKING:
     from dds.client.objects.removal import Erasure, RemovalPlan

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, with_ledger
-from dds.apps.cli.common.ledger_text import epoch_date, facts, span_text
+from dds.apps.cli.common.ledger_text import epoch_date, facts
 from dds.apps.cli.common.links import resolved
 from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, with_sites
@@ -16,6 +16,7 @@ from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.money import format_tokens, short_tokens
 from dds.primitives.units import KIB, human_bytes
+from dds.protocol.ledger_words import span_text
 
 if TYPE_CHECKING:
     from dds.client.objects.sponsoring import ReadSponsorship

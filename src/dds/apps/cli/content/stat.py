@@ -8,14 +8,14 @@ import typer
 
 from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import AT_HELP
-from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.own_contents import content_and_path
 from dds.client.named_links import find_name
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.node_names import node_label
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

@@ -10,14 +10,14 @@ import typer
 
 from dds.apps.cli.common import ledger_session
 from dds.apps.cli.common.read_prompt import read_prompt
-from dds.apps.cli.common.session import Session, command, fields, group, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, fields, group, progress_on, with_client
 from dds.apps.cli.content.own_contents import contents_and_path
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt
 from dds.apps.cli.content.tier_auto import auto, log
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

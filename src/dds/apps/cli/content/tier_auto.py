@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from dds.client.maintenance.tiering.consent import Consents
     from dds.client.session import ClientSession
     from dds.ledger.records import MoveBudget
-    from dds.ledger_client.client import LedgerEvent
+    from dds.ledger_client.results import LedgerEvent
     from dds.primitives.cid import CID
 
 RENT_LIMIT_PERCENT_MAX: Final = 10_000

@@ -8,10 +8,10 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.links import find_named, join_path, span_of
-from dds.apps.cli.common.session import Session, command, command_hint, printable, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 
 if TYPE_CHECKING:

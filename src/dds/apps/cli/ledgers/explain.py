@@ -34,7 +34,7 @@ from dds.primitives.text import counted
 if TYPE_CHECKING:
     from dds.ledger.events import Event
     from dds.ledger.explain import Explanation
-    from dds.ledger_client.client import LedgerEvent
+    from dds.ledger_client.results import LedgerEvent
     from dds.wire.ledger_checkpoint import KeptReply
 
 LIMIT_DEFAULT: Final = 40

@@ -13,12 +13,13 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, told, with_ledger
-from dds.apps.cli.common.session import Session, command_hint, printable
+from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state
 from dds.apps.cli.ledgers.poll import tell_outcome
 from dds.ledger_client.poll import SHORT_CHARS, Poll, bond_share, read_poll
 from dds.primitives.errors import InputError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.ids import id_text
+from dds.primitives.text import printable
 
 if TYPE_CHECKING:
     from dds.ledger.host_records import Proposal

@@ -15,13 +15,14 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import duration_text, facts, table
+from dds.apps.cli.common.ledger_text import facts, table
 from dds.apps.cli.common.session import Session, command, command_hint, group
 from dds.apps.cli.ledgers import host_appointment, host_votes, ledger_host, ledger_members, ledger_past
 from dds.apps.cli.ledgers.ledger_blocks import block_line, block_progress, blocks_to, copy_before, copy_of_file
 from dds.apps.cli.ledgers.ledger_hosts import HostsState, hosts_state, require_no_fork
 from dds.apps.cli.ledgers.poll import votes
 from dds.ledger_client.witness_health import WitnessHealth, read_witness_health
+from dds.primitives.amounts import duration_text
 from dds.primitives.errors import InputError, IntegrityError
 from dds.primitives.money import format_tokens, short_tokens
 
@@ -321,7 +322,7 @@ def _output(target: Path | None) -> Iterator[Callable[[str], object]]:
     """Write lines to standard output, a device or pipe, or atomically to a file."""
     from dds.content.events import Data
     from dds.storage.trees.named_path import followed, open_output, takes_stream
-    from dds.storage.trees.sink import StreamWriter
+    from dds.storage.trees.stream_output import StreamWriter
 
     if target is None:
         yield lambda line: print(line, flush=True)

@@ -26,7 +26,7 @@ from dds.engines.checkpoints import buckets_of
 from dds.ledger.checkpoint import open_index
 from dds.ledger.events import Event
 from dds.ledger.genesis import Genesis, hash_of
-from dds.ledger_client.client import LedgerEvent
+from dds.ledger_client.results import LedgerEvent
 from dds.primitives.errors import ConfigError, FormatError, InputError
 from dds.storage.disk.fileops import FILE_MODE, disk_errors
 from dds.storage.ledger_state.checkpoint_file import CheckpointFile

@@ -7,14 +7,11 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import run_async
-from dds.client.checks.hosts import HostRow as HostRow
-from dds.client.checks.hosts import check_hosts, state_text
-from dds.client.checks.hosts import graded as graded
-from dds.client.checks.hosts import host_rows as host_rows
+from dds.client.checks.hosts import HostRow, check_hosts, host_rows, state_text
 from dds.primitives.errors import RemoteError
+from dds.protocol.verdict import Check
 
 if TYPE_CHECKING:
     from dds.ledger_client.client import LedgerClient

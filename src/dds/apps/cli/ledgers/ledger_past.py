@@ -15,15 +15,16 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import duration_text
 from dds.apps.cli.common.node_home import service_hint
 from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.primitives.amounts import duration_text
 from dds.primitives.errors import ConfigError, InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import parse_id
 
 if TYPE_CHECKING:
     from dds.apps.cli.ledgers.ledger_archive import Archive, End
-    from dds.ledger_client.client import LedgerClient, LedgerEvent
+    from dds.ledger_client.client import LedgerClient
+    from dds.ledger_client.results import LedgerEvent
     from dds.storage.homes.home import Home
     from dds.storage.ledger_state.ledger_home import LedgerHome
     from dds.wire.ledger_api import Head
@@ -90,7 +91,8 @@ def restore(
     Use it after losing a disk, or to set up another host. The home must not have a ledger database yet.
     """
     from dds.runtime.services import ledger_service
-    from dds.storage.homes.home import parse_node_address, private_directory
+    from dds.storage.homes.addresses import parse_node_address
+    from dds.storage.homes.home import private_directory
     from dds.storage.ledger_state.ledger_home import FETCHED_NAME
 
     is_remote = "@" in source and not Path(source).exists()

@@ -19,17 +19,7 @@ from dds.apps.cli.common.ledger_session import (
     told,
     with_ledger,
 )
-from dds.apps.cli.common.ledger_text import (
-    Tokens,
-    about_span,
-    epoch_date,
-    facts,
-    parse_price,
-    parse_span,
-    price_text,
-    span_text,
-    table,
-)
+from dds.apps.cli.common.ledger_text import Tokens, about_span, epoch_date, facts, parse_price, parse_span, table
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group
 from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
 from dds.apps.cli.money.wallet import positive_tokens
@@ -37,6 +27,7 @@ from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens, short_tokens
 from dds.primitives.units import human_bytes
+from dds.protocol.ledger_words import price_text, span_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params

@@ -14,15 +14,17 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, told, with_ledger
-from dds.apps.cli.common.ledger_text import about_span, duration_text, facts, ppm_text, span_text
+from dds.apps.cli.common.ledger_text import about_span, facts
 from dds.apps.cli.common.session import Session, command, command_hint, with_client
 from dds.apps.cli.money.wallet import positive_tokens
+from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text
 from dds.primitives.money import MILLION, format_tokens, mul_div_ceil, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
+from dds.protocol.ledger_words import ppm_text, span_text
 from dds.protocol.references import Role
 
 if TYPE_CHECKING:
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
     from dds.client.session import ClientSession
     from dds.ledger.params import Params
     from dds.ledger.records import Contract, Endowment
-    from dds.ledger_client.client import TxDone
+    from dds.ledger_client.results import TxDone
     from dds.wire.ledger import AnyBody
 
 LASTS_YEARS_MAX: Final = 1_000  # estimates stop counting here

@@ -12,24 +12,17 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import (
-    Tokens,
-    duration_text,
-    facts,
-    month_epochs,
-    parse_span,
-    ppm_text,
-    price_text,
-    span_text,
-    table,
-)
+from dds.apps.cli.common.ledger_text import Tokens, facts, parse_span, table
 from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.money.stake import score_text
+from dds.ledger.months import month_epochs
+from dds.primitives.amounts import duration_text
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
 from dds.primitives.node_names import with_name
 from dds.primitives.units import GIB, human_bytes
+from dds.protocol.ledger_words import ppm_text, price_text, span_text
 
 if TYPE_CHECKING:
     from dds.erasure.geometry import Geometry

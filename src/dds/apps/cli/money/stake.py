@@ -22,10 +22,10 @@ from dds.apps.cli.common.ledger_session import (
     told,
     with_ledger,
 )
-from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_warning, span_text, table
+from dds.apps.cli.common.ledger_text import Tokens, facts, parse_price, parse_span, price_warning, table
 from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.money.wallet import positive_tokens
-from dds.ledger_client.node_standing import price_now as price_now
+from dds.ledger_client.node_standing import price_now
 from dds.ledger_client.standing_text import HAND_OVER, vetting_text
 from dds.placement.roles import SSN, usual_ask
 from dds.primitives.errors import InputError, NotFoundError
@@ -34,7 +34,7 @@ from dds.primitives.money import format_tokens, parse_tokens, short_tokens
 from dds.primitives.node_names import with_name
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.protocol.ledger_words import ask_text, node_text
+from dds.protocol.ledger_words import ask_text, node_text, span_text
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
@@ -404,9 +404,9 @@ def _fix_price(session: Session, node_id: bytes) -> None:
 
 def score_text(standing: Any, params: Params) -> str:
     """A node's reputation in per cent."""
-    from dds.apps.cli.common.ledger_text import ppm_text
     from dds.ledger.records import Standing
     from dds.ledger.rules.weights import reputation_ppm
+    from dds.protocol.ledger_words import ppm_text
 
     return ppm_text(reputation_ppm(standing or Standing(), params))
 

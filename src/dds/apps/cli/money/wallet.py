@@ -293,7 +293,7 @@ def grant(
     import os
 
     from dds.primitives.ids import ID_BYTES
-    from dds.storage.homes.home import write_atomic
+    from dds.storage.disk.fileops import write_atomic
     from dds.wire.vouchers import ANY_NODE, GRANT_VERSION, Grant, sign_grant
 
     units = positive_tokens(amount)

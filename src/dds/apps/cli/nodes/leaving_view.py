@@ -8,11 +8,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
-from dds.apps.cli.common.ledger_text import facts, period_text
+from dds.apps.cli.common.ledger_text import facts
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.ids import account_text
 from dds.primitives.money import short_tokens
 from dds.primitives.units import human_bytes
+from dds.protocol.ledger_words import period_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -215,7 +215,7 @@ def local_address(host: str, port: int) -> str:
 def _subnet(host: str, advertised: Sequence[str]) -> str:
     """Derive the subnet from the first address that identifies the node's location."""
     from dds.placement.subnet import subnet_of
-    from dds.storage.homes.home import parse_host_port
+    from dds.storage.homes.addresses import parse_host_port
 
     hosts = [*(parse_host_port(text)[0] for text in advertised), dialled_host(host)]
     return next(filter(None, map(subnet_of, hosts)), "local")

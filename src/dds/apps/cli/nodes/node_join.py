@@ -17,11 +17,12 @@ from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesO
 from dds.apps.cli.common.ledger_text import parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
-from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price, price_now
+from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price
 from dds.apps.cli.nodes.capacity import is_proposal, prospects_json, tell_prospects
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_name import publish_own_name
-from dds.apps.cli.nodes.node_standing import NodeStanding, offered_bytes, read_standing, tell_missing
+from dds.apps.cli.nodes.node_standing import offered_bytes, read_standing, tell_missing
+from dds.ledger_client.node_standing import NodeStanding, price_now
 from dds.placement.roles import SSN, STORAGE_ROLES, only_archives, usual_ask
 from dds.primitives.errors import ConfigError, DDSError, LedgerRefused
 from dds.primitives.ids import account_text, short_id
@@ -29,9 +30,7 @@ from dds.primitives.money import format_tokens, parse_tokens
 from dds.primitives.node_names import node_label
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import ask_text, node_text, roles_text
-from dds.protocol.offer import affordable_capacity, pool_to_add
-from dds.protocol.offer import bond_needed as bond_needed
-from dds.protocol.offer import pool_needed as pool_needed
+from dds.protocol.offer import affordable_capacity, bond_needed, pool_needed, pool_to_add
 from dds.storage.homes.addresses import NO_LEDGER_HINT
 
 if TYPE_CHECKING:

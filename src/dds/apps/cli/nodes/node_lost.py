@@ -10,12 +10,12 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.node_home import load, start_hint
 from dds.apps.cli.common.session import Session
 from dds.placement.roles import STORAGE_ROLES
 from dds.primitives.errors import ConfigError, DDSError, InputError
 from dds.primitives.text import counted
+from dds.protocol.verdict import Check
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

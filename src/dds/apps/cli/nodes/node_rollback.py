@@ -8,12 +8,11 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint
 from dds.primitives.errors import ConfigError
 from dds.primitives.units import human_bytes
-from dds.protocol.verdict import AFTER_ROLLBACK
+from dds.protocol.verdict import AFTER_ROLLBACK, Check
 
 NEXT_STEPS: Final = AFTER_ROLLBACK
 KINDS: Final = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dds.apps.cli.common.session import Session, command_hint
 from dds.ledger_client.node_standing import *  # noqa: F403 - their released import path
-from dds.ledger_client.node_standing import NodeStanding as NodeStanding
+from dds.ledger_client.node_standing import NodeStanding
 
 
 def tell_missing(session: Session, found: NodeStanding) -> None:

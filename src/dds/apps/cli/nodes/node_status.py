@@ -8,21 +8,21 @@ from typing import TYPE_CHECKING, Any, Final
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.checks import Check
 from dds.apps.cli.common.node_home import load, start_hint
-from dds.apps.cli.common.session import Session, command_hint, printable, run_async
+from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
-from dds.apps.cli.nodes.node_standing import NodeStanding, read_standing, tell_missing
+from dds.apps.cli.nodes.node_standing import read_standing, tell_missing
 from dds.apps.cli.nodes.requirements import requirements_of, upload_text
+from dds.ledger_client.node_standing import NodeStanding
 from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import id_text, short_id
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import node_text, roles_text
-from dds.protocol.verdict import STATES, Verdict
+from dds.protocol.verdict import STATES, Check, Verdict
 
 if TYPE_CHECKING:
     from dds.storage.homes.home import NodeConfig, NodeHome

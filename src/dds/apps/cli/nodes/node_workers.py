@@ -40,7 +40,7 @@ async def _fetch(key: SigningKey, network: str, address: str) -> list[WorkerStat
     import msgspec
 
     from dds.apps.cli.common.peer import HEALTH_TIMEOUT_S
-    from dds.storage.homes.home import parse_host_port
+    from dds.storage.homes.addresses import parse_host_port
     from dds.transport.client import PeerClient
     from dds.wire.workers import WORKERS_BYTES_MAX, WORKERS_PATH, WorkerStatus
 

@@ -18,7 +18,6 @@ from typing import Final
 
 from dds.client.discovery.annotations import indexed_keys
 from dds.client.discovery.network import Network
-from dds.client.maintenance.compaction.other_homes import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.client.maintenance.compaction.other_homes import (
     for_each,
     later_manifests,

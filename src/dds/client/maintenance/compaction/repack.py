@@ -29,8 +29,9 @@ from dds.client.results import Progress, PutOptions
 from dds.client.transfer.restripe import restripe
 from dds.client.write.indexing import index_rows
 from dds.client.write.manifest_bodies import body_of, split_runs
-from dds.client.write.packer import PlacedRun, Twin
+from dds.client.write.packer import Twin
 from dds.client.write.put_segments import NewSegments
+from dds.client.write.repeats import PlacedRun
 from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.widening import named_encoding
 from dds.erasure.compression import StoredBlock, store_block

@@ -23,8 +23,7 @@ from dds.primitives.errors import LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
-from dds.protocol.repair.assigned import Assigned as Assigned
-from dds.protocol.repair.assigned import assigned_of, crowded_of, named_by
+from dds.protocol.repair.assigned import Assigned, assigned_of, crowded_of, named_by
 from dds.wire.ledger import HandOver, Redraw
 
 NO_NODES: Final = "not-enough-nodes"

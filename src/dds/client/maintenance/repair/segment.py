@@ -23,10 +23,9 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.holdings import Holdings, Worst, keep_proven, look_at, worst_stripe
 from dds.client.maintenance.repair.new_share import NewShare, upload_of
-from dds.client.maintenance.repair.places import Assigned, Place, assigned, draw_places, paid_places, request_spread
-from dds.client.maintenance.repair.rebuilder import RUN_BYTES_MAX, Rebuilder
-from dds.client.maintenance.repair.rebuilder import AtHand as AtHand
-from dds.client.transfer.restripe import StoredSegment as StoredSegment
+from dds.client.maintenance.repair.places import Place, assigned, draw_places, paid_places, request_spread
+from dds.client.maintenance.repair.rebuilder import RUN_BYTES_MAX, AtHand, Rebuilder
+from dds.client.transfer.restripe import StoredSegment
 from dds.client.transfer.share import ShareUpload
 from dds.ledger.outages import provisional_contract
 from dds.ledger.records import SEGMENTS, Segment
@@ -34,6 +33,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, IntegrityError, LedgerRefused, NotEnoughFragments
 from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.units import MIB
+from dds.protocol.repair.assigned import Assigned
 from dds.protocol.repair.policy import Urgency
 from dds.runtime.tasks import gather_all
 from dds.transport.heap import keeping_freed

@@ -13,7 +13,8 @@ from pathlib import Path
 
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.network import Network
-from dds.client.maintenance.repair.segment import AtHand, open_stored
+from dds.client.maintenance.repair.rebuilder import AtHand
+from dds.client.maintenance.repair.segment import open_stored
 from dds.client.maintenance.tiering.holding_proof import prove_holding
 from dds.client.transfer.restripe import restripe
 from dds.client.write.segment_sender import SegmentSender

@@ -17,7 +17,6 @@ from dds.client.replicated.heads.holders import Poll, has_lapsed, ledger_group
 from dds.primitives.errors import ConfigError, DDSError, StorageError, UnavailableError
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.protocol.heads import Replica, is_read
-from dds.protocol.lookup import SILENT_SHARE_MAX as SILENT_SHARE_MAX
 from dds.protocol.lookup import Lookup, Presence, after_poll
 from dds.storage.node_state.head_store import HeadStore
 from dds.wire.heads import NOTHING, Numbered, anchor_of, verify_record

@@ -5,10 +5,11 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from dds.client.replicated.heads.keys import derive_key
+from dds.content.anchors import ROOM_BYTES_MAX, ROOM_UNIT_BYTES, is_room
 from dds.primitives.errors import InputError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.keys import SigningKey
-from dds.protocol.log_anchor import ROOM_BYTES_MAX, ROOM_UNIT_BYTES, anchor_of, is_room
+from dds.protocol.log_anchor import anchor_of
 from dds.wire.heads import Anchor
 
 

@@ -31,8 +31,7 @@ from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
 from dds.client.stores.catalog.points import CatalogPoints
-from dds.client.stores.catalog.reading import LABEL as LABEL
-from dds.client.stores.catalog.reading import CatalogReader
+from dds.client.stores.catalog.reading import LABEL, CatalogReader
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.ledger_client.unattended import unattended

@@ -12,9 +12,9 @@ from stat import S_ISREG
 from typing import Final
 
 from dds.client.results import PutOptions
+from dds.content.anchors import anchor_bytes
 from dds.primitives.cid import CID
 from dds.primitives.units import MIB
-from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import Home

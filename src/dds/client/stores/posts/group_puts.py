@@ -28,7 +28,6 @@ from dds.client.results import Payment, Progress, PutOptions, PutResult
 from dds.client.stores.posts.choice import GROUP_BYTES
 from dds.client.write.class_choice import Choice
 from dds.client.write.dedup import HOME
-from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.client.write.pack_publishing import PackObject, PackPut
 from dds.client.write.put_source import KeptSource, listed_name
 from dds.client.write.storing import PreparedPut, Storing, dag_bytes
@@ -47,7 +46,8 @@ from dds.protocol.nines import bent_subnets, stated_nines
 from dds.runtime.grouping import Grouping, Seat
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 
 log = logging.getLogger(__name__)
 

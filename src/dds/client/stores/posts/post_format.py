@@ -12,7 +12,7 @@ from typing import Final
 
 from dds.client.read.unpacking import unpack
 from dds.client.results import PutOptions
-from dds.client.write.put import KeptSource
+from dds.client.write.put_source import KeptSource
 from dds.content.block import Block, Built
 from dds.content.builder import Sink
 from dds.erasure.segment_builder import SegmentBuilder
@@ -20,7 +20,8 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import IntegrityError, LimitError, SourceChangedError
 from dds.primitives.ids import PublisherID
 from dds.primitives.keys import SigningKey
-from dds.storage.trees.source import BuiltTree, SourceOptions, build_dag
+from dds.storage.trees.source import build_dag
+from dds.storage.trees.source_types import BuiltTree, SourceOptions
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX, Post
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
 from dds.wire.posts import Tree

@@ -19,7 +19,7 @@ from dds.client.stores.posts.post_format import PostBlocks
 from dds.client.stores.posts.post_log import LoggedPost
 from dds.client.write.dedup import HOME, OFF
 from dds.client.write.pack_publishing import PackObject, PackPut
-from dds.client.write.put import KeptSource
+from dds.client.write.put_source import KeptSource
 from dds.erasure.geometry import Geometry, class_geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import paid_jointly, separately, spending_limit

@@ -35,11 +35,11 @@ from dds.client.stores.posts.post_log import LoggedPost
 from dds.client.stores.posts.post_nines import PostNines
 from dds.client.stores.posts.posts import Posts
 from dds.client.write.class_choice import Choice, Explanation
-from dds.client.write.put import Blocks, KeptSource, Source
-from dds.client.write.put_source import stated_references
+from dds.client.write.put_source import Blocks, KeptSource, Source, stated_references
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.storing import BytesSource, Storing, limited
+from dds.content.anchors import anchor_bytes
 from dds.erasure.geometry import class_geometry
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import open_limits
@@ -49,14 +49,13 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, LogFenced
 from dds.primitives.ids import NodeID
 from dds.primitives.money import format_tokens
 from dds.protocol.dependency_quote import Dependency, with_dependencies
-from dds.protocol.log_anchor import anchor_bytes
 from dds.protocol.quote import packed_bytes_max
 from dds.protocol.references import Reference, Role, anchor_reference, puts
 from dds.runtime.coalescing import Coalescer, in_one_thread
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
-from dds.storage.trees.source import SourceOptions
+from dds.storage.trees.source_types import SourceOptions
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX, Record, record_bytes
 from dds.wire.posts import Entry, QuotedTerm
 

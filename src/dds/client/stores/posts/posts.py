@@ -28,11 +28,9 @@ from dds.client.stores.catalog.sync import CatalogSync, report
 from dds.client.stores.posts.choice import ABANDONED, noted_anchor
 from dds.client.stores.posts.listing import notes_of_posts
 from dds.client.stores.posts.post_log import AnchorTerm, LoggedPost, PostLog, last_puts
-from dds.client.stores.posts.post_packs import PostPacks
-from dds.client.stores.posts.post_packs import TopUp as TopUp
+from dds.client.stores.posts.post_packs import PostPacks, TopUp
 from dds.client.stores.posts.reading import read_posts
 from dds.client.write.earlier_copy import refer_to
-from dds.client.write.pack_publishing import MANIFESTS_AT_ONCE as MANIFESTS_AT_ONCE
 from dds.ledger_client.spending import separately, spending_limit
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, cid_text

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from dds.client.maintenance.repair.results import RepairResult
     from dds.client.objects.renewal import RenewalOffer, RenewalResult, Renewed
     from dds.client.results import ContentStat, PutOptions, PutResult
-    from dds.client.stores.posts.posts import Posts, TopUp
+    from dds.client.stores.posts.post_packs import TopUp
+    from dds.client.stores.posts.posts import Posts
     from dds.primitives.cid import CID
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import Home
