@@ -66,7 +66,6 @@ OPTIONS: Final = {
 }
 LIGHT_BYTES_MAX: Final = min(row[0].held_bytes_max for row in OPTIONS.values())  # no smaller disk needs more parity
 LADDER: Final = {nodes: row[0].geometry for nodes, row in OPTIONS.items() if nodes <= STANDARD_NODES_MIN}
-SIX_NINES: Final = LADDER[SIX_NINES_NODES_MIN]  # the narrowest that has them
 
 
 def class_of(geometry: Geometry, data_bytes: int | None = None) -> DefaultClass:

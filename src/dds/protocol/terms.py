@@ -9,14 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from dataclasses import replace as replace_fields
 from typing import Final
-
-from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.months import month_price
-from dds.ledger.notice import unpaid_epochs
 from dds.ledger.params import Params
 from dds.ledger.records import Chain, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rent import Quote, quote_rent
@@ -139,17 +135,6 @@ def _segment_end(books: LedgerSnapshot, segment: Segment | None, stripes: int, *
             ends.append(end)
             stripes &= ~paid
     return None if stripes or not ends else min(ends)
-
-
-def restorable_end(books: LedgerSnapshot, needs: Needs) -> int | None:
-    """Like `content_end`, plus the time for which nodes then keep the object unpaid."""
-
-    def kept(segment: Segment) -> Segment:
-        sponsors = (replace(each, end_epoch=each.end_epoch + unpaid_epochs(books.params, each)) for each in segment.sponsors)
-        return replace(segment, sponsors=tuple(sponsors))
-
-    segments = {at: kept(segment) for at in needs if (segment := books.segments.get(at))}
-    return content_end(replace_fields(books, segments=segments), needs)
 
 
 def is_unpaid(books: LedgerSnapshot, segment_id: SegmentID) -> bool:

@@ -59,10 +59,6 @@ async def _paid_by_anybody_ms(client: ClientSession, anchor: SegmentID) -> int:
     return paid_until_ms(books.params, max((each.end_epoch for each in paying(books.segments[anchor])), default=0))
 
 
-async def inherit_sites(succession: Succession, *, is_finished: bool = False) -> None:
-    await hand_over(await prepare_sites(succession, is_finished=is_finished))
-
-
 async def prepare_sites(succession: Succession, *, is_finished: bool = False) -> list[Handover]:
     """List the addresses and versions, which is free. `is_finished`: a further home of the root adds those only it knew."""
     new = succession.new

@@ -114,12 +114,6 @@ async def plan_stores(succession: Succession, stack: AsyncExitStack, *, is_finis
     return planned
 
 
-async def inherit_stores(succession: Succession, *, is_finished: bool = False) -> None:
-    """`plan_stores` without a pause for the owner."""
-    async with AsyncExitStack() as stack:
-        await (await plan_stores(succession, stack, is_finished=is_finished)).run()
-
-
 class _Store:
     def __init__(self, succession: Succession, name: str, room_bytes: int, stack: AsyncExitStack) -> None:
         self._succession = succession

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from itertools import chain, islice
+from itertools import chain
 from typing import Final, TypeVar
 
 from dds.client.discovery.network import Network
@@ -68,16 +68,6 @@ def contents_near(catalog: Catalog, segments: Collection[SegmentID]) -> list[Con
     """Return the objects that need or may need these segments. Loading all terms of a large home takes minutes."""
     users, unknown = catalog.terms.users(segments)
     return catalog.contents_of({*unknown, *chain(*users.values())})
-
-
-def contents_beside(catalog: Catalog, contents: Collection[CID]) -> list[ContentNote]:
-    """Return these objects and enough others to tell which of their segments are shared: one for each, and any that may be."""
-    needs = catalog.terms.needs(chosen := set(contents))
-    if len(needs) < len(chosen):
-        return all_contents(catalog)
-    users, unknown = catalog.terms.users({segment for each in needs.values() for segment in each}, len(chosen) + 1)
-    others = (islice((each for each in sharing if each not in chosen), 1) for sharing in users.values())
-    return catalog.contents_of({*chosen, *unknown, *chain(*others)})
 
 
 def count_sharing(catalog: Catalog, needs: Mapping[CID, Collection[SegmentID]]) -> int:

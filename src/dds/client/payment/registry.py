@@ -33,16 +33,6 @@ class Supply(NamedTuple):
     available: int  # those that can accept data now
 
 
-async def count_nodes(ledger: LedgerClient, role: str, enough: int) -> int:
-    """Count the nodes of a role that have neither left nor been expelled. May stop at `enough`."""
-    return len((await read_offered(ledger, role, enough=enough)).disks)
-
-
-async def count_supply(ledger: LedgerClient, wanted: Geometry) -> Supply:
-    """Count nodes until there are enough for `wanted`, a geometry of class wide."""
-    return supply_of((await read_offered(ledger, enough=nodes_for_wide(wanted))).disks)
-
-
 async def count_established(ledger: LedgerClient, chain: Chain, params: Params, enough: int) -> int:
     """Count the available nodes registered at least `vetted_epochs` ago. May stop at `enough`."""
     return supply_of(

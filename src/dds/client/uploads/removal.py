@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
-from typing import Final
 
-from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
 from dds.protocol.references import Role, stated
 from dds.protocol.uploads import STORE_NAME, TAG_BYTES
-from dds.wire.buckets import LABEL_ENDING
-
-LOG_NAME: Final = STORE_NAME + LABEL_ENDING + ANCHOR_ENDING  # in the catalog
 
 
 async def record_uploads(client: ClientSession, contents: Sequence[CID]) -> list[str]:

@@ -23,7 +23,7 @@ from typing import NamedTuple
 from dds.primitives.errors import CorruptError
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, FragmentRoot
-from dds.primitives.merkle import Tree, leaf_level, split_digests
+from dds.primitives.merkle import Tree, leaf_level
 from dds.primitives.units import KIB, LEAF_BYTES
 from dds.proofs.sealing import seal_key, seal_leaves, unseal_leaves
 from dds.storage.disk.checksum import crc32
@@ -210,15 +210,6 @@ def _read_stored(read: ViewAt, root: FragmentRoot, head: _Head, offset: int, len
     if _block_crcs(raw) != head.block_crcs[first:last]:
         raise corrupt(root, "its data fails its checksum")
     return raw if len(raw) == length else raw[offset - start : offset - start + length]
-
-
-def read_leaf_hashes(read: ReadAt, root: FragmentRoot, size: int) -> list[bytes]:
-    """The stored leaf hashes, checked by their CRC.
-
-    Raises:
-        CorruptError
-    """
-    return split_digests(_read_level(read, root, _read_head(read, root, size)))
 
 
 def _read_level(read: ReadAt, root: FragmentRoot, head: _Head) -> bytes:

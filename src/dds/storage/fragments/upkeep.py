@@ -49,7 +49,6 @@ from dds.storage.fragments.recovery import Recovery, forget_files, quarantine
 from dds.storage.fragments.writer import Draft
 
 SWEEP_ITEMS = 64
-SHORT_PART = 20  # a store is short of space when less than 1/20 of its capacity is free, by quota or on the device
 COMPACT_BUDGET_BYTES = MIB
 SCRUB_BUDGET_BYTES = 8 * MIB
 SCRUB_ITEM_BYTES_MIN = 64 << 10  # the scrub's minimum charge per item: a lookup and a seek cost as much

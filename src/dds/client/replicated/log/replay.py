@@ -68,11 +68,6 @@ async def read_log(holders: Holders, fetched: Fetched | None = None) -> Replay:
     return Replay(*(await read_chain(holders, fetched=fetched)).whole().salvage[:4])
 
 
-async def read_batches(holders: Holders, tail: Tail, start: Point) -> list[VerifiedBatch]:
-    """Return the batches from `start` to `tail`. Raises as `read_log`."""
-    return (await read_chain(holders, (tail, Mark(0, 0, tail.parent, start, tail.end, b"")))).whole().batches
-
-
 async def read_unconfirmed(holders: Holders) -> list[Logged]:
     """Return the records of any holders that answer, without a quorum. Records may be missing, or long truncated."""
     return (await salvage_from(holders, await holders.survey(Report.LISTING, is_enough=bool))).records
