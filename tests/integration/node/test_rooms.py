@@ -18,8 +18,10 @@ from dds.client.maintenance.audit.room import RoomQuestions
 from dds.client.maintenance.repair.segment import repair_segment
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession, open_client
+from dds.client.write.anchor_source import RoomAnchor
 from dds.client.write.put_source import KeptSource
 from dds.content.anchors import anchor_blocks, anchor_bytes
+from dds.content.builder import Sink
 from dds.ledger.facts import asked_of
 from dds.ledger.records import Holding, room_of
 from dds.ledger_client.watch import look_up
@@ -36,6 +38,7 @@ from dds.protocol.log import NO_FENCE
 from dds.protocol.room_audit import Duty
 from dds.runtime.metrics import Registry
 from dds.storage.node_state.log_store import Offer
+from dds.storage.trees.source import BuiltTree
 from dds.transport.routes import Request, Response
 from dds.wire.ledger import Heartbeat, Loss, ReportLoss, SetAsk
 from dds.wire.log import Point, Record, sign_batch
@@ -161,6 +164,21 @@ async def test_a_room_is_listed_as_what_it_is_and_a_stranger_can_renew_and_read_
         )
 
 
+def upload_filler(patch: pytest.MonkeyPatch) -> None:
+    """Store anchors as ordinary content, as early releases did."""
+    replay = RoomAnchor.replay
+
+    def with_blocks(anchor: RoomAnchor, sink: Sink) -> BuiltTree:
+        position = 0
+        for block in anchor_blocks(anchor.room.key, anchor.room.log_bytes):
+            sink(block, position)
+            position += len(block.data)
+        return replay(anchor, sink)
+
+    patch.setattr(RoomAnchor, "replay", with_blocks)
+    patch.setattr(KeptSource, "room", property(lambda source: None, lambda source, room: None))
+
+
 async def test_anchors_with_filler_become_rooms_at_the_same_addresses_while_the_writer_goes_on(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -168,8 +186,8 @@ async def test_anchors_with_filler_become_rooms_at_the_same_addresses_while_the_
         client, paid = here.client, here.paid
         key, head = client.logs.key("events", ROOM), client.heads.key("latest")
         anchors = [key.anchor.segment, head.anchor.segment]
-        with monkeypatch.context() as patch:  # upload the filler, as early releases did
-            patch.setattr(KeptSource, "room", property(lambda source: None, lambda source, room: None))
+        with monkeypatch.context() as patch:
+            upload_filler(patch)
             await client.logs.keep(key, THREE)
             await client.heads.keep(head, THREE)
         log, record = await client.logs.open(key), await client.heads.update(head, None, PATH)
