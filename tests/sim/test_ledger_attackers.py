@@ -108,7 +108,7 @@ def test_who_stores_on_its_own_nodes_loses_most_of_the_fee(term: int, kept: int,
 
 def test_junk_earns_the_full_capacity_reward_and_still_loses_when_every_node_and_witness_is_ones_own() -> None:
     owners = dict.fromkeys(range(WITNESSES + 6), "publisher 0")
-    arena = Arena(owners=owners)
+    arena = Arena(owners=owners, ask_percent=100)
     arena.tick()
     before, rent = arena.wealth(MALLORY), 4 * 3 * PRICE * 40
     arena.open(MALLORY, term=40)

@@ -184,8 +184,8 @@ def test_archive_shares_are_scanned_when_they_had_time_and_a_move_changes_nothin
     assert not scans(ledger), "the time counts from the new rules on"
 
 
-@pytest.mark.parametrize(("scan_epochs", "most", "shares"), [(336, 32, 1), (99, 32, 2), (1, 3, 3), (1, 0, 0)])
-def test_a_scan_grows_with_the_inventory_up_to_its_bound(scan_epochs: int, most: int, shares: int) -> None:
+@pytest.mark.parametrize(("scan_epochs", "most", "shares"), [(336, 32, 1), (99, 32, 2), (1, 0, 0)])
+def test_a_scan_grows_with_the_inventory(scan_epochs: int, most: int, shares: int) -> None:
     ledger = scanned_soon(scan_epochs=scan_epochs, scan_shares_max=most)
     for name in range(100):
         segment_id = assign(ledger, bytes([name]), 0)

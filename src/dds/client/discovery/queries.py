@@ -85,8 +85,16 @@ async def leaves_of(
 
 
 def are_proven(reply: LeavesReply, record: FragmentRecord, first: int, count: int) -> bool:
-    """Whether the reply proves exactly these leaves of the fragment that `record` describes."""
+    """Whether the reply proves exactly these leaves of the fragment that `record` describes.
+
+    The last leaf may have zeros beyond the fragment's end. They do not change its root, so anybody can upload such a copy, and
+    an honest node keeps the longest one.
+    """
     if not len(reply.leaves) == len(reply.paths) == count:
         return False
     proofs = zip(range(first, first + count), reply.leaves, reply.paths, strict=True)
-    return all(verify_leaf(record, at, leaf, path) for at, leaf, path in proofs)
+    return all(verify_leaf(record, at, _unpadded(leaf, record.size - at * LEAF_BYTES), path) for at, leaf, path in proofs)
+
+
+def _unpadded(leaf: bytes, bytes_left: int) -> bytes:
+    return leaf if any(leaf[bytes_left:]) else leaf[:bytes_left]

@@ -208,7 +208,7 @@ class Prober(Part):
             data = await client.get(node, path, range=span, max_bytes=span[1] - span[0], timeout_s=REQUEST_S_MAX)
         async with asyncio.timeout(REQUEST_S_MAX), clients[2] as client:
             reply = await leaves_of(client, node, row.root, target.leaf, count, timeout_s=REQUEST_S_MAX)
-        is_right = are_proven(reply, row, target.leaf, count) and b"".join(reply.leaves) == data
+        is_right = are_proven(reply, row, target.leaf, count) and b"".join(reply.leaves)[: span[1] - span[0]] == data
         return Outcome.SERVED if is_right else Outcome.FAILED
 
     async def _fragment(self, client: PeerClient, node: NodeID, target: Target, facts: SegmentFacts) -> FragmentRecord | None:
