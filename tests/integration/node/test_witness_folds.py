@@ -95,14 +95,14 @@ async def test_a_false_fold_leads_to_the_very_leaf(held: Held, monkeypatch: pyte
     assert await lost(held) == {(2, 1, 4)}
 
 
-async def test_an_honest_holder_loses_nothing_by_liars_by_refusing_or_by_being_away(held: Held) -> None:
+async def test_an_honest_holder_loses_nothing_by_liars_or_by_refusing_and_only_its_vote_by_being_away(held: Held) -> None:
     held.nodes[0].store.stage(b"u" * 16, b"stranger", ONE.fragments[1][0] + bytes(9))  # the same root, longer
     for node in held.nodes[1:]:
         cheat(node, lambda asked: asyncio.sleep(0, bytes(64)))
     assert await lost(held) == set() and held.network.client.total().received_bytes > 40_000
     held.nodes[1].lies[FOLDS] = gone
     await held.nodes[2].stop()
-    assert await lost(held) == set()
+    assert await lost(held) == {(2,)}
 
 
 async def busy(_request: Request) -> Response:
