@@ -13,8 +13,9 @@ import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -22,8 +23,12 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import repair_for_put
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions, PutResult
-from dds.client.write.put import Put
+from dds.client.write.anchor_source import RoomAnchor
+from dds.client.write.put import KeptSource, Put
 from dds.client.write.put_source import Source
+from dds.client.write.storing import Storing
+from dds.content.anchors import anchor_blocks
+from dds.content.builder import Sink
 from dds.ledger_client.client import LedgerClient
 from dds.node.audit.committee import Committee
 from dds.node.heads import HeadKeeper
@@ -51,6 +56,7 @@ from dds.storage.homes.home import ClientConfig, Home, NodeConfig, write_client_
 from dds.storage.homes.keyfile import create_key
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
+from dds.storage.trees.source_types import BuiltTree
 from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response, Route
@@ -182,20 +188,38 @@ class Site:
 REQUIRE_LEDGER = Network.require_ledger
 UNPAID_WRITES = "from dds.client.discovery.network import Network; Network.require_ledger = lambda self: None\n"  # in a child
 UNPAID_DDS = (sys.executable, "-c", UNPAID_WRITES + "import runpy; runpy.run_module('dds.apps.cli.main', run_name='__main__')")
+_STORE = Storing.store
 _unpaid_networks: list[object] = []
+
+
+@dataclass(frozen=True)
+class _Filler(RoomAnchor):
+    def replay(self, sink: Sink) -> BuiltTree:
+        position = 0
+        for block in anchor_blocks(self.room.key, self.room.log_bytes):
+            sink(block, position)
+            position += len(block.data)
+        return super().replay(sink)
+
+
+async def _store_with_filler(self: Storing, source: Source, *args: Any, **options: Any) -> PutResult:
+    """Only a paid node keeps a room, so an unpaid anchor is an ordinary segment."""
+    if isinstance(source, KeptSource) and source.room is not None and self.network.configured_ledger() is None:
+        source = replace(source, blocks=_Filler(source.room), room=None)
+    return await _STORE(self, source, *args, **options)
 
 
 @contextmanager
 def unpaid_writes() -> Iterator[None]:
     """Let clients in this process write without a ledger, which saves a test the cost of one. Blocks may overlap."""
     _unpaid_networks.append(None)
-    Network.require_ledger = lambda self: None
+    Network.require_ledger, Storing.store = lambda self: None, _store_with_filler
     try:
         yield
     finally:
         _unpaid_networks.pop()
         if not _unpaid_networks:
-            Network.require_ledger = REQUIRE_LEDGER
+            Network.require_ledger, Storing.store = REQUIRE_LEDGER, _STORE
 
 
 @asynccontextmanager
