@@ -34,7 +34,7 @@ from tests.e2e.sample_share import make_share
 from tests.integration.client.test_compaction import collect_garbage
 from tests.integration.client.test_posts import data_of, world
 from tests.support.ledger.ledger_desk import CREATOR
-from tests.support.network.discovery_samples import NETWORK
+from tests.support.network.discovery_samples import NETWORK, stopped_ledger
 from tests.support.network.edge_kit import edge_site, reader_near
 from tests.support.network.node_sites import reader
 
@@ -185,7 +185,7 @@ async def test_bytes_reach_an_open_log_without_a_file_under_the_same_checks(tmp_
 
 async def test_a_node_lists_members_at_once_only_if_their_publisher_did_not_bring_the_pack(tmp_path, monkeypatch):
     (home := NodeHome(tmp_path / "node")).root.mkdir()
-    write_node_config(home.config_file, config := NodeConfig("node", NETWORK, capacity_bytes=GIB))
+    write_node_config(home.config_file, config := NodeConfig("node", NETWORK, capacity_bytes=GIB, ledger=stopped_ledger()))
     share, news = make_share(100, k=1, m=1, network=NETWORK), []
     member = open_manifest(share.manifest, NETWORK)
     raw = pack_manifest([(member, share.manifest)]).sign(AUTHOR, NETWORK)
