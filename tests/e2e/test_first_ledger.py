@@ -17,12 +17,10 @@ from dds import SyncClient
 from dds.devnet.guard import guard
 from dds.devnet.layout import DevnetLayout
 from dds.devnet.shape import Shape
-from dds.primitives.ids import parse_id
 from dds.primitives.units import GIB
 from dds.runtime.ports import free_ports
 from dds.storage.fragments.fsck import fsck
 from dds.storage.homes.home import Home, load_node_config, write_client_config, write_node_config
-from dds.storage.node_state.pre_ledger import PreLedgerSegments
 from harness.soak.s3_client import served
 from tests.e2e.devnet_cli import Program, wait_until
 from tests.e2e.test_rules_change import set_clock_back
@@ -154,17 +152,6 @@ def test_a_network_gets_its_first_ledger_and_a_late_owner_loses_nothing(
         owner.run("get", link, "-o", tmp_path / f"backup-{number}")
     assert [files_of(tmp_path / f"backup-{number}") for number in reversed(range(len(versions)))] == [*BACKUPS]
 
-    # Nodes no longer protect what is paid for, so a removal frees it.
-    (segment,) = owner.json("stat", "post-0.txt")["segments"]
-
-    def is_protected(name: str) -> bool:
-        listed = PreLedgerSegments(village[name].home / "node")
-        try:
-            return bool(listed.owners([parse_id(segment["segment"])]))
-        finally:
-            listed.close()
-
-    wait_until(lambda: not any(map(is_protected, NODES)))
     assert owner.json("rm", "post-0.txt", "--yes")["segments"] == 1
 
     for name in NODES:

@@ -13,7 +13,7 @@ from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.erased_segments import note_taking_back
 from dds.client.objects.home_terms import all_contents, count_sharing, load_terms
-from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid
+from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid, pin_listed
 from dds.client.objects.removal import Removal, RemovalPlan, Which, every
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
@@ -109,7 +109,9 @@ class Lifecycle:
         known, wanted = {note.cid: note for note in notes}, dict.fromkeys(contents)
         own, foreign = [known[cid] for cid in wanted if cid in known], [cid for cid in wanted if cid not in known]
         with quoted(confirm) as limiting:
-            return await Recovering(self.network, self._catalog, self._ledger, term, limiting, unpaid).run(own, foreign)
+            result = await Recovering(self.network, self._catalog, self._ledger, term, limiting, unpaid).run(own, foreign)
+        await pin_listed(self.network, self._catalog, self._ledger, found)
+        return result
 
     async def remove(
         self,

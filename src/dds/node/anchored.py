@@ -32,7 +32,6 @@ from dds.storage.fragments.reader import HoldKey
 from dds.storage.node_state.anchored_store import Due
 from dds.storage.node_state.head_store import HeadStore
 from dds.storage.node_state.log_store import LogStore
-from dds.storage.node_state.pre_ledger import Owner
 from dds.wire.segment import EncodingRecord
 from dds.wire.standing import ROOTS_MAX, UNDATED, Query, Seat, Standing
 
@@ -76,7 +75,7 @@ class AnchorKeeper(Part, ABC):
         self._replicas, self._store, self._service, self._ledger, self._clock_ms = replicas, store, service, ledger, clock_ms
         self.is_rolled_back: Callable[[], bool] = lambda: False  # whether the rollback alarm is active
         self.is_provisional: Callable[[HoldKey], bool] = lambda hold: False  # blocks on the disk
-        self.pre_ledger_owners: Callable[[Sequence[SegmentID]], list[Owner]] = lambda segments: []  # blocks on the disk
+        self.pre_ledger: Callable[[Sequence[SegmentID]], set[SegmentID]] = lambda segments: set()  # blocks on the disk
         self._arrivals: set[SegmentID] = set()  # to be scheduled
         self._noticed: set[SegmentID] = set()  # in doubt, and scheduled because of a request
         self._overtaken: set[SegmentID] = set()  # a share arrived during their sync
@@ -306,7 +305,7 @@ class AnchorKeeper(Part, ABC):
             return await self._confirm(asked, seat or Seat())
         roots = {each.root for each in await asyncio.to_thread(self._store.holds, [anchor])}
         provisional = await asyncio.to_thread(self._provisional_seat, anchor)
-        is_pre_ledger = bool(await asyncio.to_thread(self.pre_ledger_owners, [anchor]))
+        is_pre_ledger = bool(await asyncio.to_thread(self.pre_ledger, [anchor]))
         seat = seat or (Seat() if is_pre_ledger else None)
         try:
             group = await self._group(anchor)

@@ -135,9 +135,9 @@ class Assembly:
         self.edge = None if edge is None else edge.edge
         self._keeper = ManifestKeeper(store, None if audits is None else audits.ledger, HeadFile(context.files.root).is_alarmed)
         if collector is not None:
-            self._keeper.pre_ledger_owners = collector.fates.pre_ledger.owners
+            self._keeper.pre_ledger = collector.fates.pre_ledger.among
             for keeper in keepers:
-                keeper.pre_ledger_owners = collector.fates.pre_ledger.owners
+                keeper.pre_ledger = collector.fates.pre_ledger.among
         if self._manifests is not None:
             self._manifests.meet = self._keeper.meet
         self._admission = None if audits is None else audits.admission()

@@ -38,7 +38,7 @@ from tests.integration.client.test_mend_paid import stored
 from tests.integration.client.test_partial_manifests import OPTIONS, World, health, world
 from tests.integration.client.test_possession import gone
 from tests.integration.node.test_manifest_keeper import OTHER, OURS, commit, from_stranger
-from tests.support.network.discovery_samples import NETWORK
+from tests.support.network.discovery_samples import NETWORK, stopped_ledger
 from tests.support.network.node_sites import Site, reader, sites
 from tests.support.network.paid_network import paid_network
 from tests.support.patience import HANG_S
@@ -110,7 +110,10 @@ async def test_a_running_node_that_gets_a_bare_share_fetches_the_manifest(
 ) -> None:
     monkeypatch.setattr("dds.node.keep.manifest_sync.FRESH_AFTER_S", 0.0)
     files = NodeHome(private_directory(tmp_path / "daemon"))
-    async with sites(tmp_path, 1) as (full,), reader([]) as network, open_node(NodeConfig("one", NETWORK), files) as node:
+    config = NodeConfig("one", NETWORK, ledger=stopped_ledger())
+    monkeypatch.setattr("dds.node.audit.audits.NodeAudits.admission", lambda self: None)  # so that the commit needs no ticket
+    monkeypatch.setattr("dds.node.keep.manifest_sync.ledger_holders", lambda *_: asyncio.sleep(0, [[full.node_id]]))
+    async with sites(tmp_path, 1) as (full,), reader([]) as network, open_node(config, files) as node:
         commit(full.store, OURS)
         node.peers.offer(full.record(), full.node_id)
         network.client.learn(node.node_id, [parse_address(node.addresses[0])])

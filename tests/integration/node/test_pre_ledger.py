@@ -1,4 +1,4 @@
-"""What a node stored before its network had a ledger stays until every owner has paid for it."""
+"""What a node stored before its network had a ledger stays until its operator decides otherwise."""
 
 from __future__ import annotations
 
@@ -11,9 +11,10 @@ from typing import Any
 import pytest
 
 from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.client.transfer.manifest import spread_manifest
 from dds.ledger.params import Params
-from dds.ledger.records import CONTRACTS, PREDECESSORS, Contract
+from dds.ledger.records import CONTRACTS, PREDECESSORS, ROLLBACKS, Contract, Course, NumberOf
 from dds.node.keep.garbage_collector import GarbageCollector
 from dds.node.keep.manifest_keeper import ManifestKeeper
 from dds.node.keep.recovery import Recovery
@@ -24,10 +25,13 @@ from dds.protocol.garbage_collection import grace_epochs
 from dds.runtime.metrics import Registry
 from dds.storage.fragments.served_manifests import own_manifest
 from dds.storage.node_state.pre_ledger import FILE_NAME
+from dds.wire.recovery import RecoveryRequest
 from dds.wire.segment import EncodingRecord
+from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.let_go_kit import NODE, NUMBER, Books
-from tests.support.network.node_sites import PUBLISHER, Site, put, reader, sites
+from tests.support.network.node_sites import PUBLISHER, Site, home_of, put, reader, sites
+from tests.support.network.paid_network import paid_network
 
 REUSER, STRANGER = SigningKey(b"\x02" * 32), SigningKey(b"\x03" * 32)
 GRACE = grace_epochs(Params()) + 2
@@ -39,6 +43,8 @@ class PaidBooks(Books):
     def _find(self, table: Any, identifier: bytes) -> Any:
         if table is PREDECESSORS:
             return None
+        if table is ROLLBACKS:
+            return NumberOf(self.epoch)  # the operator has reported
         return Contract(self.payer, "custom", 1, 1, 1, 1) if table is CONTRACTS else super()._find(table, identifier)
 
 
@@ -84,25 +90,44 @@ async def holder(tmp_path: Path) -> AsyncIterator[Holder]:
         made.collector.close()
 
 
-async def test_a_share_goes_only_after_all_its_owners_have_paid_for_it(holder: Holder) -> None:
+async def test_a_share_outlives_its_encoder_for_a_late_publisher_who_has_reused_it(holder: Holder) -> None:
+    """The reuser's manifest may be on other nodes, so no payment shows that nobody else needs the share."""
     assert await holder.outlives_its_entry()
-    for payer in (STRANGER, PUBLISHER):
+    for payer in (STRANGER, PUBLISHER, REUSER):
         await holder.pay(payer)
         assert await holder.outlives_its_entry()
         holder.collector.close()
         holder.start()
-    await holder.pay(REUSER)
+    recovery = Recovery(holder.site.key, holder.site.store, holder.books, holder.collector, Registry())
+    reply = await recovery._receipts(None, RecoveryRequest(bytes(32), holder.books.epoch, [holder.encoding.segment_id]))
+    assert len(reply.shares) == 1
+
+    holder.collector.close()
+    (holder.directory / FILE_NAME).unlink()
+    holder.start()
     assert not await holder.outlives_its_entry()
 
 
-async def test_the_manifest_of_an_owner_who_has_yet_to_pay_stays(holder: Holder) -> None:
-    keeper = ManifestKeeper(holder.site.store, holder.books)
-    keeper.pre_ledger_owners = holder.collector.fates.pre_ledger.owners
+async def test_the_manifest_of_a_publisher_who_has_yet_to_pay_stays(holder: Holder) -> None:
+    keeper, unaware = (ManifestKeeper(holder.site.store, holder.books) for _ in range(2))
+    keeper.pre_ledger = holder.collector.fates.pre_ledger.among
     await holder.pay(PUBLISHER)
     assert [await keeper.look_through() for _ in range(2)] == [0, 0]
-    await holder.pay(REUSER)
-    await holder.pay(PUBLISHER)
-    assert [await keeper.look_through() for _ in range(2)] == [0, 1]
+    assert [await unaware.look_through() for _ in range(2)] == [0, 1]
+
+
+async def test_a_second_home_that_has_nothing_to_pay_still_pins_what_it_lists(tmp_path: Path) -> None:
+    (source := tmp_path / "file").write_bytes(random.Random(2).randbytes(100_000))
+    async with paid_network(tmp_path, 3) as paid:
+        address = paid.desk.home.client_config().ledger
+        homes = [home_of(tmp_path / name, paid.nodes, CREATOR, address) for name in ("first", "second")]
+        async with open_client(homes[0]) as first, open_client(homes[1]) as second:
+            content = (await first.put(source, PutOptions(class_name="custom", k=2, m=1))).content
+            second.catalog.add_content(first.catalog.content(content), first.catalog.tier(content))  # as from an unpaid put
+            assert not (await second.recover()).contents
+            await first.remove([content])
+            (segment,) = second.catalog.terms.needs([content])[content]
+            assert Course.LEAVING not in {each.course for each in paid.segment(segment).sponsors}
 
 
 async def test_a_graceful_exit_waits_until_the_segment_is_registered(holder: Holder) -> None:

@@ -26,6 +26,7 @@ from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResul
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.executor import Executor, Held, new_contract
+from dds.client.payment.holds import holding
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
 from dds.ledger import rent
 from dds.ledger.records import (
@@ -48,7 +49,7 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, Unavailab
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import share_ppm
 from dds.protocol.contract_choice import draining
-from dds.protocol.keeping import SLACK_EPOCHS
+from dds.protocol.keeping import SLACK_EPOCHS, running
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PRICE_SLACK_PPM,
@@ -405,6 +406,16 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
         if is_short and not is_cancelled and not payers & books.endowed.keys():
             unpaid[cid] = until_ms
     return unpaid
+
+
+async def pin_listed(network: Network, catalog: Catalog, ledger: LedgerClient, found: HomeTerms) -> None:
+    """Another home of this key may have registered the same segments first, and its removal would release them."""
+    if (books := found.books) is None:
+        return
+    shared = (note for note in found.notes if not note.role.is_exclusive)
+    if segments := {at for note in shared for at in found.needs.get(note.cid, ()) if running(books, at)}:
+        async with holding(catalog, is_complete=True) as hold:
+            await Executor(ledger, network.key, network.now_ms).pin(hold, segments, only_unpinned=True)
 
 
 async def find_revivable(

@@ -38,7 +38,7 @@ NOT_BROUGHT: Final = "they were just assigned or have not arrived yet; the node 
 NOT_COPIED: Final = "their new holders have yet to copy a log or a name from this node"
 NOT_RECOVERED: Final = "a ledger rollback lost them, and their owners have yet to recover them; see: dds node rollback"
 PRE_LEDGER: Final = (
-    "they are from before the ledger, and their owners have yet to run 'dds recover'; to give them up, stop the node and "
+    "they are from before the ledger, and an owner may have yet to run 'dds recover'; to give them up, stop the node and "
     "delete node/pre-ledger.sqlite"
 )
 WITNESS: Final = "witness"

@@ -17,7 +17,6 @@ from dds.ledger.facts import Key
 from dds.ledger.params import Params
 from dds.ledger.records import (
     CHAIN,
-    CONTRACTS,
     ENDED,
     NODES,
     NUMBERS,
@@ -55,7 +54,6 @@ from dds.protocol.garbage_collection import (
 )
 from dds.protocol.rollback import Protection
 from dds.storage.fragments.fragment_store import FragmentStore
-from dds.storage.fragments.heirs import heirs_of
 from dds.storage.fragments.reader import HoldKey
 from dds.storage.node_state.pre_ledger import PreLedgerSegments
 from dds.storage.node_state.unassigned import UnassignedLog
@@ -77,7 +75,7 @@ class Verdicts:
     protected: frozenset[HoldKey] = frozenset()  # because of a rollback; none of them is in `noted`
     unverified: frozenset[HoldKey] = frozenset()  # unassigned under a head that is not verified: they stay as they are
     restorable: frozenset[HoldKey] = frozenset()  # of encodings that a working key has replaced within its notice
-    pre_ledger: frozenset[HoldKey] = frozenset()  # stored before the ledger for an owner who has yet to pay; not in `noted`
+    pre_ledger: frozenset[HoldKey] = frozenset()  # stored before the ledger; none of them is in `noted`
 
     def may_go(self, hold: HoldKey) -> bool:
         noted = self.noted.get(hold)
@@ -95,7 +93,6 @@ class AssignmentTracker:
     def __init__(self, node_id: NodeID, store: FragmentStore, ledger: HistoryPort, notes: UnassignedLog, root: Path) -> None:
         self._node_id, self._ledger, self._notes = node_id, ledger, notes
         self.history = LedgerHistory(ledger, root, notes)
-        self._store = store
         self.pre_ledger = PreLedgerSegments(root)
         if not self.history.has_met_ledger():
             self.pre_ledger.record(store)
@@ -152,7 +149,8 @@ class AssignmentTracker:
         }
         if may_lag and any(fate != Fate.ASSIGNED for fate in fates.values()):  # only the present state may start a deletion
             return await self.ask(holds, for_receipts=for_receipts)
-        pre_ledger = await self._pre_ledger_shares(entries, holds)
+        listed = await asyncio.to_thread(self.pre_ledger.among, entries)
+        pre_ledger = frozenset(hold for hold in holds if hold.segment in listed)
         retentions = await self._retentions(entries, [hold for hold in holds if fates[hold] == Fate.ENDED], number)
         unassigned = [hold for hold in holds if fates[hold] != Fate.ASSIGNED]
         restorable = await self._restorable(entries, holds if for_receipts else unassigned, number)
@@ -176,29 +174,6 @@ class AssignmentTracker:
         judged = {hold: fate for hold, fate in fates.items() if fate == Fate.ASSIGNED or hold not in pre_ledger}
         said = await asyncio.to_thread(self._note, now, judged, entries, protected, retentions, unverified)
         return replace(said, fates=fates, restorable=frozenset(restorable), pre_ledger=pre_ledger)
-
-    async def _pre_ledger_shares(
-        self, entries: Mapping[SegmentID, Segment | None], holds: Sequence[HoldKey]
-    ) -> frozenset[HoldKey]:
-        """Return the shares from before the ledger with an owner who has never paid. Anyone may register a segment and end it
-        again, so only its owners' payments hand it over to this ledger.
-        """
-        if not (owners := await asyncio.to_thread(self.pre_ledger.owners, entries)):
-            return frozenset()
-        sponsors = sorted({(at, each.contract) for at, _ in owners if (entry := entries[at]) for each in entry.sponsors})
-        contracts = await self._ledger.find_many([(CONTRACTS, each) for _, each in sponsors]) if sponsors else []
-        payers = {(at, each.publisher) for (at, _), each in zip(sponsors, contracts, strict=True) if each is not None}
-
-        def hand_over() -> frozenset[HoldKey]:
-            paid = {(at, key) for at, key in owners if any((at, each) in payers for each in (key, *heirs_of(self._store, key)))}
-            unpaid = {at for at, key in owners if (at, key) not in paid}
-            if paid:
-                handed = {at for at, _ in paid} - unpaid
-                self._notes.note_ours([hold for hold in holds if hold.segment in handed])
-                self.pre_ledger.note_paid(paid)
-            return frozenset(hold for hold in holds if hold.segment in unpaid)
-
-        return await asyncio.to_thread(hand_over)
 
     async def _restorable(
         self, entries: Mapping[SegmentID, Segment | None], shares: Sequence[HoldKey], number: int

@@ -12,7 +12,7 @@ audited. It moves to the trash, where it is still served.
 A share skips the trash if its release has served its notice, or if a paid upload needs its space (making_room.py).
 
 Nothing changes without a trusted ledger response. Segments are checked in paced batches, each at most once per epoch, and
-progress is saved on disk. A share from before the ledger is kept and counted until its owners have paid for it.
+progress is saved on disk. A share from before the ledger is kept and counted until the operator decides otherwise.
 
 Source: docs/spec/tiering.md, "Garbage collection".
 """

@@ -6,8 +6,8 @@
 - Of a fallback and the manifest that superseded it, one is deleted if the ledger shows that the other has outlived it.
 
 A manifest is deleted only if it qualifies in two checks a full round apart, because a put sends its manifest before it pays and
-a released share may be restored. Nothing is deleted if the ledger is unreachable or knows none of the segments. A manifest from
-before the ledger stays until its publisher has paid.
+a released share may be restored. Nothing is deleted if the ledger is unreachable or knows none of the segments. A manifest
+of a segment from before the ledger stays.
 
 Source: docs/spec/manifest.md.
 """
@@ -40,7 +40,6 @@ from dds.storage.fragments.manifest_fallbacks import is_fallback
 from dds.storage.fragments.manifest_index import Rank
 from dds.storage.fragments.manifest_order import named_segments, parse_stored
 from dds.storage.fragments.served_manifests import own_manifest
-from dds.storage.node_state.pre_ledger import Owner
 from dds.wire.manifest import Manifest
 from dds.wire.withdrawals import KIND as WITHDRAWAL
 
@@ -62,7 +61,7 @@ class ManifestKeeper(Part):
 
     def __init__(self, store: FragmentStore, ledger: LedgerPort | None, is_rolled_back: Callable[[], bool] = bool) -> None:
         self._store, self._ledger, self._is_rolled_back = store, ledger, is_rolled_back
-        self.pre_ledger_owners: Callable[[Sequence[SegmentID]], list[Owner]] = lambda segments: []  # blocks on the disk
+        self.pre_ledger: Callable[[Sequence[SegmentID]], set[SegmentID]] = lambda segments: set()  # blocks on the disk
         self._suspects: set[bytes] = set()  # hashes of manifests that were found superfluous in the last round
         self._making_room = asyncio.Lock()  # anyone can trigger it, so one at a time
         self._meeting = asyncio.Lock()  # the same
@@ -163,7 +162,7 @@ class ManifestKeeper(Part):
         named = named_segments(manifest)
         if self._ledger is None or len(named) > SEGMENTS_COMPARED_MAX or self._is_rolled_back():
             return None
-        if await asyncio.to_thread(self.pre_ledger_owners, named):
+        if await asyncio.to_thread(self.pre_ledger, named):
             return None
         try:
             entries = await self._ledger.find_many([(SEGMENTS, segment) for segment in named])
@@ -189,7 +188,8 @@ class ManifestKeeper(Part):
         if is_owner or (payers is not None and manifest.publisher in payers):
             await asyncio.to_thread(strangers.own, self._store, *key)
             return False
-        if payers is None or manifest.publisher in {each for _, each in await asyncio.to_thread(self.pre_ledger_owners, held)}:
+        pre_ledger = await asyncio.to_thread(self.pre_ledger, held)
+        if payers is None or pre_ledger:
             return False
         if not self._suspected(raw, before) or not await self.is_ledger_verified():
             return False
