@@ -25,7 +25,7 @@ from dds.ledger.rules.upgrade import Unconverted
 from dds.ledger_client.client import open_ledger
 from dds.ledger_host.keeping import Keeper
 from dds.node.keep.ledger_copy import LedgerKeeper
-from dds.primitives.errors import PeerRefused, UnavailableError
+from dds.primitives.errors import DiskFullError, PeerRefused, UnavailableError
 from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.keyfile import load_key
@@ -86,6 +86,25 @@ async def test_a_backup_from_before_the_conversion_is_restored_and_converted(tmp
     async with AsyncExitStack() as stack:
         host, _ = await started_host(stack, files)
         assert host.replica.root == root
+
+
+def test_earlier_checkpoints_stay_until_one_of_the_converted_ledger_is_written(tmp_path: Path, monkeypatch) -> None:
+    def full_disk(*_):
+        raise DiskFullError("the disk is full")
+
+    files, backups = unpack_ledger(RULES_10, tmp_path), CheckpointDirectory(tmp_path / "backups")
+    with closing(Replica.open(files.store_file, files.genesis())) as replica:
+        keeper, before = Keeper(replica, replica.genesis, load_key(files.key_file), backups), replica.height
+        keeper.take_present()
+        replica.apply(before + 1, replica.time_ms, [CONVERSION])
+        replica.commit()
+        with monkeypatch.context() as patch:
+            patch.setattr(Keeper, "_write", full_disk)
+            with pytest.raises(DiskFullError):
+                keeper.take_due()
+        assert backups.heights() == [before]
+        keeper.take_due()
+        assert backups.heights() == [before + 1]
 
 
 async def test_a_client_reads_an_unconverted_ledger_and_pays_once_it_is_converted(

@@ -183,11 +183,11 @@ class Reading(Connection):
         """Write content, or a path in it, to an IPFS CAR file (default: its own name, with `.car`), and return the file's path.
         Private content stays encrypted. `partial` leaves out blocks that were never stored. Pays and raises as `get`.
         """
-        from dds.storage.trees.named_path import suggested_path
+        from dds.client.read.exporting import car_path
 
         client, _ = self._opened()
         link, consent = await self._find_paying(content, at, read_consent(max_cost))
-        target = suggested_path(f"{default_name(link.cid, link.path)}.car") if out is None else local_path(out)
+        target = car_path(link, None if out is None else local_path(out))
         await client.export(
             link.cid,
             target,

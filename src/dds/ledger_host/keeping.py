@@ -158,7 +158,9 @@ class Keeper:
         height, time_ms = self.replica.height, self.replica.time_ms
         known = [(offer.height, offer.time_ms) for offer in self.offers() if offer.height <= height]
         whole = {each for each, _ in known}  # a checkpoint from before a rollback belongs to another history
-        self.shelf.remove(each for each in self.shelf.heights() if each not in whole)
+        # Those from before the conversion are the only backups until one after it has been written.
+        first = 0 if whole else self.replica.store.converted_height()
+        self.shelf.remove(each for each in self.shelf.heights() if each not in whole and each >= first)
         try:
             pinned = self._pinned.pop()
         except IndexError:
@@ -171,7 +173,8 @@ class Keeper:
 
     def _take(self, known: list[tuple[int, int]], height: int, time_ms: int, snapshot: sqlite3.Connection | None) -> None:
         known.append((self._write(height, snapshot), time_ms))
-        self.shelf.remove(superfluous(sorted(known), time_ms, self.keep_ms or KEEP_MS_DEFAULT))
+        unconverted = [each for each in self.shelf.heights() if each < self.replica.store.converted_height()]
+        self.shelf.remove([*unconverted, *superfluous(sorted(known), time_ms, self.keep_ms or KEEP_MS_DEFAULT)])
 
     def _write(self, height: int, snapshot: sqlite3.Connection | None) -> int:
         private_directory(self.shelf.directory)

@@ -135,6 +135,19 @@ class _Reader:
     def _now(self, zone: tzinfo | None = None) -> datetime:
         return datetime.fromtimestamp(self.now_ms // 1000, zone or self.zone)
 
+    def _readings(self, clock: re.Match[str]) -> list[str]:
+        """The unambiguous forms of "10.01" or "10.01.26", as far as they exist."""
+        forms = []
+        with suppress(ValueError):
+            _time_of(clock)
+            forms.append(clock[0].replace(".", ":"))
+        with suppress(ValueError):
+            year = [f"20{clock['second']}"] if clock["second"] else []
+            forms.append(f"{_named_day(int(clock['minute']), [clock['hour'], *year], self._now().date())}")
+        if not forms:
+            raise ValueError(clock[0])
+        return forms
+
     def _dated(self, words: str) -> tuple[int, int]:
         clocks = [*_CLOCK.finditer(words)]
         if not clocks:
@@ -146,7 +159,7 @@ class _Reader:
             raise ValueError(words)
         day = f"{words[: clock.start()]} {after}".strip(" ,")
         if not day and clock["mark"] == "." and not clock["half"] and 1 <= int(clock["minute"]) <= 12:
-            raise _Unclear("may be a date or a time of day", clock[0].replace(".", ":"), f"{self._now():%Y-%m-%d}")
+            raise _Unclear("may be a date or a time of day", *self._readings(clock))
         first_ms = self._place(day, _time_of(clock), offset, name) + _fraction_ms(clock["fraction"])
         if clock["second"] is None:
             return first_ms, 60_000

@@ -61,6 +61,11 @@ def test_a_program_exports_a_car_file_and_imports_it(world, tmp_path):
         assert stored.sent_bytes and stored.content in [each.content for each in other.list()]
         assert stored.content != folder and other.read(f"{stored.content}/b.txt") == b"second"
         assert other.export_car(stored, tmp_path / "again.car").read_bytes() == car.read_bytes()
+        assert [each.content for each in other.import_car(car, car, class_name="custom", k=1, m=1)] == [stored.content]
+        assert other.export_car(folder, tmp_path) == tmp_path / f"{folder}.car" and (tmp_path / f"{folder}.car").is_file()
+        private = world.owner.put({"x": b"secret"}, name="x", private=True, class_name="custom", k=1, m=1)
+        with pytest.raises(InputError, match="exported whole"):
+            world.owner.export_car(f"{private.content}/x#{private.link.partition('#')[2]}", tmp_path)
         car.write_bytes(car.read_bytes().replace(b"second", b"sekond"))
         with pytest.raises(FormatError):
             other.import_car(car)

@@ -123,3 +123,12 @@ def test_references_that_a_release_did_not_merge_are_not_sent_as_removed(tmp_pat
         db.executescript("DELETE FROM refs; PRAGMA user_version = 1")
     with Catalog(path) as catalog:
         assert {each.name for each in catalog.references(note.cid)} == {"one", "two"}
+
+
+def test_damaged_values_do_not_stop_the_migration(old_catalog):
+    listed = tables(old_catalog)["contents"]
+    with closing(sqlite3.connect(old_catalog)) as db:
+        db.executescript("UPDATE synced SET value = x'c1'; UPDATE tombstones SET value = x'c1'")
+    with Catalog(old_catalog) as catalog:
+        assert tables(old_catalog)["contents"] == listed and catalog.contents()
+        assert not SyncState(catalog.database).synchronized()

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
 
+from dds.client.links import Link
 from dds.client.read.completeness import StoredBlocks
 from dds.client.read.dag_export import Skip, Wanted, export_dag
 from dds.client.read.handles import ContentHandle
@@ -21,9 +22,11 @@ from dds.client.read.write_behind import WriteBehind, Writer
 from dds.client.results import Progress
 from dds.content.block import Ref
 from dds.content.events import CLOSE, Data, OpenFile
+from dds.content.names import default_name
 from dds.primitives.cid import CID
-from dds.primitives.errors import NotFoundError
+from dds.primitives.errors import InputError, NotFoundError
 from dds.runtime.tasks import finished
+from dds.storage.trees.named_path import suggested_path
 from dds.storage.trees.sink import TreeWriter
 from dds.storage.trees.stream_output import StreamWriter
 
@@ -35,6 +38,19 @@ class ExportResult:
     car_bytes: int
     seconds: float
     absent: int = 0  # linked blocks that were never stored, and are not in the file
+
+
+def car_path(link: Link, out: Path | None) -> Path:
+    """Where the CAR file of a link goes: `out`, or its own name in that directory or the current one.
+
+    Raises:
+        InputError: the link is a path in private content.
+    """
+    if link.key and link.path:
+        raise InputError("private content is exported whole, and stays encrypted", hint="leave out the path")
+    if out is not None and not out.is_dir():
+        return out
+    return (out or Path()) / suggested_path(f"{default_name(link.cid, link.path)}.car")
 
 
 async def export_car(
@@ -72,7 +88,9 @@ async def export_car(
             blocks, size = await _write(held, root, spelled, skip, StreamWriter(out), progress)
     except NotFoundError as error:
         if not partial:
-            error.hint = "; ".join(filter(None, [error.hint, "--partial exports content that was imported with gaps"]))
+            error.hint = "; ".join(
+                filter(None, [error.hint, "--partial (in Python, partial=True) exports content that was imported with gaps"])
+            )
         raise
     return ExportResult(root.cid, blocks, size, time.monotonic() - began, len(absent))
 

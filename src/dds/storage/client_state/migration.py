@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.primitives.cid import CID
+from dds.primitives.errors import FormatError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.text import valid_name
 from dds.protocol.references import Reference, puts
@@ -60,9 +62,13 @@ def _copy_references(db: Database, catalog: ObjectRecords) -> None:
         "SELECT cid, value FROM synced JOIN contents ON cid = substr(key, 2) "
         "WHERE substr(key, 1, 1) = ? AND NOT is_removed AND cid NOT IN (SELECT cid FROM refs)"
     )
-    found = [(cid, several) for cid, value in db.execute(query, (CONTENT_KEY,)) if (several := decode_entry(value).references)]
-    for cid, several in found:
-        catalog.keeping.set_several(cid, several, ())
+    for cid, value in db.execute(query, (CONTENT_KEY,)).fetchall():
+        try:
+            if several := decode_entry(value).references:
+                catalog.keeping.set_several(cid, several, ())
+        except FormatError:  # a damaged row must not lock the home: as after a rebuild, the network's catalog is read in full
+            db.execute("DELETE FROM synced")
+            db.execute("DELETE FROM sync_state")
 
 
 def _adopt_sources(db: Database, catalog: ObjectRecords) -> None:
@@ -72,9 +78,10 @@ def _adopt_sources(db: Database, catalog: ObjectRecords) -> None:
     home = histories.home_id()
     paths = set[str]()
     for content, path in db.execute("SELECT cid, path FROM sources").fetchall():
-        if (note := _note_for(catalog, jobs, CID(content), Place(home, path))) is not None:
-            histories.write(CID(content), note)
-            paths.add(os.fsdecode(path))
+        with suppress(FormatError):  # a damaged object stays listed, without a history
+            if (note := _note_for(catalog, jobs, CID(content), Place(home, path))) is not None:
+                histories.write(CID(content), note)
+                paths.add(os.fsdecode(path))
     unfinished = {os.fsdecode(path) for (path,) in db.execute("SELECT path FROM put_jobs")}
     for path in paths - unfinished:
         jobs.forget_choices(path)

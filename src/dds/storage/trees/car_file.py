@@ -96,6 +96,8 @@ class CarFile:
 
     def _take(self, number: int, source: Path | Readable) -> None:
         file = self._file(source) if isinstance(source, Path) else source
+        if isinstance(source, Path) and source.is_file():
+            self._file(source).seek(0)  # it may be named twice
 
         def read(size: int) -> bytes:
             with disk_errors(f"reading {self._names[number]}"):
@@ -203,7 +205,8 @@ class CarFile:
             f"{self.name} lacks blocks below {cid_in_text(root)}: {', '.join(shown)}{more}",
             hint="add the content again with --hash sha2-256, and export that"
             if self._strange.keys() & set(walk.missing)
-            else "if the DAG is split, import all its CAR files in one command; --partial stores only the blocks present",
+            else "if the DAG is split, import all its CAR files in one command; "
+            "--partial (in Python, partial=True) stores only the blocks present",
             missing=names,
             missing_count=walk.missing_count,
         )

@@ -25,8 +25,8 @@ _GROUP_CHARS: Final = 4
 _GROUPS: Final = 5  # 99 bits in all
 LOST: Final = "\ufffd"
 OTHER_ENCODING: Final = (
-    "check the passphrase, and that the file is complete. If an earlier release made the backup from a passphrase file that "
-    "was not UTF-8, pass that file, or save the same words in its encoding again"
+    "check the passphrase, that its file is UTF-8, and that the backup is complete. If an earlier release "
+    "made the backup from a passphrase file that was not UTF-8, pass that file, or save the same words in its encoding again"
 )
 WEAK: Final = (
     "this backup's passphrase was not UTF-8, and an earlier release dropped its other characters, so different words open it "

@@ -26,7 +26,6 @@ from dds.apps.cli.content.put import (
     quote_prompt,
     summary,
 )
-from dds.content.names import default_name
 from dds.primitives.errors import StorageError
 from dds.primitives.units import human_bytes
 
@@ -117,10 +116,11 @@ def export(
     link = find_link(session, content, at=at)
     target = None
     if out != STDOUT:
-        from dds.storage.trees.named_path import is_standard_output, suggested_path
+        from dds.client.read.exporting import car_path
+        from dds.storage.trees.named_path import is_standard_output
         from dds.storage.trees.sink import check_output
 
-        target = Path(out) if out else suggested_path(f"{default_name(link.cid, link.path)}.car")
+        target = car_path(link, Path(out) if out else None)
         check_output(target, overwrite=force)
         target = None if is_standard_output(target) else target
 
