@@ -142,7 +142,7 @@ def test_a_network_gets_its_first_ledger_and_a_late_owner_loses_nothing(
 
     owner.run("network", "join", for_owner)
     assert {row["term"] for row in owner.json("list")["contents"]} == {"unregistered"}
-    owner.run("recover", "--term", "1y", "--yes")
+    assert b"other object" not in owner.run("recover", "--term", "1y", "--yes").stderr, "it pays for listed objects alone"
     owner.run("renew", "--auto", 5)
     village.check_recovered(OWNER, tmp_path)
     village.check_reading(LATE, owner.home)

@@ -33,7 +33,7 @@ async def a_quote_of_nothing_needs_no_acceptance(world):
     await say(it, "publish", folder, "--name", "blog")
     await say(it, "put", folder, "--term", "2y", status=2)
     assert await balance(it) == before
-    free = Offer(PutQuote(0, 0, 1, 1, 0, 0, 0), 1, 1, 1, 0, 0, 0, 1)
+    free = Offer(PutQuote(0, 0, 1, 1, 0, 0, 0), 1, 1, 1, balance=0, epoch_ms=1)
     with accepting(it.home.home, None, "storing") as confirm:
         assert confirm(free)
         for more in ({"per_gib": 1}, {"narrowed": "2+1"}, {"shortens_others": "they end earlier"}):

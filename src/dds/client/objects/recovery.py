@@ -307,15 +307,15 @@ class Recovering:
     ) -> RenewalOffer:
         """`payments`: each with its contract."""
         self._renewal_max = sum(cost.total for cost in renewals)
-        deposit = self._renewal_max + sum(cost.total for _, cost in payments)
+        total = self._renewal_max + sum(cost.total for _, cost in payments)
         costs = [*(cost for _, cost in payments), *renewals]
-        balance = await require_balance(self.ledger, self.network.key, deposit)
+        balance = await require_balance(self.ledger, self.network.key, total)
         rows = [Renewed(each.note.cid, each.note.name, None, paid_until_ms(books.params, each.end_epoch)) for each in lost]
         term_ms = (max(each.end_epoch for each in lost) - books.epoch) * books.params.epoch_ms
         rent_due = sum(each.rent for each in costs)
         fee = sum(each.fee for each in costs)
         reserve = sum(each.reserve for each in costs)
-        return RenewalOffer(rows, term_ms, rent_due, fee, reserve, deposit, balance, shortens_others=draining(books, deposit))
+        return RenewalOffer(rows, term_ms, rent_due, fee, reserve, balance, shortens_others=draining(books, total))
 
     async def _register(self, books: LedgerSnapshot, bodies: Mapping[SegmentID, Held]) -> dict[SegmentID, LedgerRefused]:
         refusals = {}

@@ -12,8 +12,8 @@ from dds.primitives.ids import NodeID, parse_id
 LEDGER_HOSTS_MAX: Final = 16
 NO_LEDGER_HINT: Final = (
     "run 'dds network join INVITATION', with --node on a node's machine. If the network has no ledger yet, one operator first "
-    "runs 'dds ledger init --fund identity=1000000' and 'dds network create NAME', and invites the others; then each publisher "
-    "runs 'dds recover'. Stored data is kept meanwhile"
+    "runs 'dds ledger init --fund identity=1000000 --advertise HOST:4000' and 'dds network create NAME', and invites the "
+    "others; then each publisher runs 'dds recover'. Stored data is kept meanwhile"
 )
 
 
