@@ -179,6 +179,7 @@ async def test_the_manifests_of_an_older_store_are_filed_when_it_is_opened(tmp_p
     with closing(sqlite3.connect(tmp_path / "store" / "index.db")) as index:
         index.executescript(
             "DROP TRIGGER manifest_came; DROP TRIGGER manifest_went; DROP TABLE manifest_anchors; DROP TABLE manifests_unfiled;"
+            "DROP TABLE pointers; PRAGMA user_version = 0"
         )
     with open_store(tmp_path / "store") as store:
         await file_all(store)

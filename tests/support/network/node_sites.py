@@ -61,7 +61,7 @@ from dds.transport.bandwidth import Bandwidth
 from dds.transport.client import PeerClient
 from dds.transport.routes import Request, Response, Route
 from dds.transport.server import PeerServer
-from dds.wire.discovery import NODE, format_address, sign_record
+from dds.wire.discovery import NODE, NODE_PATH, SIGNED_RECORD_BYTES_MAX, format_address, sign_record
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX
 from dds.wire.segment import EncodingRecord
 from tests.support.network.discovery_samples import NETWORK, node_record
@@ -139,6 +139,9 @@ class Site:
         async def no_metrics() -> str:
             return ""
 
+        async def own_record(_: Request) -> Response:
+            return Response(body=self.record())
+
         def committed(done: CommitResult) -> None:
             for keeper in self.keepers:
                 keeper.committed(done)
@@ -160,6 +163,8 @@ class Site:
         routes += [*self.exchange.routes(), *heads.routes()]
         routes = [*logs.with_posts(routes), *logs.routes()]
         routes += [*self.rooms.routes(), *self.more_routes]
+        if not any(route.path == NODE_PATH for route in self.more_routes):
+            routes.append(Route("PUT", NODE_PATH, own_record, SIGNED_RECORD_BYTES_MAX))
         routes += [] if self.meter is None else self.meter.routes()
         self._server = PeerServer(self.key, network=NETWORK, routes=[self._route(route) for route in with_read_rates(routes)])
         self.address = format_address(self.host, await self._server.start(self.host))
