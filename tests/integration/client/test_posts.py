@@ -357,13 +357,13 @@ def test_the_anchor_is_worth_paying_for_from_the_third_small_put_whatever_it_wai
     home, now_ms = Home.open(tmp_path / "home"), 10 * BUSY_MS
     with Catalog(home.catalog_file) as catalog:
 
-        def wanted(*, is_distant: bool = False, **options: Any) -> bool:
-            return wants_anchor(catalog, home, replace(USUAL, **options), now_ms, is_distant=is_distant)
+        def wanted(**options: Any) -> bool:
+            return wants_anchor(catalog, home, replace(USUAL, **options), now_ms)
 
-        assert not wanted(more_small=1) and wanted(more_small=2, is_distant=True) and wanted(more_small=2, ack="local")
+        assert not wanted(more_small=1) and wanted(more_small=2) and wanted(more_small=2, ack="local")
         for name, size, put_ms in [("old", 9, now_ms - BUSY_MS), ("large", 61 * KIB, now_ms), ("small", 9, now_ms)]:
             catalog.add_content(ContentNote(cid_of(name.encode()), name, size, "standard", "file", put_ms))
-        assert not wanted(ack="local") and wanted(more_small=1, ack="fast") and not wanted(more_small=1, is_distant=True)
+        assert not wanted(ack="local") and wanted(more_small=1, ack="fast")
 
 
 def test_commands_say_what_they_do_with_the_log(

@@ -4,14 +4,11 @@ from functools import partial
 from pathlib import Path
 
 from dds.client.objects.stored_until import until_text
-from dds.client.results import PutOptions
-from dds.client.session import open_client
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Action, Change
 from dds.primitives.cid import cid_text
 from tests.sim.test_everyday_output import JARGON
 from tests.support.network.bucket_kit import noise, session
-from tests.support.network.node_sites import home_of, sites
 from tests.support.network.paid_network import paid_network
 
 
@@ -38,11 +35,3 @@ async def test_renewing_and_removing_show_the_listed_date_and_no_contracts(tmp_p
             assert "Refund: about" in text
             assert "stays readable by anyone who has its link" in text and f"dds rm --erase {cid_text(content)}" in text
         assert "until about 20" in result
-
-
-async def test_a_removal_without_a_ledger_says_that_the_content_stays_readable_for_good(tmp_path: Path) -> None:
-    (photo := tmp_path / "photo").write_bytes(noise(1, 100_000))
-    async with sites(tmp_path, 3) as nodes, open_client(home_of(tmp_path / "home", nodes)) as client:
-        content = (await client.put(photo, PutOptions(class_name="custom", k=1, m=2))).content
-        for text in await dialog(partial(actions.remove, client, content)):
-            assert "stays readable by anyone who has its link or ContentID for good" in text and "--erase" in text

@@ -15,7 +15,7 @@ from dds.client.session import ClientSession, open_client
 from dds.erasure.geometry import Geometry
 from dds.ledger.records import CHAIN, SEGMENTS
 from dds.node.tiering import NodeTiering
-from dds.placement.sizing import upgrade_class
+from dds.placement.sizing import default_class, upgrade_class
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
@@ -56,8 +56,8 @@ def geometry(paid: PaidNetwork, segment_id: SegmentID) -> str:
 
 
 def test_the_sizes_at_which_content_widens() -> None:
-    found = [upgrade_class(nodes, 16, 6, 2 * MIB, more_spares=True) for nodes in (30, 70)]
-    assert found == [None, ("wide", (30, 20))]
+    ladders = ([default_class(count, 2 * MIB).geometry for count in range(3, nodes + 1)] for nodes in (24, 30, 70))
+    assert [upgrade_class(6, 2 * MIB, each) for each in ladders] == [None, ("wide", (12, 8)), ("wide", (30, 20))]
 
 
 async def test_holders_widen_default_content_while_its_publisher_is_off(tmp_path: Path) -> None:

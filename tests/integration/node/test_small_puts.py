@@ -202,7 +202,7 @@ async def test_an_hour_of_posts_is_one_segment_and_each_post_a_content_of_its_ow
             assert kept is not None and (kept.job.state, kept.send_by_ms) == (GATHERING, BEGAN_MS + WINDOW_MS)
             assert (len(held_puts(world.home.node.origin_dir)), world.segments()) == (32, set())
             with Catalog(world.home.catalog_file) as catalog:  # where there is a ledger, the next would start the log
-                assert wants_anchor(catalog, world.home, PutOptions(ack="local", log=None), BEGAN_MS, is_distant=True)
+                assert wants_anchor(catalog, world.home, PutOptions(ack="local", log=None), BEGAN_MS)
             assert await origin.block(posts[first]) == first.read_bytes()
             world.now_ms += WINDOW_MS
             await until(lambda: states(origin) == {DONE})

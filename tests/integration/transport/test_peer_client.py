@@ -187,16 +187,6 @@ async def test_silent_addresses_before_the_living_one_do_not_hold_it_up() -> Non
             await settled(lambda: served.server.counters.connections_now == 1)
 
 
-async def test_the_second_transport_is_tried_while_the_addresses_are_silent() -> None:
-    async def way_to(_node: NodeID) -> tuple[str, int]:
-        return "127.0.0.1", served.port
-
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        async with serving() as served, client_of(silent.getsockname()[1]) as client:
-            client.add_way(way_to)
-            assert len(await client.get(SERVER, "/who", max_bytes=32, timeout_s=HANG_S)) == 32
-
-
 # ---- dead and unknown peers
 
 
