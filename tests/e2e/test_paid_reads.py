@@ -14,7 +14,6 @@ from typing import Any
 import pytest
 
 from dds import NotFoundError, SyncClient
-from dds.devnet.parameters import EDGE_FREE_READ_BYTES_PER_DAY
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.registered_nodes import assigned_holders
 from dds.node.reads.meter import BOOK_FILE
@@ -34,6 +33,7 @@ SIZE_BYTES, BLOCKS = 5 * MIB, 6  # the root and five chunks
 EDGE, THERE = "edge-01", "region-1"  # where that edge and its reader are; objects are put from region-0
 RTT_S = 0.08
 PRICE = 1_862  # base units per KiB
+EDGE_FREE_READ_BYTES_PER_DAY = 64 * KIB  # so that payments to an edge are seen soon
 METADATA_BYTES_MAX = 64 * KIB  # who is there, terms, voucher
 ATTEMPTS_MAX = 100
 CACHE_BYTES = 8 * MIB  # less than two objects

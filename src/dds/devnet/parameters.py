@@ -15,7 +15,6 @@ from msgspec import structs
 
 from dds.devnet.shape import Shape
 from dds.ledger.params import Params, devnet_params
-from dds.primitives.units import KIB
 from dds.storage.homes.home import ClientConfig, NodeConfig
 from dds.storage.homes.node_roles import with_roles
 
@@ -23,8 +22,6 @@ TRASH_WINDOW_S: Final = 10
 SCRUB_ROUND_S: Final = 60  # so that damage is found soon
 SCALED: Final = ("trash_window_s", "edge_ttl_s", "scrub_period_s", "scrub_round_s", "probe_period_s")  # durations in node.toml
 SETTLE_EPOCHS: Final = 2  # so that pay is seen soon
-# Released names, which no preset uses: settings under which payments to an edge are seen soon.
-EDGE_FREE_READ_BYTES_PER_DAY: Final = 64 * KIB
 
 # A member's identity and location. Every network has its own, so these are not differences.
 IDENTITY: Final = frozenset({

@@ -27,7 +27,6 @@ from dds.apps.cli.money.contract_standing import ContractStanding, paying, rent_
 from dds.apps.cli.money.endow import coverage
 from dds.apps.cli.money.gifts import fund_gifts
 from dds.apps.cli.money.market import estimate
-from dds.apps.cli.nodes.node_standing import check_offer, check_witnesses
 from dds.erasure.geometry import ARCHIVE, STANDARD
 from dds.ledger import rent
 from dds.ledger.params import Params, devnet_params
@@ -50,7 +49,7 @@ from dds.ledger.records import NODES as NODE_TABLE
 from dds.ledger_client import sender as ledger_sender
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.journal import Record
-from dds.ledger_client.node_standing import NodeStanding
+from dds.ledger_client.node_standing import NodeStanding, check_offer, check_witnesses
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import FormatError, InputError, PeerUnreachable
 from dds.primitives.hashing import sha256

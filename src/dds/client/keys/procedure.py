@@ -17,9 +17,6 @@ from dds.client.keys.dates import shortened
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.plan import Plan
 from dds.client.keys.registration import RESERVE_PART, current_ring, list_keys, unfinished
-from dds.client.keys.registration import add as add  # released here, as are the next two
-from dds.client.keys.registration import fund as fund
-from dds.client.keys.registration import register_again as register_again
 from dds.client.keys.renewal_settings import Settings, changed_settings, keep_renewing
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, paid_by, read_ring, secret_of
 from dds.client.keys.steps import Options as Options

@@ -130,7 +130,7 @@ def stated_references(source: Source, options: PutOptions) -> tuple[Reference, .
     if isinstance(source, KeptSource) and source.references:
         return source.references
     name = options.version_name or options.name or listed_name(source)
-    if options.role is None and "/" in name:  # no file has such a name: released callers state a role this way
+    if options.role is None and "/" in name:  # no file has such a name: it is a stored name that implies its role
         return (reference_of(name),)
     return (stated(options.role or Role.PUT, name, options.owner),)
 

@@ -58,7 +58,6 @@ STEP_PAUSE_S: Final = 0.75  # a million segments in 7 hours, for about 1 % of a 
 _log: Final = logging.getLogger("dds.letgo")
 
 
-Heard = Callable[[bytes, bytes, Mapping[SegmentID, Segment | None]], None]  # released name
 LAST_ID: Final = b"\xff" * ID_BYTES
 
 
@@ -93,7 +92,6 @@ class GarbageCollector(Part):
     """`run` scans once per epoch and informs subscribers. The store keeper calls `recheck` just before it deletes."""
 
     serves_requests = True
-    heard: Heard | None = None  # released name: one more subscriber
 
     def __init__(
         self,
@@ -183,8 +181,6 @@ class GarbageCollector(Part):
     def _publish(self, page: SegmentPage) -> None:
         for subscriber in self._subscribers:
             subscriber(page)
-        if self.heard is not None:
-            self.heard(page.after, page.last, page.entries)
 
     async def look_through(self) -> int:
         """Scan from the saved cursor to the end. Returns the number of shares moved to the trash.

@@ -19,12 +19,11 @@ from dds.apps.cli.common.session import Session, fields, run_async
 from dds.apps.cli.ledgers.ledger_hosts import check_ledger_hosts
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
-from dds.apps.cli.nodes.node_standing import read_standing
 from dds.apps.cli.nodes.node_status import SHOWN_APART
 from dds.apps.cli.nodes.requirements import Requirements, requirements_of, upload_text
 from dds.client.checks.machine import check_key_file
 from dds.client.checks.own_node import OF_PEERS, finding_check, health_check
-from dds.ledger_client.node_standing import NodeStanding
+from dds.ledger_client.node_standing import NodeStanding, read_standing
 from dds.placement.roles import STORAGE_ROLES
 from dds.platforms.mounts import file_system
 from dds.primitives.errors import ConfigError, DDSError

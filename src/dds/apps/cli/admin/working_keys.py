@@ -53,7 +53,7 @@ def protect(
     The root is then only in the backup. ContentIDs, links, site addresses, S3 credentials, stakes and dates stay, and no
     content is uploaded again. The account has a new address. Run it in every home that has this identity.
     """
-    from dds.client.keys import procedure
+    from dds.client.keys import registration
     from dds.client.keys.ring import key_name
     from dds.storage.homes.working_key import working_key_of
 
@@ -61,7 +61,7 @@ def protect(
     if (info := working_key_of(home)) is not None:
         costs = list[int]()
         root = None if backup is None else root_key(session, backup, passphrase_file)
-        if root is not None and run_async(procedure.register_again(home, root, info, costs.append)):
+        if root is not None and run_async(registration.register_again(home, root, info, costs.append)):
             session.say(f"the ledger had forgotten this key, and knows it again; now run: {command_hint('recover', session)}")
         data = {"name": info.name, "account": info.account, "cost": sum(costs)}
         session.result(data, f"this home already has the working key {info.name}")
@@ -272,7 +272,7 @@ def add(
 
     It has its own account, objects, sites and buckets, and cannot touch or read those of your other keys.
     """
-    from dds.client.keys import procedure
+    from dds.client.keys import registration
     from dds.client.keys.ring import key_name
 
     name = key_name(name)
@@ -281,7 +281,7 @@ def add(
     units = parse_tokens(budget)
     root = root_key(session, backup, passphrase_file)
     costs = list[int]()
-    secret = run_async(procedure.add(session.open_home(), root, name, units, costs.append), verbose=session.verbose)
+    secret = run_async(registration.add(session.open_home(), root, name, units, costs.append), verbose=session.verbose)
     assert secret.info is not None
     home = None if out is None else str(secret.make_home(out).root)
     text = None if home else secret.text()
@@ -320,12 +320,12 @@ def fund(
     passphrase_file: PassphraseOption = None,
 ) -> None:
     """Send tokens from the root, which gets the refunds, to a working key."""
-    from dds.client.keys import procedure
+    from dds.client.keys import registration
 
     units = parse_tokens(amount)
     _check_name_early(session, name, backup, passphrase_file)
     root = root_key(session, backup, passphrase_file)
-    left = run_async(procedure.fund(session.open_home(), root, name, units), verbose=session.verbose)
+    left = run_async(registration.fund(session.open_home(), root, name, units), verbose=session.verbose)
     text = f"sent {short_tokens(units)} to {name}; the root keeps {short_tokens(left)}"
     session.result({"name": name, "amount": units, "root_balance": left}, text)
 

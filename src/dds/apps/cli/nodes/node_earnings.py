@@ -13,7 +13,7 @@ from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import Tokens, facts, table
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session, command_hint, fields, run_async
-from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
+from dds.ledger_client.node_standing import JOIN_CHECKED
 from dds.primitives.errors import DDSError, InputError, LedgerRefused
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens

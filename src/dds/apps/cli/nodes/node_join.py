@@ -21,8 +21,8 @@ from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_
 from dds.apps.cli.nodes.capacity import is_proposal, prospects_json, tell_prospects
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_name import publish_own_name
-from dds.apps.cli.nodes.node_standing import offered_bytes, read_standing, tell_missing
-from dds.ledger_client.node_standing import NodeStanding, price_now
+from dds.apps.cli.nodes.node_standing import tell_missing
+from dds.ledger_client.node_standing import NodeStanding, offered_bytes, price_now, read_standing
 from dds.placement.roles import SSN, STORAGE_ROLES, only_archives, usual_ask
 from dds.primitives.errors import ConfigError, DDSError, LedgerRefused
 from dds.primitives.ids import account_text, short_id

@@ -20,8 +20,8 @@ from dds.apps.cli.money.stake import CapacityOption, TermOption, asked_price
 from dds.apps.cli.nodes.capacity import prospects_json
 from dds.apps.cli.nodes.node_join import tell_worth, with_default_range
 from dds.apps.cli.nodes.node_name import name_node
-from dds.apps.cli.nodes.node_standing import JOIN_CHECKED
 from dds.apps.cli.nodes.requirements import Requirements
+from dds.ledger_client.node_standing import JOIN_CHECKED
 from dds.ledger_client.witness_health import roles_words
 from dds.placement.roles import STORAGE_ROLES, only_archives
 from dds.primitives.amounts import duration_text, parse_monthly, parse_rate

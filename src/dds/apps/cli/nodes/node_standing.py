@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from dds.apps.cli.common.session import Session, command_hint
-from dds.ledger_client.node_standing import *  # noqa: F403 - their released import path
 from dds.ledger_client.node_standing import NodeStanding
 
 

@@ -12,9 +12,9 @@ from dds.apps.cli.common.node_home import load, start_hint
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes.node_lost import check_store_of
 from dds.apps.cli.nodes.node_rollback import check_rollback
-from dds.apps.cli.nodes.node_standing import read_standing, tell_missing
+from dds.apps.cli.nodes.node_standing import tell_missing
 from dds.apps.cli.nodes.requirements import requirements_of, upload_text
-from dds.ledger_client.node_standing import NodeStanding
+from dds.ledger_client.node_standing import NodeStanding, read_standing
 from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, UnavailableError
