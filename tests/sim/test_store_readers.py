@@ -1,5 +1,6 @@
 """The readers of the catalog, posts and sites, used by a stranger who is given the key: on real nodes in virtual time."""
 
+from dds.client.replicated.log.replay import listings
 from dds.client.session import open_client
 from dds.client.sites.reading import site_at, site_at_point
 from dds.client.stores.catalog import sync
@@ -9,6 +10,7 @@ from dds.primitives.cid import parse_cid
 from dds.primitives.errors import FormatError, NotFoundError, UnavailableError
 from dds.wire.catalog import CONTENT_KEY, encode
 from tests.sim.test_carrying_over import begin
+from tests.sim.test_node_names import node_id
 from tests.sim.test_own_terms import publish
 from tests.sim.test_restore import data
 from tests.support.virtual_time import play
@@ -47,12 +49,20 @@ async def a_stranger_reads_while_holders_go(world):
     version = parse_cid(site["content"])
     catalog_key, posts_key = await script(world, it.home, keys)
 
+    async def with_the_post(client):
+        answers = await listings((await client.logs.look_up(posts_key)).certain(), thorough=True)
+        return {node for node, replica in answers.items() if replica.listing}
+
+    keeping = await script(world, it.home, with_the_post)
+    assert len(keeping) == 4, "a write goes to m + 1 holders"
+    last = next(host for host in world.nodes if node_id(host) in keeping)
+
     async def absent(client):
         return [await client.catalog_sync.reader.at_head(), await read_posts(client.logs, client.posts.log.key)]
 
     catalog, posts = await script(world, stranger("empty"), absent)
     assert (catalog.certain(), posts.certain().posts, catalog.needs, posts.needs) == (None, [], {}, {})
-    for down, is_certain in ([], True), ([world.ledger], True), (world.nodes[1:], False):
+    for down, is_certain in ([], True), ([world.ledger], True), ([host for host in world.nodes if host is not last], False):
         for host in down:
             world.power_off(host)
         catalog, posts, blog = states = await script(world, stranger(f"reader-{len(down)}"), read)
@@ -64,7 +74,7 @@ async def a_stranger_reads_while_holders_go(world):
         assert bool(posts.doubts) == (posts.value.confirmed is None) == bool(down), posts
 
     async def read_too_late(client):
-        world.power_off(world.nodes[0])
+        world.power_off(last)
         return await read(client)
 
     for state in await script(world, stranger("too-late"), read_too_late):
