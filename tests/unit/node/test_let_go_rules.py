@@ -18,6 +18,7 @@ from dds.primitives.keys import SigningKey
 from dds.runtime.metrics import Registry
 from dds.wire.ledger import AddReceipts, AnyBody, Heartbeat, Redraw, RegisterSegments, Settle
 from dds.wire.ledger_api import Head
+from tests.support.ledger.ledger_committee import small_params
 from tests.support.ledger.ledger_storage import Storage
 from tests.support.storage.store_kit import OWNER, UPLOAD, content_of, open_store, raw_of, segment_of
 
@@ -30,7 +31,7 @@ class Holder:
     """One of three who hold the segment, and what it does once an epoch. It is a ledger client of itself."""
 
     def __init__(self, directory: Path) -> None:
-        self.ledger = Storage()
+        self.ledger = Storage(params=small_params(down_epochs=4, gone_epochs=30))
         self.ledger.open(term=500)
         (reservation,) = self.ledger.reserve()
         chosen = self.ledger.reservation(reservation).chosen
@@ -39,11 +40,11 @@ class Holder:
         self.ledger.ok(self.ledger.anna, RegisterSegments([entry]))
         self.number = chosen[INDEX]
         self.store = open_store(directory / "store")
-        self.store.stage(UPLOAD, OWNER, content_of(1))
-        self.store.commit(UPLOAD, OWNER, WHAT, raw_of(WHAT), INDEX)
         node_id = NodeID(self.ledger.nodes[self.number].public)
         self.rollbacks = 0
         self.job = GarbageCollector(node_id, self.store, self, directory, Registry())
+        self.store.stage(UPLOAD, OWNER, content_of(1))  # only now, or it counts as data from before the ledger
+        self.store.commit(UPLOAD, OWNER, WHAT, raw_of(WHAT), INDEX)
 
     async def find_many(self, wanted: Sequence[Key], /) -> list[Any]:
         return [self.ledger.state.find(table, identifier) for table, identifier in wanted]

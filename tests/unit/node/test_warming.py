@@ -31,7 +31,7 @@ class Shelf:
     async def wants(self, cids: Sequence[tuple[CID, int]]) -> list[bool]:
         return [True for _ in cids]
 
-    async def keep(self, content: CID, blocks: Sequence[tuple[CID, bytes]]) -> None:
+    async def keep(self, blocks: Sequence[tuple[CID, bytes]]) -> None:
         self.kept += [cid for cid, _ in blocks]
 
 
