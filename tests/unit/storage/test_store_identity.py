@@ -49,6 +49,7 @@ async def test_a_node_does_not_start_on_an_empty_mount_point(files: NodeHome, is
         root = node.store.stage(UPLOAD, OWNER, b"kept")
     if is_older_home:
         (files.root / FILE_NAME).unlink()
+        (files.root / "announce.sqlite").touch()  # every release that noted no store left such a file
     write_loss_decision(files.root, LossDecision.REBUILD)  # of an earlier loss
     disk = unmount(files)
     with pytest.raises(ConfigError, match="is its disk mounted"):
