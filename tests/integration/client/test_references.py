@@ -28,6 +28,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
 from dds.protocol.uploads import Policy
+from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.keeping_records import RESUMABLE_MS
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
@@ -388,7 +389,8 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
         assert (await a.dates())[content].stored_until_ms >= BEGAN_MS + 400 * DAY_MS
         assert (await check_catalog(a)).is_consistent
         with closing(sqlite3.connect(b.catalog.path)) as db:  # as that release leaves a merge
-            db.executescript("DELETE FROM refs; DELETE FROM touched")
+            db.executescript("DELETE FROM refs; DELETE FROM touched; PRAGMA user_version = 1")
+        Catalog(b.catalog.path).close()  # the upgraded program opens it
         await (a, b)[who].remove([content], which=lambda _, reference: reference.role == "put")
         for each in (b, a):
             await each.catalog_sync.sync()
