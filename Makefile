@@ -16,6 +16,8 @@ MINUTES ?= 10
 YEARS ?= 10
 COMETBFT := v0.38.25
 COMETBFT_STAMP := .tools/cometbft-$(COMETBFT)
+RESTIC := 0.18.1
+RESTIC_STAMP := .tools/restic/.ready-$(RESTIC)
 TAHOE_STAMP := .tools/tahoe/.ready
 SETUPTOOLS_OUTPUT := build/lib* build/bdist*
 LOWEST := .tools/lowest
@@ -39,7 +41,7 @@ ONLY ?=
 STORY ?=
 unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile the program twenty times
 
-.PHONY: help venv demo lab outages soak decade test test-long test-full test-fast long-list release-check mutants lowest conda test-conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench bench-tiny compare compare-gateways minio tahoe kubo cometbft generators abci-proto sim reach reference lock clean
+.PHONY: help venv demo lab outages soak decade test test-long test-full test-fast long-list release-check mutants lowest conda test-conda container windows wheels dist docs fuzz clients lint lint-style lint-types lint-layers compile-tests bench bench-tiny compare compare-gateways minio tahoe kubo cometbft restic generators abci-proto sim reach reference lock clean
 
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
@@ -254,6 +256,14 @@ $(COMETBFT_STAMP):
 	@touch $@
 
 cometbft: $(COMETBFT_STAMP) ## build the CometBFT that the abci engine's tests run, into .tools/bin
+
+$(RESTIC_STAMP):
+	@command -v micromamba >/dev/null || { echo "installing conda-forge's restic $(RESTIC) needs micromamba; the tests also take restic 0.18 or newer from the PATH" >&2; exit 2; }
+	rm -rf $(@D)
+	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge restic=$(RESTIC)
+	@touch $@
+
+restic: $(RESTIC_STAMP) ## install the restic that retention is compared with from conda-forge, into .tools/restic
 
 $(GENERATORS)/.ready: tests/generators/package.json tests/generators/package-lock.json
 	@node -e 'process.exit(+(parseInt(process.versions.node) < 20))' || { echo "Next.js needs Node.js 20.9 or newer" >&2; exit 2; }

@@ -88,6 +88,10 @@ async def test_two_homes_of_one_key_keep_their_balances_dates_backup_and_share(a
     home = unpack(archive, tmp_path)
     move_nats(home)
     stored = BackedUp(**json.loads((home / "contents.json").read_text()))
+    for whose in (".", LAPTOP):  # 0.4 compared neighbouring versions, also across homes
+        desks_last, laptops, *_ = stored.reports[f"{whose}/versions"]["versions"]
+        desks_last["changes"] |= {"changed": 1, "examples": ["notes", "papers/0", "papers/1"]}
+        laptops |= {"change": "oldest", "changes": None}
     with guard(home):
         async with running_at(home, stored.stopped_s, 3 * HANG_S):
             assert list(changed(stored.reports, await reports(home))) == []
@@ -111,7 +115,9 @@ async def test_two_homes_of_one_key_keep_their_balances_dates_backup_and_share(a
 def test_the_key_backup_and_the_stopped_nodes_give_every_version(tmp_path: Path) -> None:
     extract(EMBEDDED, tmp_path)
     how = {"backup": shutil.move(tmp_path / "home" / BACKUP, tmp_path), "passphrase": PASSPHRASE.decode()}
-    result = get_all(tmp_path / "out", home=tmp_path / "none", stores=[tmp_path / "home/devnet/nodes"], **how)
-    names = "documents~4", "documents~3", "documents~2", "documents"
-    assert [files_of(tmp_path / "out/objects" / name) for name in names] == [files for _, files in VERSIONS]
+    result = get_all(
+        tmp_path / "out", home=tmp_path / "none", stores=[tmp_path / "home/devnet/nodes"], all_versions=True, **how
+    )
+    trees = *sorted(tmp_path.glob("out/*/documents~*"), key=lambda each: each.name[-18:]), tmp_path / "out/objects/documents"
+    assert [*map(files_of, trees)] == [files for _, files in VERSIONS]
     assert not result.missing and (tmp_path / "out/shares/to-anna").read_bytes() == VERSIONS[-1][1][SHARED]

@@ -22,7 +22,7 @@ from dds.apps.cli.common import asking
 from dds.apps.cli.common.session import Session
 from dds.primitives.errors import UnavailableError
 from dds.primitives.money import TOKEN
-from dds.runtime import service_control
+from dds.runtime import boot, service_control
 from dds.runtime.ports import free_ports
 from dds.runtime.services import UNIT_VARIABLE, node_service, services_of
 from dds.storage.homes.home import Home
@@ -165,7 +165,7 @@ def systemd(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
     monkeypatch.setattr(service_control, "SYSTEMD_STATE", tmp_path)
     monkeypatch.setattr(service_control, "SYSTEM_UNITS", tmp_path / "system")
-    monkeypatch.setattr(setup_upkeep, "_run", run)
+    monkeypatch.setattr(boot, "run_manager", run)
     monkeypatch.setattr(service_control, "is_root", lambda: False)
     monkeypatch.setattr(asking.platforms, "discard_typed", lambda: None)
     monkeypatch.setattr(sys, "stdin", io.StringIO("\n\n"))

@@ -26,7 +26,7 @@ def test_a_home_and_its_nodes_of_an_earlier_release_give_everything(archive: Pat
     extract(archive, tmp_path)
     nodes = tmp_path / "home/devnet/nodes"
     before = checksums([nodes])
-    result = dds.get_all(tmp_path / "out", home=tmp_path / "home", stores=[nodes])
+    result = dds.get_all(tmp_path / "out", home=tmp_path / "home", stores=[nodes], all_versions=True)
     trees = {name: tree for name, tree in FILES.items() if "version" not in name} if archive == SHARED else contents()
     assert not result.missing and objects(trees).items() <= written(tmp_path / "out").items()
     assert checksums([nodes]) == before
@@ -35,7 +35,9 @@ def test_a_home_and_its_nodes_of_an_earlier_release_give_everything(archive: Pat
 def test_the_backup_finds_keys_that_no_list_names(tmp_path: Path) -> None:
     extract(REPLACED, tmp_path)
     how = {"backup": shutil.move(tmp_path / "home" / BACKUP, tmp_path), "passphrase": PASSPHRASE.decode()}
-    result = dds.get_all(tmp_path / "out", home=tmp_path / "none", stores=[tmp_path / "home/devnet/nodes"], **how)
+    result = dds.get_all(
+        tmp_path / "out", home=tmp_path / "none", stores=[tmp_path / "home/devnet/nodes"], all_versions=True, **how
+    )
     assert not (result.missing or result.superseded) and objects(INHERITED).items() <= written(tmp_path / "out").items()
     keys = json.loads(Path(result.index).read_text())["keys"]
     assert [each["key"] for each in keys if each["state"] == "current"] == ["main-1"]

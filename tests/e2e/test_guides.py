@@ -138,11 +138,11 @@ def publish(village: Village, founder: Machine) -> Machine:
 
 def back_up_a_folder(village: Village, machine: Machine) -> None:
     page, photos = village.pages["back-up-a-folder"], machine.directory / "photos"
-    assert "keeps 1 version (--keep-last 3 --keep-daily 14" in page.follow(machine, "Make the first backup")
+    assert "keeps 1 version" in page.follow(machine, "Make the first backup")
     good = written(photos)
-    assert len(page.follow(machine, "Run it every night").split()) == 1, "a good night prints only the ContentID"
-    if shutil.which("systemd-analyze"):
-        machine.type("systemd-analyze verify ~/.config/systemd/user/photos-backup.*")
+    machine.use_timers()
+    assert page.follow(machine, "Run it every night").count("every day at 04:") == 2
+    assert len(machine.type("dds backup photos --max-cost 1 --quiet").split()) == 1, "a good night prints only the ContentID"
     assert "100 % of its files were rewritten" in page.follow(machine, "After a bad night")
     assert written(photos) == good
     shown = page.follow(machine, "Get a file back")
@@ -152,6 +152,8 @@ def back_up_a_folder(village: Village, machine: Machine) -> None:
     machine.dds.run("backup", photos, "--yes")
     new = village.machine("photo-laptop")
     hand_over(KEY_BACKUP, machine, new)
+    assert "no longer scheduled" in page.follow(machine, "Stop the schedule")
+    new.use_timers()
     assert "continued the history of photos" in page.follow(new)
     assert written(new.directory / "photos") == good
 

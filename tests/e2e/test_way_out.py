@@ -88,7 +88,8 @@ class Ruins:
                 self.files[f"uploads/{digest}.png"] = data
 
     def get_all(self, out: Path, stores: list[Path], status: int) -> dict:
-        words = [*self.backup, "--home", out.with_name("no-home"), *(word for each in stores for word in ("--store", each))]
+        words = [*self.backup, "--all-versions", "--home", out.with_name("no-home")]
+        words += [word for each in stores for word in ("--store", each)]
         command = [sys.executable, "-c", WITHOUT_SOCKETS, "get", "--all", str(out), "--json", *map(str, words)]
         done = subprocess.run(command, capture_output=True, timeout=HANG_S, check=False)
         assert done.returncode == status, (done.stdout, done.stderr)

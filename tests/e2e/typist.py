@@ -4,6 +4,7 @@ import os
 import pty
 import re
 import select
+import shlex
 import subprocess
 import sys
 import termios
@@ -25,6 +26,7 @@ ANSWERS = {  # the first that matches counts
     ANY_QUESTION: b"\n",
 }
 NO_SYSTEMD = Path(__file__).with_name("no_systemd")
+USER_SYSTEMD = Path(__file__).with_name("user_systemd")
 
 
 class Machine:
@@ -39,6 +41,9 @@ class Machine:
         inherited = {name: value for name, value in os.environ.items() if name not in ("DDS_HOME", "XDG_CONFIG_HOME")}
         self.variables = inherited | {"HOME": str(directory), "PATH": path, "TERM": "dumb"}
 
+    def use_timers(self) -> None:
+        self.variables["PATH"] = f"{USER_SYSTEMD}:{self.variables['PATH']}"
+
     def type(self, script: str, answers: Mapping[bytes, bytes] | None = None) -> str:
         """Run the script, in which every command must succeed. Returns what the terminal showed."""
         for placeholder, word in self.words.items():
@@ -49,7 +54,7 @@ class Machine:
         saved = self.directory / ".variables"
         checked = script.replace(" && ", " || exit; ")  # -e ignores a failure before &&
         with subprocess.Popen(
-            ["bash", "-eau", "-o", "pipefail", "-c", f"{function}\n{checked}\nenv -0 > '{saved}'"],
+            ["bash", "-eau", "-o", "pipefail", "-c", f"{function}\n{checked}\nenv -0 > {shlex.quote(str(saved))}"],
             cwd=self.directory,
             env=self.variables,
             stdin=device,

@@ -12,6 +12,8 @@ from dds import platforms
 from dds.apps.cli import main
 from dds.apps.cli.admin import version
 from dds.apps.cli.common import linux_only
+from dds.client.alerts.channels import home_settings
+from dds.storage.homes.home import Home
 from setup import DEPENDENCIES, dependencies
 
 SOURCE = Path(platforms.__file__).parents[1]
@@ -26,7 +28,7 @@ PORTABLE = {  # names that mean the same on every system. `os.open` is not one: 
     "os": """DirEntry F_OK O_APPEND O_CREAT O_EXCL O_RDONLY O_RDWR O_TRUNC O_WRONLY PathLike R_OK SEEK_END SEEK_SET W_OK X_OK
         _exit access chdir close cpu_count devnull dup dup2 environ fdopen fsdecode fsencode fspath fstat fsync ftruncate getcwd
         getpid link listdir lseek lstat makedirs mkdir path read readlink replace rmdir scandir sep stat stat_result strerror
-        supports_effective_ids truncate unlink urandom utime walk write""",
+        curdir pardir supports_effective_ids truncate unlink urandom utime walk write""",
     "signal": "SIGINT SIGTERM SIG_DFL SIG_IGN default_int_handler getsignal signal",
     "select": "",
     "mmap": "PAGESIZE mmap",
@@ -117,3 +119,17 @@ def test_servers_refuse_other_systems(
     monkeypatch.setattr(platforms, "IS_LINUX", False)
     assert main.run(["--home", str(tmp_path / "home"), *words.split()]) == 2
     assert "needs Linux" in capsys.readouterr().err and not (tmp_path / "home").exists()
+
+
+@pytest.mark.parametrize("words", ["alerts", "node alerts"])
+def test_alert_channels_are_set_on_any_system_without_a_node(
+    words: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(platforms, "IS_LINUX", False)
+    home = Home.open(tmp_path / "home")
+    home.config_file.write_text('network = "village"\n')
+    alerts = ["--home", str(home.root), *words.split()]
+    assert main.run([*alerts, "--command", "cat > told", "--test"]) == 0
+    assert "alerts from this home arrive here" in (home.root / "told").read_text()
+    assert main.run([*alerts, "--heartbeat", "http://127.0.0.1/beat"]) == 2 and "only a node" in capsys.readouterr().err
+    assert home_settings(home).alert_command == "cat > told"

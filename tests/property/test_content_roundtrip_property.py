@@ -9,10 +9,11 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from dds.content.block import Built, Ref
-from dds.content.builder import FileBuilder, fixed_file_tsize
+from dds.content.builder import FileBuilder, SizeOnly, fixed_file_tsize, measure_file
 from dds.content.events import Data, Event
 from dds.content.hamt import ShardBuilder, hash_order
 from dds.content.reader import EMPTY_BLOCK, DagReader, Window, read_file, read_tree, resolve, run
+from dds.content.unixfs import NO_METADATA, Metadata
 from dds.primitives.cid import RAW, codec_of
 from dds.primitives.units import CHUNK_BYTES
 from tests.support.content.content_dags import Store, Tree, stored, tree_of
@@ -157,3 +158,11 @@ def test_the_computed_size_is_the_built_one_around_every_change_of_shape() -> No
                 file.add(chunk[:rest])
             built: Built = file.finish()
             assert built.tsize == fixed_file_tsize(chunks * CHUNK_BYTES + rest)
+
+
+def test_the_computed_size_of_a_file_with_a_date_is_the_built_one() -> None:
+    for metadata in (NO_METADATA, Metadata(0o644, 1_700_000_000_123_456_789)):
+        for chunks in (0, 1, 2, 1023, 1024, 1025, 2048):
+            for rest in ([], [1], [CHUNK_BYTES - 1]):
+                sizes = [CHUNK_BYTES] * chunks + rest
+                assert fixed_file_tsize(sum(sizes), metadata) == measure_file(SizeOnly(), sizes, metadata).tsize

@@ -77,18 +77,19 @@ async def options_are_repeated_in_any_home_and_only_the_backups_own_versions_go(
     assert first["payment"]["until_ms"] >= by_hand["payment"]["until_ms"] - 1000 * HOUR_S
     assert {".hidden", "scratch.tmp"} & (await it.read(first["link"])).keys() == {".hidden"}
     await it.dds(it.home, "put", it.folder, "--name", "wedding", "--key-of", first["content"], "--yes", *AS_BACKUP)
-    second = await it.night("--name", "photos")
+    from_here = [await it.night("--name", "photos"), await it.night()]
     other, copy = await it.laptop()
+    second = await it.night(home=other, folder=copy)
     third = await it.night(home=other, folder=copy)
     assert third["link"].partition("#")[2] == first["link"].partition("#")[2] and not third["alerts"]
-    assert it.kept(other) == [each["content"] for each in (by_hand, second, third)]
+    assert it.kept(other) == [each["content"] for each in (by_hand, *from_here, second, third)]
     assert "dds key backup" in third["notes"][-1] and "dds key backup" not in str(first["notes"])
     assert "scratch.tmp" not in await it.read(third["link"])
     await world.leap(20 * DAY_S)
     listed = {row["content"]: row["name"] for row in (await it.dds(other, "list", "--no-health"))["contents"]}
     assert listed[first["content"]] == "wedding" and len(await it.read(first["link"])) == 9
     planned = await it.backup("--dry-run", home=other, folder=copy)
-    assert [each["content"] for each in planned["removed"]] == [second["content"]] and len(it.kept(other)) == 3
+    assert [each["content"] for each in planned["removed"]] == [second["content"]] and len(it.kept(other)) == 5
     unchanged = await it.backup(home=other, folder=copy)
     assert not unchanged["is_new"] and unchanged["removed"] == planned["removed"]
     await it.dds(other, "restore", second["content"], "--yes")

@@ -63,7 +63,6 @@ async def a_home_gets_everything_with_and_without_the_ledger(world):
     assert [each["name"] for each in json.loads((world.root / "rescue/out/index.json").read_text())["folders"]] == ["folder/"]
     assert {path: raw for path, raw in files.items() if not path.startswith("buckets/")} == {
         "objects/report": data(2),
-        "objects/report~2": data(1),
         "objects/diary": data(3),
         "objects/note": b"a post",
         "objects/unsent": data(5),
@@ -104,7 +103,7 @@ async def a_repetition_resumes_and_deletes_nothing(world):
     result, rows, found = await get_all(it)
     earlier = {"earlier/3/objects/0": data(0), "earlier/3/objects/1": data(1), "earlier/3/objects/2": b"edited"}
     del files["objects/0"]
-    assert found == files | earlier | {"objects/1": data(21), "objects/1~2": data(1)}
+    assert found == files | earlier | {"objects/1": data(21)}
     assert {path for path, row in rows.items() if row["state"] != "current"} == earlier.keys()
     assert "has other files" in await say(it, "get --all", out.parent, status=2)
     await it.dds(it.home, "get --all -o", out.parent.parent / "by option")
@@ -235,6 +234,8 @@ async def reads_beyond_the_allowance_are_quoted_once(world):
     before = await balance(it)
     result, _, files = await get_all(it, status=4)
     assert "--yes" in result["missing"][0]["why"] and not files and await balance(it) == before
+    text = await say(it, "get --all", world.root / "rescue/out", status=4)
+    assert text.index("writing ") < text.index("costs at most") < text.index("That was not accepted") < text.index("0 items")
     assert [*(await get_all(it, "--yes"))[2].values()] == [FILM] and await balance(it) < before
 
 

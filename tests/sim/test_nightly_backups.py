@@ -20,7 +20,8 @@ from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
 
 POLICY = {"%c": 3, "%F": 7, "%G-%V": 5, "%Y-%m": 12}  # the manual's default: the last run of so many such periods
-UNNOTICED_DAYS = 60
+WITHIN_DAYS = 60
+UNNOTICED_DAYS = 66
 PAID_FACTOR_MAX = 1.3
 REQUESTS_FACTOR_MAX = 2
 
@@ -31,13 +32,17 @@ class Night:
     content: str
     key: str
     files: dict
+    machine: str
 
 
 def retained(nights):
     kept = set()
-    for period, count in POLICY.items():
-        last = {datetime.fromtimestamp(each.at_ms / 1000).astimezone().strftime(period): each for each in nights}
-        kept.update([*last.values()][-count:])
+    for machine in {each.machine for each in nights}:
+        own = [each for each in nights if each.machine == machine]
+        kept.update(each for each in own if own[-1].at_ms - each.at_ms < WITHIN_DAYS * DAY_S * 1000)
+        for period, count in POLICY.items():
+            last = {datetime.fromtimestamp(each.at_ms / 1000).astimezone().strftime(period): each for each in own}
+            kept.update([own[0], *last.values()][-count:])  # the oldest, while a count is not used up
     return kept
 
 
@@ -100,7 +105,8 @@ class Owner:
         self.requests.append(self.counter[self.home.name])
         (done,) = answer.results
         before = self.kept()
-        self.nights.append(Night(self.world.now_ms(), done["content"], done["link"].partition("#")[2], dict(self.files)))
+        key = done["link"].partition("#")[2]
+        self.nights.append(Night(self.world.now_ms(), done["content"], key, dict(self.files), self.home.name))
         assert {each["content"] for each in done["removed"]} >= {each.content for each in before - self.kept()}, done
         assert done["versions"] == len(self.kept()), done
         return done
@@ -219,12 +225,12 @@ async def a_troubled_year(world, nights, days_apart, files):
     await me.read_back()
 
 
-async def a_working_folder(world, nights, files=400):
+async def a_working_folder(world, nights, days_apart, files=400):
     me = await Owner().begin(world, files, 50_000)
     for _ in range(nights):
-        await world.leap(DAY_S)
-        me.rewrite()
-        me.rewrite()
+        await world.leap(days_apart * DAY_S)
+        for _ in range(2 * days_apart):
+            me.rewrite()
         await me.backup()
     me.check_targets()
 
@@ -234,6 +240,6 @@ def test_every_promised_version_and_the_last_good_one_outlast_a_troubled_year(tm
     play(a_troubled_year, tmp_path, nights, days_apart, files)
 
 
-@pytest.mark.parametrize("nights", [45, pytest.param(400, marks=pytest.mark.full)])
-def test_the_versions_of_a_working_folder_pay_for_little_more_than_their_files(tmp_path, nights):
-    play(a_working_folder, tmp_path, nights)
+@pytest.mark.parametrize(("nights", "days_apart"), [(36, 3), pytest.param(400, 1, marks=pytest.mark.full)])
+def test_the_versions_of_a_working_folder_pay_for_little_more_than_their_files(tmp_path, nights, days_apart):
+    play(a_working_folder, tmp_path, nights, days_apart)

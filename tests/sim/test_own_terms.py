@@ -11,6 +11,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger_client.client import LedgerClient
+from dds.placement.roles import TERM_OFFERED
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_erasure import is_readable
@@ -216,3 +217,16 @@ async def weakening_move(world):
 
 def test_a_move_says_before_its_quote_that_it_lowers_parity_or_the_date(tmp_path):
     play(weakening_move, tmp_path)
+
+
+async def long_term_on_nodes_with_the_default_offer(world):
+    it = await village(world, 4, with_content=False)
+    for number in range(4):
+        await it.dds(world.founder, "stake ask", number, "--term", TERM_OFFERED, "--wallet", world.operator_of(number))
+    await it.dds(it.home, "contract open", "--term", "1y", "--yes")
+    assert await days(it, await put(it, "usual")) >= 365
+    assert await days(it, await put(it, "longer", "--term", "10y")) >= 3650
+
+
+def test_a_contract_for_a_year_stores_on_nodes_that_offer_365_days(tmp_path):
+    play(long_term_on_nodes_with_the_default_offer, tmp_path)

@@ -42,7 +42,6 @@ def stranger(world, name="friend"):
 async def a_part_is_shared_and_erased(world):
     it, me = await begin(world)
     photos, archive = await archived(it)
-    shutil.rmtree(photos / "trip" / "notes")
     friend = stranger(world)
     declined = await world.dds(it.home, "share photos/trip")
     assert declined.status == exits.BAD_INPUT and "--yes" in declined.stderr
@@ -51,7 +50,9 @@ async def a_part_is_shared_and_erased(world):
         assert refused.status == exits.BAD_INPUT and why in refused.error, refused
     assert await me.names() == ["photos"]
 
-    trip = await it.dds(it.home, "share photos/trip --term 90d --yes")
+    shutil.rmtree(photos / "trip" / "notes")
+    assert "notes was deleted" in (await world.dds(it.home, "share photos/trip --yes")).error
+    trip = await it.dds(it.home, "share photos/trip --term 90d --yes --at now")
     assert (trip["source"], trip["kind"], trip["stored"]["files"]) == ("photos/trip", "directory", 2)
     assert any("1 symbolic link" in note for note in trip["stored"]["notes"])
     await it.dds(friend, "get", trip["link"], "-o", out := it.users.write({}, "out"))
@@ -61,10 +62,10 @@ async def a_part_is_shared_and_erased(world):
     assert "does not open" in (await world.dds(friend, "ls", f"{archive['content']}#{key_of(trip)}")).error
 
     one = await it.dds(it.home, "share", f"{archive['link']}/trip/a.jpg", "--yes")
-    whole = await it.dds(it.home, "share photos --yes")
+    whole = await it.dds(it.home, "share photos --yes --at now")
     assert await me.get(one["link"], friend) == data(1) and await me.get("photos/will.txt") == FILES["will.txt"]
     assert await me.get(f"{whole['link']}/will.txt", friend) == FILES["will.txt"]
-    listed = (await it.dds(it.home, "share --list photos/trip"))["shares"]
+    listed = (await it.dds(it.home, "share --list", photos / "trip"))["shares"]
     assert [(each["source"], each["link"]) for each in listed] == [
         ("photos/trip/a.jpg", one["link"]),
         ("photos/trip", trip["link"]),

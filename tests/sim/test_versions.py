@@ -225,9 +225,9 @@ async def damage_outlasts_the_suspicious_version(world):
         assert (await it.dds(it.home, "ls", "photos", *shlex.split(re.search("--at '.*'", warning)[0])))["content"] == good
     await it.dds(it.home, "get", "--all", out := it.users.write({}, "all"))
     index = json.loads((out / "index.json").read_text())["files"]
-    assert {each["path"]: bool(each["versions"][0]["held"]) for each in index} == {
+    assert {each["path"].partition("-good-")[0]: bool(each["versions"][0]["held"]) for each in index} == {
         "objects/photos": False,
-        "objects/photos~2": True,
+        "objects/photos~last": True,
     }
     await it.dds(it.home, "backup", "photos", "--accept")
     assert "suspicious" not in (await say(it, "list") + await say(it, "stat", "photos")).lower()

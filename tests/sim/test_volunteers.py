@@ -143,3 +143,20 @@ async def a_disk_goes(world, is_first):
 @pytest.mark.parametrize("is_first", [True, False])
 def test_a_running_node_names_a_missing_disk_and_serves_the_others(tmp_path, is_first):
     play(a_disk_goes, tmp_path, is_first)
+
+
+async def a_small_node_joins(world):
+    it = await village(world, 4, with_content=False)
+    member, host = world.new_node(), world.nodes[-1]
+    world.capacities[4] = 1 << 30
+    world.configure_node(host, member)
+    await world.pay(id_text(host.home.identity().public))
+    before = (await it.dds(host, "wallet show"))["balance"]
+    assert "at least 10" in (await world.dds(host, "node join", "--yes")).stderr
+    assert (await it.dds(host, "wallet show"))["balance"] == before
+    await it.dds(host, "node set", "--capacity", "10GiB")
+    await it.dds(host, "node join", "--yes")
+
+
+def test_a_node_that_is_too_small_stakes_nothing(tmp_path):
+    play(a_small_node_joins, tmp_path)

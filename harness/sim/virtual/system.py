@@ -32,10 +32,11 @@ from dds.ledger.machine import Context
 from dds.ledger.state import State
 from dds.node.home.lending import ConnectionLender
 from dds.node.peers import port_keeper
+from dds.platforms.machines import Host, this_host
 from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes, signals
 from dds.runtime.tasks import cancel_all
-from dds.storage.client_state.sources import source_of
+from dds.storage.client_state.sources import directory_identity, source_of, typed_path
 from dds.storage.homes import age
 from dds.storage.trees import file_cache
 from dds.storage.trees.sampling import SampledSource
@@ -83,7 +84,17 @@ def hide_place(root: Path) -> None:
     """
     real = source_of(root)
     os.chdir(real)
-    _substitute((source_of, lambda path: os.path.realpath(path).replace(real, WORKING_DIRECTORY, 1)))
+
+    def hiding(spell: Callable[[str | Path], str]) -> Callable[[str | Path], str]:
+        return lambda path: spell(path).replace(real, WORKING_DIRECTORY, 1)
+
+    resolved = hiding(os.path.realpath)
+    _substitute(
+        (source_of, resolved),
+        (typed_path, hiding(typed_path)),
+        (directory_identity, lambda directory: os.fsencode(resolved(directory))),
+        (this_host, lambda: Host("virtual", ())),
+    )
     patch(SampledSource, stamps=b"")
 
 
@@ -278,6 +289,11 @@ class _Stream(io.TextIOBase):
 
     def write(self, text: str) -> int:
         return self._of_process().write(text)
+
+    @property
+    def buffer(self) -> SimpleNamespace:
+        """Commands print paths as bytes."""
+        return SimpleNamespace(write=lambda data: self.write(data.decode(errors="surrogateescape")), flush=self.flush)
 
 
 def _streams(scheduler: Scheduler) -> None:

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import os
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypedDict, cast
 
+from dds.api.checking import PATH, argument
 from dds.api.results import Stored, _OfOneObject, stored_of
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
@@ -32,6 +34,9 @@ class BackupOptions(TypedDict, total=False):
     keep_within_monthly: str | None
     keep_within_yearly: str | None
     exclude: Sequence[str] | None
+    exclude_file: str | os.PathLike[str] | Sequence[str | os.PathLike[str]] | None
+    exclude_caches: bool | None
+    one_file_system: bool | None
     hidden: bool | None
     follow_symlinks: bool | None
     preserve_mode: bool | None
@@ -59,6 +64,7 @@ class BackedUp(_OfOneObject):
     cost: int  # base units, including the extension of earlier versions
     doubt: str | None  # why this version is suspicious
     warnings: list[str]  # alerts about any backup, and what retention or payment has left undone
+    source_label: str = ""  # selects only this source's versions, if the history has others too
 
     @property
     def content(self) -> str:
@@ -83,9 +89,13 @@ def request_of(source: Path, name: str, options: BackupOptions) -> Request:
     given: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
     rules = {key.removeprefix("keep_"): given.pop(key) for key in list(given) if key.startswith("keep_")}
     for_once = {key: bool(given.pop(key, False)) for key in ("allow_empty", "reread", "new_key")}
+    own: dict[str, Any] = {key: bool(given.pop(key)) for key in ("exclude_caches", "one_file_system") if key in given}
+    if (files := given.pop("exclude_file", None)) is not None:
+        listed = files if isinstance(files, Iterable) and not isinstance(files, str | bytes) else [files]
+        own["exclude_files"] = tuple(os.fspath(argument("exclude_file", each, PATH)) for each in listed if each != "")
     checked = put_options(cast("Options", given))
     settings = {key: getattr(checked, key) for key in (*given, *(("k", "m") if "class_name" in given else ()))}
-    return Request(source, name, parse_policy(rules) if rules else None, settings, **for_once)
+    return Request(source, name, parse_policy(rules) if rules else None, settings | own, **for_once)
 
 
 def backed_up_of(done: Backup) -> BackedUp:
@@ -99,4 +109,5 @@ def backed_up_of(done: Backup) -> BackedUp:
         stored.cost + done.extension_cost,
         history.newest.note.doubt or None,
         [*done.problems, *done.notes, *(f"{each.found}; {each.todo}" for each in done.alerts)],
+        done.source_label,
     )

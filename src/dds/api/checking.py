@@ -61,7 +61,7 @@ _CHECKED_LATER: Final = Rule((object,), "")
 RULES: Final[dict[str, Rule]] = {
     **dict.fromkeys(("content", "cid", "within"), _CONTENT),
     **dict.fromkeys(("contents", "names"), _SEVERAL),
-    **dict.fromkeys(("name", "path", "pattern", "class_name", "dedup", "region", "passphrase"), _TEXT),
+    **dict.fromkeys(("name", "path", "pattern", "class_name", "dedup", "region", "passphrase", "wait"), _TEXT),
     **dict.fromkeys(("home", "backup", "files"), PATH),
     **dict.fromkeys(("start", "stop", "size", "offset", "whence", "limit", "keep", "ttl_s", "k", "m"), _INTEGER),
     **dict.fromkeys(("max_price", "edge_share"), _INTEGER),

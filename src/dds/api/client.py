@@ -40,6 +40,7 @@ from dds.api.results import (
 )
 from dds.api.storing import Storing
 from dds.api.undo import RemovedContent, Restored, removed_of, restored_of
+from dds.client.name_uses import ONE_OBJECT, REMOVE, RESTORE
 from dds.client.results import Progress
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
@@ -100,6 +101,8 @@ class Client(Storing):
 
         client, _ = self._opened()
         which = Which(names.span_of(client, at), all_versions)
+        if erase or all_versions or at is not None:  # otherwise it takes only ContentIDs
+            contents = tuple([await names.typed(client, each, REMOVE, at) for each in contents])
         try:
             found = await (Targets(client).to_erase(contents, which) if erase else names.removable(client, contents, which))
         except InputError:
@@ -131,7 +134,8 @@ class Client(Storing):
         """List what `restore` can bring back, the latest removal first. The arguments select as in `list`."""
         from dds.client.undo.removed import find_removed
 
-        found = await find_removed(self._opened()[0])
+        found = await find_removed(client := self._opened()[0])
+        name = name and await names.typed(client, name, RESTORE)
         for note in found.notes:
             logging.getLogger(TOLD).warning("%s", note)
         return [*map(removed_of, found.select(Selection(name, pattern, limit)))]
@@ -255,7 +259,7 @@ class Client(Storing):
     async def endow(self, content: str, amount: str | int) -> Endowed:
         """Give non-refundable money for the rent of an object or a site, and of its dependencies. Raises as `sponsor`."""
         client, _ = self._opened()
-        return await patrons.endow(client, (await names.payable(client, content))[0], amount)
+        return await patrons.endow(client, (await names.payable(client, content, ONE_OBJECT))[0], amount)
 
     # -- maintenance ------------------------------------------------------------------------------------------------------
 

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -14,9 +16,10 @@ from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.link_lookup import LinkLookup
 from dds.client.results import Progress
+from dds.client.waiting import parse_wait_ms, when_online
 from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
-from dds.primitives.errors import ConfigError, InputError, InsufficientBalance
+from dds.primitives.errors import TOLD, ConfigError, InputError, InsufficientBalance
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
@@ -33,7 +36,13 @@ class Connection:
 
     @checked
     def __init__(
-        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
+        self,
+        home: str | Path | None = None,
+        *,
+        region: str | None = None,
+        grant: bytes = b"",
+        limit_rate: str | float = 0,
+        wait: str = "0",
     ) -> None:
         """
         Args:
@@ -41,9 +50,11 @@ class Connection:
             region: prefer nodes in this region for reads.
             grant: a signed grant whose sponsor pays for reads.
             limit_rate: bytes per second in each direction, or a string such as "2Mbit".
+            wait: how long to wait for the network when connecting, such as "5min" for a script that runs on waking.
         """
         self._root = home_path(None if home is None else Path(home))
         self._region, self._grant, self._bytes_per_s_max = region, grant, parse_rate(limit_rate)
+        self._wait_ms = parse_wait_ms(wait)
         self._stack, self._process = AsyncExitStack(), os.getpid()
         self._core: core.ClientSession | None = None
         self._home: Home | None = None
@@ -64,7 +75,8 @@ class Connection:
                 hint=setup_hint(self._root, CONNECT_HINT),
             )
         self._home = Home.open(self._root)
-        self._core = await self._stack.enter_async_context(core.open_client(self._home, region=self._region, grant=self._grant))
+        connect = partial(core.open_client, self._home, region=self._region, grant=self._grant)
+        self._core = await self._stack.enter_async_context(when_online(connect, self._wait_ms, logging.getLogger(TOLD).warning))
         self._links = LinkLookup(self._core)
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:

@@ -10,9 +10,9 @@ from unicodedata import normalize
 from dds.api.checking import ArgumentError, argument, checked
 from dds.api.costs import read_consent
 from dds.api.incoming import local_path
-from dds.api.sync import LoopThread
+from dds.api.loop_thread import LoopThread
 from dds.client.get_all import run
-from dds.client.get_all.run import GetAllResult as GetAllResult
+from dds.client.get_all.writer import GetAllResult as GetAllResult
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.storage.homes.home import Home, home_path
@@ -28,6 +28,7 @@ def get_all(
     passphrase: str = "",
     stores: Sequence[str | PathLike[str]] = (),
     keys: Sequence[str] = (),
+    all_versions: bool = False,
     max_cost: str | int | None = None,
     progress: Callable[[Progress], None] = silent,
 ) -> GetAllResult:
@@ -40,10 +41,12 @@ def get_all(
         backup: a key backup, which `passphrase` opens.
         stores: directories of nodes to read instead of the network.
         keys: names of working keys that are not found without the ledger.
+        all_versions: also write the older versions, which the result otherwise counts in `older_versions`.
         max_cost: tokens that each key may pay for reads beyond the free allowance.
-        progress: called from another thread.
+        progress: called from another thread. Its first call in the phase "fetching" has the total.
 
     Raises:
+        DiskFullError: `out` is too small; nothing was fetched.
         InputError: an argument is wrong. Also ConfigError, UnavailableError and StorageError.
     """
     if isinstance(stores, str | PathLike) or isinstance(keys, str):
@@ -58,6 +61,7 @@ def get_all(
         opened,
         [local_path(each) for each in stores],
         key_names=[argument("name", each) for each in keys],
+        all_versions=all_versions,
         consent=read_consent(max_cost),
         progress=progress,
     )

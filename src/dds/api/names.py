@@ -1,7 +1,7 @@
 """Resolves the names that the Python clients take in place of a ContentID, and has the result of `Client.versions`.
 
-A program may pass on whatever its visitors ask for. So a name alone reaches only histories and sites, and never gets a key:
-that takes a time, which no visitor's text can give.
+A program may pass on whatever its visitors ask for. So a name or a local path alone reaches only histories and sites, and
+never gets a key: that takes a time, which no visitor's text can give.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING
 from dds.api.arguments import content_id, site_or_content
 from dds.api.results import _OfOneObject, moment
 from dds.client.links import Link, parse_path
+from dds.client.name_uses import ALL_OBJECTS, BROWSE, ONE_OBJECT, READ, Use
 from dds.client.named_links import find_name
 from dds.client.read.tree_changes import Change as Change
 from dds.client.target_links import to_look_up
@@ -47,6 +48,10 @@ class Version(_OfOneObject):
     doubt: str  # why it is suspicious
     held: str  # why a later one is suspicious, if this one is kept for that
     problem: str  # why something is unknown
+    partial: str = ""  # what the whole version lacks
+    source: str = ""  # the machine and path that it was stored from, if that is known
+    source_label: str = ""  # selects only that source's versions, if the name has others too
+    is_from_here: bool = False  # this machine is the source
 
 
 def version_of(row: VersionRow) -> Version:
@@ -63,6 +68,10 @@ def version_of(row: VersionRow) -> Version:
         row.doubt,
         row.held,
         row.problem,
+        row.partial,
+        row.source,
+        row.source_label,
+        row.is_from_here,
     )
 
 
@@ -81,31 +90,43 @@ def is_name(text: str) -> bool:
     return False
 
 
-async def find(client: ClientSession, text: str, at: When | None = None) -> Found:
-    """Resolve NAME/PATH or a site's address. Raises InputError if it is neither, or the time is invalid."""
-    from dds.client.own_names import without_versions
+async def typed(client: ClientSession, text: str, use: Use, at: When | None = None) -> str:
+    """Turn a local path into a name. Call it once for a text. Raises as `stored_name`."""
+    from dds.client.typed_names import stored_name
 
-    if found := await _find(client, text, at):
+    if not is_name(text):
+        return text
+    if at is not None or to_look_up(text) is None:  # not for every photo of a feed
+        await client.refresh_catalog(to_list=True)
+    return await asyncio.to_thread(stored_name, client.catalog, text, use, span_of(client, at))
+
+
+async def find(client: ClientSession, text: str, at: When | None = None, use: Use | None = BROWSE) -> Found:
+    """Resolve NAME/PATH or a site's address. Raises InputError if it is neither, or the time is invalid."""
+    from dds.client.own_names import require_not_removed, without_versions
+
+    if found := await _find(client, text, at, use):
         return found
+    await asyncio.to_thread(require_not_removed, client.catalog, str(text))
     raise without_versions(str(text))
 
 
-async def _find(client: ClientSession, text: str, at: When | None) -> Found | None:
+async def _find(client: ClientSession, text: str, at: When | None, use: Use | None) -> Found | None:
+    """Without `use`, the caller has called `typed`."""
     from dds.client.versions import find_version
 
     when = span_of(client, at)
-    if is_name(text) and (at is not None or to_look_up(text) is None):  # not for every photo of a feed
-        await client.refresh_catalog(to_list=True)
+    text = text if use is None else await typed(client, text, use, at)
     return await find_version(client, text, when) if is_name(text) or find_name(text) else None
 
 
-async def link_of(client: ClientSession, text: str, at: When | None) -> Link | None:
+async def link_of(client: ClientSession, text: str, at: When | None, use: Use | None = READ) -> Link | None:
     """The link to read for a name, or for an address with a time. None for any other text without a time."""
     from dds.client.read.paths import split_path
 
     if at is not None:
-        found = await find(client, text, at)
-    elif is_name(text) and (known := await _find(client, text, None)) and (known.named.history or known.named.is_site):
+        found = await find(client, text, at, use)
+    elif is_name(text) and (known := await _find(client, text, None, use)) and (known.named.history or known.named.is_site):
         found = known
     else:
         return None
@@ -122,9 +143,11 @@ async def link_of(client: ClientSession, text: str, at: When | None) -> Link | N
     return Link(content, path, filename=found.named.file_name(path), key=key)
 
 
-async def _whole(client: ClientSession, text: str, at: When | None) -> Found | None:
+async def _whole(client: ClientSession, text: str, at: When | None, use: Use | None) -> Found | None:
     """None if it is not a name, and has no time."""
-    found = await find(client, text, at) if at is not None else await _find(client, text, None) if is_name(text) else None
+    found = (
+        await find(client, text, at, use) if at is not None else await _find(client, text, None, use) if is_name(text) else None
+    )
     if found is not None and found.path.strip("/"):
         raise InputError("expected a name without a path", hint=f"the whole content is {found.named.label}")
     return found
@@ -132,7 +155,7 @@ async def _whole(client: ClientSession, text: str, at: When | None) -> Found | N
 
 async def one_content(client: ClientSession, links: LinkLookup, text: str, at: When | None = None) -> CID:
     """A link's ContentID, or a name's newest version or that of a time."""
-    found = await _whole(client, text, at)
+    found = await _whole(client, text, at, ONE_OBJECT)
     return content_id(await links.follow(text)) if found is None else found.version.content
 
 
@@ -140,7 +163,7 @@ async def all_contents(client: ClientSession, links: LinkLookup, texts: Sequence
     """ContentIDs, all versions of names, the newest first, and the live versions of sites."""
     contents: list[CID] = []
     for text in texts:
-        found = await _whole(client, text, None)
+        found = await _whole(client, text, None, ALL_OBJECTS)
         if found is None:
             contents.append(content_id(await links.follow(text)))
         else:
@@ -148,17 +171,17 @@ async def all_contents(client: ClientSession, links: LinkLookup, texts: Sequence
     return list(dict.fromkeys(contents))
 
 
-async def payable(client: ClientSession, text: str) -> Sequence[CID | str]:
+async def payable(client: ClientSession, text: str, use: Use = ALL_OBJECTS) -> Sequence[CID | str]:
     """As `all_contents`, but a site gives its address."""
     from dds.client.sites.site_head import site_address
 
-    if (found := await _whole(client, text, None)) is None:
+    if (found := await _whole(client, text, None, use)) is None:
         return [site_or_content(text)]
     return [(await site_address(client, found.named.name)).name] if found.named.is_site else found.named.contents
 
 
 async def removable(client: ClientSession, texts: Sequence[str], which: Which) -> Erasable:
-    """What a removal takes for ContentIDs and, with a choice of versions, for the names of histories."""
+    """What a removal takes for ContentIDs and, with a choice of versions, for the names of histories. `texts`: from `typed`."""
     from dds.client.takedowns import Erasable, with_versions
 
     contents, histories = [], []
@@ -168,7 +191,7 @@ async def removable(client: ClientSession, texts: Sequence[str], which: Which) -
                 content_id(text)
             except InputError as error:
                 raise InputError(error.message, hint=f"to remove by a name, {which.hint}") from None
-        if (found := await _whole(client, text, None)) and found.named.history:
+        if (found := await _whole(client, text, None, None)) and found.named.history:
             histories.append(found.named)
         else:
             contents.append(content_id(text))

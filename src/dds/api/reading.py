@@ -23,6 +23,7 @@ from dds.api.results import (
     stat_of,
 )
 from dds.client.links import Link, link_text, parse_path
+from dds.client.name_uses import ALL_OBJECTS
 from dds.client.named_links import find_name
 from dds.client.payment.read_quoter import ReadConsent
 from dds.client.read.opened import OpenedContent
@@ -134,7 +135,8 @@ class Reading(Connection):
         directory, the file or the directory's entries go into it. `follow_symlinks` applies to the path in `content`; symbolic
         links below it are always written as links. `max_cost`: the most to pay beyond the free allowance, as in `put`.
 
-        The same call resumes an interrupted one. `exclude`: patterns of entries that are not fetched, as in `put`.
+        The same call resumes an interrupted one. `exclude`: patterns of entries that are not fetched, as in `put`. With
+        `overwrite`, one that matches nothing raises InputError before anything is written.
 
         If `out` cannot take some entries, nothing is written, and the error's `fields["unwritable"]` has the `path` of each and
         `what` is wrong. With `keep_going`, all other files are written before StorageError is raised, or UnavailableError if
@@ -235,6 +237,7 @@ class Reading(Connection):
         the newest. With any of them, the newest comes first.
         """
         client, _ = self._opened()
+        name = name and await names.typed(client, name, ALL_OBJECTS)
         return [home_content_of(row) for row in (await client.contents(Selection(name, pattern, limit))).contents]
 
     async def _content(self, text: str, at: When | None = None) -> CID:

@@ -67,7 +67,7 @@ class Stored:
     unread_files: int = 0  # taken as unchanged since an earlier put; reread=True reads them
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
-    unreadable: list[str] = field(default_factory=list)  # entries that a backup has left out for their permissions
+    unreadable: list[str] = field(default_factory=list)  # entries that a backup could not read, and has left out
 
 
 class PartlyStoredError(SourceChangedError):

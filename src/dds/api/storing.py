@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Callable, Sequence
 from contextlib import aclosing
 from dataclasses import replace
@@ -29,6 +30,7 @@ from dds.api.results import (
 )
 from dds.api.shares import Shared, shared_of
 from dds.client import session as core
+from dds.client.name_uses import SHARE
 from dds.client.results import Progress, UnfinishedPut
 from dds.client.target_links import to_look_up
 from dds.primitives.errors import InputError
@@ -137,21 +139,29 @@ class Storing(Reading):
         _complete(done.stored)
         return backed_up_of(done)
 
-    async def accept_backup(self, name: str | PathLike[str]) -> int:
-        """Accept the suspicious versions of a backup, given by its name or path. Returns the number of versions that were held.
+    async def accept_backup(self, name: str | PathLike[str], *, at: When | None = None, all_versions: bool = False) -> int:
+        """Accept the suspicious version of the time `at`, or else the only one, of a backup that is given by its name or path.
+        Returns the number of versions that are no longer held. The next backup applies retention to them.
 
         Raises:
-            NotFoundError: there is no such backup. InputError: there are several.
+            NotFoundError: there is no such backup. InputError: there are several, or it is not clear which version is meant.
         """
-        from dds.client.histories.backing_up import accept_changes
+        from dds.client.histories.backing_up import find_backup
+        from dds.client.histories.judging import accept_changes, choose_suspicions
 
-        return (await accept_changes(self._opened()[0], str(local_path(name))))[1]
+        client, _ = self._opened()
+        when = names.span_of(client, at)
+        history = await find_backup(client, os.fsdecode(name))
+        chosen = choose_suspicions(history, when, all_versions=all_versions, how_all="pass all_versions=True")
+        return (await accept_changes(client, history, chosen)).released
 
     async def end_backup(self, name: str | PathLike[str]) -> None:
         """Stop expecting regular runs of a backup. Its versions stay. Raises as `accept_backup`."""
-        from dds.client.histories.backing_up import end_backups
+        from dds.client.histories.backing_up import find_backup
+        from dds.client.histories.judging import end_backups
 
-        await end_backups(self._opened()[0], str(local_path(name)))
+        client, _ = self._opened()
+        await end_backups(client, await find_backup(client, os.fsdecode(name)))
 
     async def publish(
         self,
@@ -199,18 +209,21 @@ class Storing(Reading):
         `remove(shared.content, erase=True)` takes it offline. Public content is not copied, and gets its plain link.
 
         Args:
-            content: NAME/PATH, CONTENTID/PATH or LINK/PATH. Without a key in it, this home's keys are used.
-            at: use the name's version of that time.
+            content: NAME/PATH, ./PATH, CONTENTID/PATH or LINK/PATH. Without a key in it, this home's keys are used.
+            at: use the name's version of that time. Without it, InputError is raised if the local copy differs.
             max_cost: as in `put`; it also covers reading beyond the free allowance.
 
         Raises:
             DDSError: as `get` and `put`.
         """
+        from dds.client.shared_version import Asked
         from dds.client.sharing import share
 
         (client, _), term = self._opened(), checked_term(term)
         is_name = names.is_name(content) and to_look_up(content) is None
-        link = await self._find(content, "now" if at is None and is_name else at)
+        asked = Asked(content, await names.typed(client, content, SHARE, at), names.span_of(client, at))
+        when = "now" if at is None and is_name else at
+        link = await names.link_of(client, asked.name, when, None) or await self._exact(await self._links.follow(content))
         async with self._paying(max_cost, "sharing") as confirm:
             consent = read_consent(max_cost)
             made = await share(
@@ -218,7 +231,7 @@ class Storing(Reading):
                 link.cid,
                 link.path,
                 key=link.key,
-                given=content,
+                asked=asked,
                 term=term,
                 confirm=confirm,
                 consent=consent,

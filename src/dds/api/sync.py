@@ -9,7 +9,6 @@ It runs a `Client` on an event loop in a background thread. Any thread may call 
 
 from __future__ import annotations
 
-import asyncio
 import io
 import os
 import threading
@@ -17,13 +16,13 @@ from collections.abc import AsyncGenerator, Callable, Coroutine, Iterator, Seque
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Final, Self, TypeVar, Unpack
 
-from dds import platforms
 from dds.api.arguments import Options
 from dds.api.backups import BackedUp, BackupOptions
 from dds.api.checking import checked, checking
 from dds.api.client import Client
+from dds.api.loop_thread import LoopThread
 from dds.api.names import Version
 from dds.api.results import (
     Audited,
@@ -63,89 +62,6 @@ T = TypeVar("T")
 BUFFER_BYTES: Final = 256 * KIB  # per open file, so that reading a line rarely involves the loop
 
 
-class _Call(Generic[T]):
-    """A coroutine that runs on the loop while the caller waits. The caller may be interrupted between any two steps."""
-
-    WAKE_S: Final = 0.1  # a signal that arrives just before a wait does not interrupt it
-
-    def __init__(self, work: Coroutine[Any, Any, T]) -> None:
-        self._work, self._has_ended = work, False
-        self._task: asyncio.Task[T] | None = None
-        self._bell = threading.Lock()  # not an Event, whose internal lock an interrupt can leave held
-        self._bell.acquire()
-
-    def start(self) -> None:
-        self._task = asyncio.create_task(self._work)
-        self._task.add_done_callback(self._end)
-
-    def cancel(self) -> None:
-        if self._task is None:
-            self._work.close()
-            self._end()
-        else:
-            self._task.cancel()
-
-    def _end(self, *_: object) -> None:
-        self._has_ended = True
-        self._bell.release()
-
-    def wait(self) -> None:
-        while not self._has_ended:
-            self._bell.acquire(timeout=self.WAKE_S)
-
-    def result(self) -> T:
-        assert self._task is not None
-        return self._task.result()
-
-
-class LoopThread:
-    """An event loop that runs until `close`."""
-
-    def __init__(self) -> None:
-        self._process = os.getpid()
-        self._loop = platforms.new_event_loop(for_other_thread=True)
-        self._thread = threading.Thread(target=self._run, name="dds", daemon=True)
-        self._thread.start()
-
-    def _run(self) -> None:
-        asyncio.set_event_loop(self._loop)
-        self._loop.run_forever()
-        self._loop.run_until_complete(self._loop.shutdown_asyncgens())
-        self._loop.close()
-
-    def run(self, work: Coroutine[Any, Any, T]) -> T:
-        """Return the result of `work`. An interrupt cancels it and is re-raised once it has ended."""
-        if os.getpid() != self._process:
-            work.close()
-            raise InputError("this file was opened before a fork", hint="open it again in this process")
-        if self._loop.is_closed() or threading.current_thread() is self._thread:
-            work.close()
-            if self._loop.is_closed():
-                raise InputError("this client is closed", hint="create another one: SyncClient()")
-            raise InputError("a progress callback cannot use the client that calls it")
-        call = _Call(work)
-        try:
-            self._loop.call_soon_threadsafe(call.start)
-            call.wait()
-        except BaseException:
-            self._loop.call_soon_threadsafe(call.cancel)
-            call.wait()
-            raise
-        return call.result()
-
-    def later(self, work: Coroutine[Any, Any, None]) -> None:
-        """Schedule cleanup without waiting: the garbage collector may call this from any thread, including the loop's."""
-        if self._loop.is_closed() or os.getpid() != self._process:
-            work.close()
-        else:
-            asyncio.run_coroutine_threadsafe(work, self._loop)
-
-    def close(self) -> None:
-        if not self._loop.is_closed():
-            self._loop.call_soon_threadsafe(self._loop.stop)
-            self._thread.join()
-
-
 @checking
 class SyncClient:
     """Connects when it is created, and disconnects at `close`, at the end of `with`, or at program exit.
@@ -155,7 +71,13 @@ class SyncClient:
 
     @checked
     def __init__(
-        self, home: str | Path | None = None, *, region: str | None = None, grant: bytes = b"", limit_rate: str | float = 0
+        self,
+        home: str | Path | None = None,
+        *,
+        region: str | None = None,
+        grant: bytes = b"",
+        limit_rate: str | float = 0,
+        wait: str = "0",
     ) -> None:
         """Takes the arguments of `Client`.
 
@@ -164,7 +86,7 @@ class SyncClient:
             UnavailableError: the network is unreachable.
         """
         root = home_path(None if home is None else Path(home))
-        self._new_client = partial(Client, root, region=region, grant=grant, limit_rate=limit_rate)
+        self._new_client = partial(Client, root, region=region, grant=grant, limit_rate=limit_rate, wait=wait)
         self._is_closed = False
         self._connecting: dict[int, threading.Lock] = {}  # by process, since an inherited lock may be held forever
         self._connect()
@@ -272,9 +194,9 @@ class SyncClient:
         """As `Client.backup`; `progress` is called in another thread."""
         return self._run(self._client.backup(source, name=name, max_cost=max_cost, progress=progress, **options))
 
-    def accept_backup(self, name: str | os.PathLike[str]) -> int:
+    def accept_backup(self, name: str | os.PathLike[str], *, at: When | None = None, all_versions: bool = False) -> int:
         """As `Client.accept_backup`."""
-        return self._run(self._client.accept_backup(name))
+        return self._run(self._client.accept_backup(name, at=at, all_versions=all_versions))
 
     def end_backup(self, name: str | os.PathLike[str]) -> None:
         """As `Client.end_backup`."""

@@ -1,4 +1,5 @@
 """Says which versions a name of this home means, for every front end. It reads only the catalog; versions.py adds sites.
+typed_names.py turns a local path into a name first.
 
 A name means its history. An object without one, such as a stream, is a history of one version. A name that several of these
 have is refused, never guessed. Source: docs/manual/storing.md, "Versions".
@@ -8,24 +9,23 @@ from __future__ import annotations
 
 import os
 import shlex
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dds.client.links import is_plain_name, parse_link
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
+from dds.protocol.histories import LABEL_MARK, Version, labels_of, source_text, with_runs
 from dds.protocol.references import SITE_PREFIX, Role
 from dds.runtime.dates import date_text, date_texts
 from dds.storage.client_state.catalog import Catalog, ContentNote
-from dds.storage.client_state.sources import source_of
 
 if TYPE_CHECKING:
     from dds.primitives.time_span import Span
-    from dds.protocol.histories import History, Version
-    from dds.wire.histories import Hold
+    from dds.protocol.histories import History
+    from dds.wire.histories import Source
 
 SHARE_PREFIX: Final = "share/"  # then the NAME/PATH that it was made from
 RIVALS_SHOWN_MAX: Final = 5
@@ -39,11 +39,8 @@ class NamedVersion:
     size_bytes: int
     files: int | None = None
     doubt: str = ""  # why it is suspicious, until the owner accepts it
-    hold: Hold | None = None  # it is kept because a later one is suspicious, which retention may have removed
-
-    @property
-    def held(self) -> str:
-        return "" if self.hold is None else self.hold.why
+    held: str = ""  # why a later one is suspicious, if this one is kept for that
+    partial: str = ""  # what it lacks
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,11 +78,27 @@ class Named:
     def before(self, version: NamedVersion) -> Sequence[NamedVersion]:
         return self.versions[self.versions.index(version) + 1 :]
 
+    def previous(self, version: NamedVersion) -> NamedVersion | None:
+        """The one before it from its source. A source's first follows another's only if it has taken over from that."""
+        from dds.protocol.rival_sources import has_rivals
+
+        before, history = self.before(version), self.history
+        if history is not None and history.source is None and len(history.by_source) > 1:
+            own = {each.note.put_ms for each in history.earlier(self._recorded(version))}
+            if own or has_rivals(history):
+                before = [each for each in before if each.put_ms in own]
+        return next(iter(before), None)
+
+    def _recorded(self, version: NamedVersion) -> Version:
+        assert self.history is not None
+        key = version.content, version.put_ms
+        return next(each for each in self.history.versions if (each.content, each.note.put_ms) == key)
+
     def to_compare(self, at: Span | None, since: Span | None) -> tuple[NamedVersion | None, NamedVersion]:
         """The version of `since`, or else the one before the other; and the version of `at`. Raises as `at`."""
         new = self.at(at)
         if since is None:
-            return next(iter(self.before(new)), None), new
+            return self.previous(new), new
         if (old := self.at(since)) not in (new, *self.before(new)):
             raise InputError("the time to compare with is later than the version", hint="swap the two times")
         return old, new
@@ -101,25 +114,32 @@ class Named:
         """A command line for it, or for a path in it."""
         target = f"{self.label}/{path}" if path else self.label
         when = ["--at", time] if time else []
-        return f"dds {verb} {shlex.join([f'./{target}' if target.startswith('-') else target, *when])}"
+        return f"dds {verb} {shlex.join([*when, '--', target] if target.startswith('-') else [target, *when])}"
+
+    def source_of(self, version: NamedVersion) -> Source | None:
+        """None unless its history knows one."""
+        if self.history is None:
+            return None
+        source = self.history.source or self.history.source_of(self._recorded(version).note)
+        return source if source.id else None
+
+    def source_label(self, version: NamedVersion) -> str:
+        """What selects only the versions from this one's source. Empty unless the name has others too."""
+        history, source = self.history, self.source_of(version)
+        if history is None or source is None or history.source is not None or len(history.by_source) == 1:
+            return ""
+        return history.only(source).label
 
     def warning(self, version: NamedVersion) -> str:
-        """Empty unless that version is suspicious, or still has the damage of one: a later night looks normal again."""
-        if not any(each.doubt or each.hold for each in self.versions):
+        """Empty unless that version is partial or suspicious, or may still have the damage of an earlier one."""
+        if self.history is None:
             return ""
-        from dds.protocol.suspicion import PARTIAL
+        from dds.protocol.held_versions import warnings_of
 
-        this = f"the version of {shown(self.label)} from {self.time_text(version)}"
-        for good in reversed(self.before(version)):  # the oldest first, because a later hold may be on damaged data
-            if (hold := good.hold) is not None and hold.kind != PARTIAL and hold.since_ms <= version.put_ms:
-                how = "is suspicious" if hold.since_ms == version.put_ms else "follows a suspicious change"
-                return f"{this} {how}: {hold.why}; for the last good one, use --at '{self.time_text(good)}'"
-        if not version.doubt:
+        own = self._recorded(version)
+        if not (warnings := warnings_of(self.history, own, lambda put_ms: self.time_texts()[put_ms])):
             return ""
-        goods = [
-            f"; for the last good one, use --at '{self.time_text(each)}'" for each in self.before(version) if not each.doubt
-        ]
-        return f"{this} is suspicious: {version.doubt}{''.join(goods[:1])}"
+        return f"the version of {shown(self.label)} from {self.time_text(version)} {'. It '.join(warnings)}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -140,9 +160,18 @@ SOLE_VERSION: Final = Which()
 
 
 def of_history(history: History) -> Named:
+    from dds.protocol.held_versions import held_text, open_suspicions, partial_text
+
+    doubts = {each.put_ms: each.why for each in open_suspicions(history)}
     versions = [
         NamedVersion(
-            content, note.put_ms, note.size_bytes, note.files or None, "" if note.is_accepted else note.doubt, note.hold
+            content,
+            note.put_ms,
+            note.size_bytes,
+            note.files or None,
+            doubts.get(note.put_ms, ""),
+            held_text(note),
+            partial_text(note),
         )
         for content, note in history.versions
     ]
@@ -151,7 +180,7 @@ def of_history(history: History) -> Named:
 
 def split_name(text: str) -> tuple[str, str]:
     """NAME and PATH of NAME/PATH. The name is empty if the text cannot be one."""
-    name, _, path = text.replace(os.sep, "/").removeprefix("./").partition("/")
+    name, _, path = text.replace(os.sep, "/").partition("/")
     return ("", "") if "://" in text or "\0" in name else (valid_name(name), path)
 
 
@@ -189,50 +218,42 @@ def look_up_path(catalog: Catalog, text: str) -> tuple[Named, str] | None:
     return None
 
 
-def name_of_source(catalog: Catalog, text: str) -> str:
-    """Turn a local path into NAME/PATH, if this home has put it or a folder above it. Otherwise the result is empty.
-
-    Only commands use it: a path from a server's visitor must not select anything.
-    """
-    if not text or "\0" in text:
-        return ""
-    directory, last = os.path.split(os.path.abspath(text))
-    is_explicit = os.path.isabs(text) or text.startswith(".")
-    if not (is_explicit or os.path.lexists(text) or ("." in last and os.path.isdir(directory))):
-        return ""  # more likely a mistyped name or ContentID than a deleted file
-    for path in (Path(source_of(directory), last), Path(source_of(text))):  # a link in a folder is stored as a link
-        for source in (path, *path.parents):
-            for each in catalog.histories.from_path(str(source)):
-                history = catalog.histories.get(each.id)
-                place = history and history.place_of(catalog.histories.home_id())
-                if history and place and place.path == os.fsencode(source):
-                    return "/".join([history.label, *path.relative_to(source).parts])
-    return ""
-
-
 def removal_of(catalog: Catalog, histories: Sequence[Named], which: Which) -> tuple[dict[CID, set[str]], list[Version]]:
     """The names that objects lose, and the versions that go although their object stays as another version of that name.
+    Of a version that another source has found too, only the chosen source's runs go; its note then has only those.
 
     Raises:
         InputError: a history has several versions, and `which` selects neither one nor all.
     """
-    keys = set[tuple[bytes, int]]()
+    chosen: dict[tuple[bytes, int], set[bytes]] = {}  # by a note's key: the sources that lose it
     for named in histories:
         assert named.history is not None
         if which.at is None and not which.all_versions and len(named.contents) > 1:
             hint = f"{which.hint}; list them with: {named.command('versions')}"
             raise InputError(f"{shown(named.label)} has {len(named.versions):,} versions, so nothing was removed", hint=hint)
-        keys.update((named.history.id, each.put_ms) for each in (named.versions if which.at is None else [named.at(which.at)]))
+        sources = [named.history.source] if named.history.source else named.history.by_source
+        for each in named.versions if which.at is None else [named.at(which.at)]:
+            chosen.setdefault((named.history.id, each.put_ms), set()).update(source.id for source in sources)
     namesakes = [each for name in dict.fromkeys(named.name for named in histories) for each in catalog.histories.named(name)]
-    versions = [each for history in namesakes for each in history.versions]
-    staying = {(content, note.name) for content, note in versions if note.key not in keys}
+    staying = {
+        note.key: (content, note.name)
+        for history in namesakes
+        for source, own in history.by_source.items()
+        for content, note in own.versions
+        if source.id not in chosen.get(note.key, ())
+    }
+    kept = set(staying.values())
     names: dict[CID, set[str]] = {}
     repeats = []
-    for version in (each for each in versions if each.note.key in keys):
-        if (version.content, version.note.name) in staying:
-            repeats.append(version)
-        else:
-            names.setdefault(version.content, set()).add(version.note.name)
+    for history in namesakes:
+        for content, note in (each for each in history.versions if each.note.key in chosen):
+            if note.key in staying:
+                runs = [run for run in note.runs if history.source_of(note, run).id in chosen[note.key]]
+                repeats += [Version(content, with_runs(note, runs))] if runs else []
+            elif (content, note.name) in kept:
+                repeats.append(Version(content, note))
+            else:
+                names.setdefault(content, set()).add(note.name)
     return names, repeats
 
 
@@ -242,6 +263,22 @@ def site_in(catalog: Catalog, text: str) -> tuple[str, str] | None:
     readings = [(name, path), *([path.partition("/")[::2]] if f"{name}/" == SITE_PREFIX else [])]
     sites = {note.references[0].owner for note in catalog.referred(Role.ADDRESS)}
     return next((each for each in readings if each[0] in sites), None)
+
+
+def require_not_removed(catalog: Catalog, text: str, command: Callable[[str], str] = "dds {}".format) -> None:
+    """For a NAME or NAME/PATH that selects nothing. Raises an InputError that names the way back, if it has a tombstone."""
+    from dds.protocol.restoring import site_of
+
+    name = split_name(text)[0]
+    for each in catalog.deleted.since() if name else ():
+        content = CID(each.content)
+        source = labels_of(content, each.entry.versions).get(name) if LABEL_MARK in name else None
+        if source is not None or name in (each.entry.name, site_of(each)):
+            word = name if name == printable(name) and not name.startswith("-") else cid_text(content)
+            undo = command(shlex.join(["restore", word, *["--erased"] * each.is_erased]))
+            what = shown(name) + (f", from {source_text(source)}," if source and source.path else "")
+            message = f"{what} was {'erased' if each.is_erased else 'removed'} on {date_text(each.removed_ms)}"
+            raise InputError(message, hint=f"while nodes still have it, this brings it back: {undo}") from None
 
 
 def without_versions(text: str) -> InputError:

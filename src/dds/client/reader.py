@@ -6,12 +6,14 @@ Each operation imports its own modules, because loading all of them takes longer
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, closing, suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO
 
+from dds import platforms
 from dds.client.discovery.network import Network
 from dds.client.discovery.upkeep import upkeep
 from dds.client.payment.read_quoter import ReadConsent, ReadQuoter
@@ -38,6 +40,7 @@ if TYPE_CHECKING:
     from dds.client.maintenance.audit.content import AuditResult
     from dds.client.read.content_stat import Payers
     from dds.client.read.exporting import ExportResult
+    from dds.client.read.fetch_once import FetchOnce
     from dds.ledger_client.client import LedgerClient
 
 
@@ -74,6 +77,19 @@ class Reader:
     def disk_cache(self) -> DiskCache | None:
         return self._contents.disk
 
+    def _aliases(self, content: CID, name: str) -> list[Path]:
+        """The paths that an object was put from, and its names."""
+        notes = self._catalog.histories.notes([content])[content]
+        paths = [os.fsdecode(each.path) for note in notes for each in note.sources]
+        paths += [os.fsdecode(each.path) for note in notes for each in note.places]
+        return [*map(Path, dict.fromkeys([*paths, *(note.name for note in notes), name]))]
+
+    def _stored_without(self, content: CID) -> set[str]:
+        """The patterns that its backups were made with."""
+        used = [each.settings for each in self._catalog.histories.notes([content])[content] if each.retention is not None]
+        lines = {platforms.fsdecode(line) for each in used for file in each.exclude_files for line in file.patterns or ()}
+        return lines.union(*(each.exclude for each in used))
+
     async def name_inside(self, content: CID, key: bytes) -> str:
         """Return the name that its author gave a private object, if that is a safe file name, else "". Raises as `open`."""
         async with self.telling_its_end(content):
@@ -100,6 +116,7 @@ class Reader:
         keep_going: bool = False,
         exclude: Sequence[str] = (),
         warn: Callable[[str], None] | None = None,
+        once: FetchOnce | None = None,
     ) -> GetResult:
         """Download an object, or `path` in it, or bytes [a, b) of one file; (-n, None) selects the last n bytes.
 
@@ -108,9 +125,11 @@ class Reader:
         over `size_max` bytes is refused before anything is written. `key`: for private content. `quoter`: from `read_quoter`,
         to pay for a read beyond the free allowance. `keep_going`: skip the entries that are unavailable or that `out` cannot
         take, and list them in the result. `exclude`: patterns, as for a put. `warn` takes the warnings in place of the log.
+        `once`: takes blocks from the other gets that share it, if all write whole objects.
 
         Raises:
-            InputError: the path does not exist, the output does, or the range is of a directory or past the end.
+            InputError: the path does not exist, the output does, or the range is of a directory or past the end; or, with
+                `overwrite`, a pattern matches nothing.
             DiskFullError, LimitError: it does not fit on the disk, or exceeds `size_max`.
             NotFoundError: no node has it. NotEnoughFragments: too many holders are unavailable.
             FormatError, IntegrityError: no manifest matches the ContentID.
@@ -122,11 +141,23 @@ class Reader:
         reading.disk = self._contents.disk
         quoter = quoter or self.read_quoter([content], None)
         reading.expect = quoter.expect
+        reading.once = once
         reading.warn = warn or reading.warn
         async with quoter.paying(), self.telling_its_end(content):
             if isinstance(out, Path):
+                aliases = await asyncio.to_thread(self._aliases, content, name) if exclude else ()
+                stored_without = await asyncio.to_thread(self._stored_without, content) if exclude else ()
                 result = await reading.to_path(
-                    out, path, byte_range, overwrite=overwrite, into=into, name=name, keep_going=keep_going, exclude=exclude
+                    out,
+                    path,
+                    byte_range,
+                    overwrite=overwrite,
+                    into=into,
+                    name=name,
+                    keep_going=keep_going,
+                    exclude=exclude,
+                    aliases=aliases,
+                    stored_without=stored_without,
                 )
                 if result.missing:  # what an unpaid node withholds is not lost
                     await quoter.require_paid()

@@ -108,6 +108,7 @@ async def remove(
         return reference.key in {each.key for each in going[content]}
 
     warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
+    warnings += await asyncio.to_thread(lambda: [*_last_of_sources(catalog, going)])
     warnings += await asyncio.to_thread(staying_shares, catalog, {*contents, *unlisted} if erase else {*gone})
     if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
         warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")
@@ -144,7 +145,7 @@ async def remove(
         elif not confirm(explained(plan)):
             raise InputError(f"nothing was {'erased' if erase else 'removed'}", hint="pass --yes to confirm")
         for version in repeats:
-            await asyncio.to_thread(catalog.histories.drop, *version)
+            await asyncio.to_thread(catalog.histories.drop_runs, *version)
             client.batching.changed()
         if lost := [each for each in earlier.tombstones if not catalog.deleted.of(CID(each.content))]:
             await asyncio.to_thread(catalog.deleted.add, lost)  # only a restore point knew their segments
@@ -303,6 +304,18 @@ def _several_names(going: Mapping[CID, Sequence[Reference]], by_name: Collection
                 f"{cid_text(content)} has {len(named):,} names, and this removes all of them: {', '.join(shown)}; "
                 "to remove only one, give that name"
             )
+
+
+def _last_of_sources(catalog: Catalog, going: Mapping[CID, Sequence[Reference]]) -> Iterator[str]:
+    """A history's name does not show that several machines or paths depend on it."""
+    losing = {(content, each.name) for content, references in going.items() for each in puts(references)}
+    for name in sorted({name for _, name in losing}):
+        for history in (each for each in catalog.histories.named(name) if len(each.by_source) > 1):
+            for source, own in history.by_source.items():
+                if (own.newest.content, name) in losing:
+                    which = "every" if all((each.content, name) in losing for each in own.versions) else "the last"
+                    where = catalog.histories.machine().describe(source)
+                    yield f"this removes {which} version of {printable(history.only(source).label)}, from {where}"
 
 
 def _last_versions(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], gone: Collection[CID]) -> Iterator[str]:

@@ -12,7 +12,7 @@ from dds.primitives.text import printable
 from dds.protocol.references import Role
 from dds.storage.homes.home import ClientConfig
 from dds.wire import origin
-from dds.wire.histories import Retention
+from dds.wire.histories import ExcludeFile, Retention
 
 
 class Payment(origin.Payment, frozen=True):
@@ -63,6 +63,14 @@ class PutOptions:
     allow_empty: bool = False  # an empty source may follow a version with data
     retention: Retention | None = None  # makes it a backup, and is recorded with the version; the put itself removes nothing
     follows: CID | None = None  # set by the put: the history's newest version
+    # Only for a backup:
+    exclude_files: tuple[ExcludeFile, ...] = ()  # to be recorded; `file_patterns` is what they say
+    file_patterns: tuple[str, ...] = ()
+    exclude_caches: bool = False
+    one_file_system: bool = False
+    reads_ignore_files: bool = True
+    backup_ms: int = 0  # when it began, which decides the unchanged files that it reads
+    failed: dict[bytes, str] = field(default_factory=dict, compare=False)  # as in `SourceOptions`; shared by all its walks
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:
@@ -129,7 +137,8 @@ class PutResult:
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
     fatal_losses: list[str] | None = None  # of "subnet", "operator", "region": losing one can lose data. None: not known
     history: bytes = b""  # the id of the history that has this version; empty for a stream
-    unreadable: list[str] = field(default_factory=list)  # entries that a backup has left out for their permissions
+    unreadable: list[str] = field(default_factory=list)  # entries that a backup could not read, and has left out
+    reasons: dict[str, str] = field(default_factory=dict)  # for each of those
 
     @property
     def warnings(self) -> list[str]:
@@ -137,7 +146,7 @@ class PutResult:
         return [
             *(f"{printable(path)} changed while it was read, so its stored copy may be inconsistent" for path in self.changed),
             *(f"{printable(path)} vanished before it was read, and is not stored" for path in self.vanished),
-            *(f"{printable(path)} is not stored: permission denied; allow it, or exclude it" for path in self.unreadable),
+            *(f"{printable(path)} is not stored: {why}; make it readable, or exclude it" for path, why in self.reasons.items()),
         ]
 
 

@@ -14,8 +14,9 @@ from typing import Final
 from urllib.parse import quote
 
 from dds.client.links import link_text
+from dds.client.name_uses import RESTORE
 from dds.client.objects.shares import name_of, origin_of, shares_of
-from dds.client.own_names import SHARE_PREFIX
+from dds.client.own_names import SHARE_PREFIX, split_name
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.read_quoter import ReadConsent
 from dds.client.read.paths import find_path, split_path
@@ -23,6 +24,8 @@ from dds.client.read.private import PlainBlocks, find_envelope, open_envelope
 from dds.client.reader import silent
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
+from dds.client.shared_version import UNNAMED, Asked, SharedVersion, checked_version
+from dds.client.typed_names import stored_name
 from dds.client.write.private import encrypted_dag_max
 from dds.client.write.put_source import KeptSource
 from dds.client.write.share_source import Counts, ShareSource
@@ -54,6 +57,7 @@ class Share:
     size_bytes: int
     shared_ms: int | None = None
     stored: PutResult | None = None  # if it was just made
+    version: SharedVersion | None = None  # if it was just made from a name
 
     def __repr__(self) -> str:
         return f"Share({cid_text(self.content)})"  # without the key
@@ -65,7 +69,7 @@ async def share(
     path: str = "",
     *,
     key: bytes = b"",
-    given: str = "",
+    asked: Asked = UNNAMED,
     term: str = "",
     price_max: int | None = None,
     confirm: Confirm = accept,
@@ -76,25 +80,28 @@ async def share(
 
     Args:
         key: from a link; without it, this identity's.
-        given: how the user named it.
         consent: to pay for reading beyond the free allowance.
 
     Raises:
         InputError: the path does not exist or is a symbolic link, or the quote was declined. PrivateError: the key is missing.
-        Otherwise as a get and a put.
+        Otherwise as `checked_version`, a get and a put.
     """
     names = split_path(path)
     quoter = client.read_quoter([content], consent)
     async with quoter.paying(), client.reading(content) as (held, root):
         envelope = await find_envelope(root, held.fetch)
         if envelope is None:
-            return await _public(client, content, path.strip("/"), given)
+            version = await checked_version(
+                client.catalog, asked, content, await find_path(root, names, held.fetch), held.fetch
+            )
+            return replace(await _public(client, content, path.strip("/"), asked.name), version=version)
         client.catalog.check_writable()
         if not key:
             await client.refresh_catalog()  # it has the object's name, and the inherited keys
         plain = await open_envelope(envelope, held.fetch, key or client.keys.key_of)
         part = await find_path(plain.root, names, plain.fetch)
-        origin = await _origin(client, content, path, given)
+        version = await checked_version(client.catalog, asked, content, part, plain.fetch)
+        origin = await _origin(client, content, path, asked.name)
         await quoter.expect(part.tsize)
         options = PutOptions(term=term, price_max=price_max, dedup="home")  # nobody else can have these blocks
         inner_name = names[-1] if names else plain.table.name
@@ -102,7 +109,7 @@ async def share(
     client.batching.changed()
     url = _url(client, stored.link)
     now_ms = client.network.now_ms()
-    return Share(stored.content, stored.link, url, origin, True, stored.kind, stored.content_bytes, now_ms, stored)
+    return Share(stored.content, stored.link, url, origin, True, stored.kind, stored.content_bytes, now_ms, stored, version)
 
 
 async def _copy(
@@ -169,6 +176,9 @@ def _url(client: ClientSession, link: str) -> str | None:
 async def list_shares(client: ClientSession, origin: str = "") -> tuple[list[Share], list[str]]:
     """This identity's shares, newest first, and notes on what may be missing. `origin`: only those of this NAME[/PATH]."""
     problems = await client.refresh_catalog(to_list=True)
+    name, path = split_name(await asyncio.to_thread(stored_name, client.catalog, origin, RESTORE))
+    histories = await asyncio.to_thread(client.catalog.histories.named, name)
+    origin = f"{histories[0].name if histories else name}/{path}" if name else origin  # a share's name has no label
     notes = await asyncio.to_thread(shares_of, client.catalog, [valid_name(origin)] if origin else None)
     privates = await asyncio.to_thread(client.catalog.care.privates, [note.cid for note in notes])
     found = []

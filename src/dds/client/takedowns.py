@@ -25,7 +25,7 @@ from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, FormatError, InputError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.text import counted, printable
-from dds.protocol.histories import Version
+from dds.protocol.histories import History, Version
 from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role
 from dds.protocol.restoring import site_of
 from dds.storage.client_state.catalog import Catalog
@@ -261,9 +261,9 @@ class Targets:
         histories = await asyncio.to_thread(catalog.histories.named, name)
         if histories and not listed:  # a label
             named = replace(of_history(histories[0]), label=name)
-            tombstones = [each for each in await self._tombstones() if each.entry.name == named.name]
-            ids = await asyncio.to_thread(catalog.histories.of, [CID(each.content) for each in tombstones])
-            earlier = [cid for cid, own in ids.items() if histories[0].id in own and cid not in named.contents]
+            own = await asyncio.to_thread(self._ever_in, histories[0])
+            ever = {CID(each.content): None for each in await self._tombstones() if each.entry.name == named.name}
+            earlier = [cid for cid in ever if cid in own and cid not in named.contents]
             return _Target(named.contents, earlier, name=named.name, named=named)
         is_one = len(histories) == 1 and {each.content for each in histories[0].versions} == set(listed)
         earlier = [cid for cid in removed if cid not in listed]
@@ -272,6 +272,12 @@ class Targets:
             if listed or removed
             else None
         )
+
+    def _ever_in(self, history: History) -> set[CID]:
+        """Its versions, also the removed ones. For a source's label, only those of that source."""
+        found = [each for each in self._client.catalog.histories.from_path("", history.name) if each.id == history.id]
+        owns = (each.of_source(history.source) if history.source else each for each in found)
+        return {content for own in owns if own is not None for content, _ in own.versions}
 
     def _one_history(self, target: _Target, which: Which) -> _Target:
         """A removed namesake counts as a version only if it was in the same history."""

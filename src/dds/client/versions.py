@@ -27,6 +27,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NoEntryError, NotFoundError
 from dds.primitives.time_span import Span
 from dds.primitives.units import MIB
+from dds.protocol.histories import source_text
 from dds.runtime.tasks import gather_all
 from dds.wire.site_history import History
 
@@ -66,6 +67,10 @@ class VersionRow:
     doubt: str = ""  # why it is suspicious
     held: str = ""  # why a later one is suspicious, if this one is kept for that
     problem: str = ""  # why something is unknown
+    partial: str = ""  # what the whole version lacks
+    source: str = ""  # the machine and path that it was stored from, if that is known
+    source_label: str = ""  # selects only that source's versions, if the name has others too
+    is_from_here: bool = False  # this machine is the source; a clone has the same hostname and path
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,7 +181,8 @@ async def list_versions(
 
 def _restore_command(named: Named, path: str, rows: Sequence[VersionRow], home: bytes) -> str | None:
     """A deleted entry goes back to its place, if this machine has the folder that it was in."""
-    if (earlier := next((row for row in rows[1:] if row.kind is not None), None)) is None:
+    own_first = sorted(rows[1:], key=lambda row: row.source_label != rows[0].source_label)
+    if (earlier := next((row for row in own_first if row.kind is not None), None)) is None:
         return None
     command = named.command("get", path, earlier.time)
     place = named.history and named.history.place_of(home)
@@ -197,18 +203,21 @@ async def _tree(client: ClientSession, content: CID | None, path: str) -> Tree |
 
 
 class _Walk:
-    """Compares each version with the one before it."""
+    """Compares each version with the one before it from its source."""
 
     def __init__(self, client: ClientSession, named: Named, path: str) -> None:
         self._client, self._named, self._path = client, named, path
         self._times = named.time_texts()
         self._trees: dict[CID, Tree | DDSError | None] = {}
+        self._machine_id = b""
 
     async def rows(self, start: int, stop: int) -> list[VersionRow]:
         versions = self._named.versions
-        contents = list(dict.fromkeys(each.content for each in versions[start : stop + 1]))
+        if self._named.history is not None and not self._machine_id:
+            self._machine_id = (await asyncio.to_thread(self._client.catalog.histories.machine)).id
+        pairs = [(each, self._named.previous(each)) for each in versions[start:stop]]
+        contents = list(dict.fromkeys(each.content for pair in pairs for each in pair if each is not None))
         self._trees = dict(zip(contents, await gather_all([self._find(each) for each in contents]), strict=True))
-        pairs = [(versions[at], next(iter(versions[at + 1 : at + 2]), None)) for at in range(start, stop)]
         return [row for row in await gather_all([self._row(*pair) for pair in pairs]) if row is not None]
 
     async def _find(self, content: CID) -> Tree | DDSError | None:
@@ -224,6 +233,10 @@ class _Walk:
         row = VersionRow(
             version.content, version.put_ms, time, "unknown", None, size_bytes, files, None, version.doubt, version.held
         )
+        if source := self._named.source_of(version):
+            row = replace(row, source=source_text(source), source_label=self._named.source_label(version))
+            row = replace(row, is_from_here=source.id.startswith(self._machine_id))
+        row = replace(row, partial=version.partial)
         new = self._trees[version.content]
         old = None if older is None else self._trees[older.content]
         if isinstance(new, DDSError):

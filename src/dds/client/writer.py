@@ -25,6 +25,7 @@ from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.content.private import Envelope, Keys
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, PrivateError
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
@@ -74,7 +75,7 @@ def _is_groupable(path: Path) -> bool:
 
 async def _look_up(path: Path, work: Callable[[], T]) -> T:
     """For a small file it does not wait for a thread: concurrent puts share a pack only if they reach it together."""
-    return work() if _is_groupable(path) else await asyncio.to_thread(work)
+    return work() if _is_groupable(path) else await in_stoppable_thread(work)
 
 
 class ContentWriter(Reader):
@@ -332,16 +333,17 @@ class ContentWriter(Reader):
     ) -> tuple[PutResult, bool]:
         """Put a file or folder as a job. Unless it belongs to a site or a store, it becomes a version in its history."""
         from dds.client.write.class_choice import check_exclusions
-        from dds.client.write.continuing import begin_version, kept_key, record_version
+        from dds.client.write.continuing import begin_version, kept_key
         from dds.client.write.job import Job
         from dds.client.write.preserving import note_preserved
+        from dds.client.write.recording import record_version
 
         catalog = self._catalog
         found = None
         last_key = b"", False
         if self._has_history(path, options):
             found = await self.history_for(path, options.name, is_backup=options.retention is not None)
-            if options.retention is not None and (found.history is None or found.history.settings.exclude != options.exclude):
+            if options.retention is not None and (found.own is None or found.own.settings.exclude != options.exclude):
                 await check_exclusions(path, options)  # once, or cron would mail the same note every night
             options = await _look_up(path, partial(begin_version, catalog, found, path, options))
             last_key = await _look_up(path, partial(kept_key, catalog, found))
@@ -464,7 +466,7 @@ class ContentWriter(Reader):
         await check_exclusions(source, options)
         if isinstance(source, Path) and self._has_history(source, options):
             found = await self.history_for(source, options.name, is_backup=options.retention is not None)
-            options = await asyncio.to_thread(begin_version, self._catalog, found, source, options)
+            options = await in_stoppable_thread(begin_version, self._catalog, found, source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:
             return await self.posting.explain(source, options, may_pay=may_pay)
@@ -517,11 +519,12 @@ class ContentWriter(Reader):
         adopt: bool = False,
         listed: Collection[CID] = (),
         since_ms: Mapping[CID, int] | None = None,
+        is_by_hand: bool = True,
     ) -> RenewalResult:
         """Extend each object from its current end by `term` ("30d", the default, "5y", or a number of epochs). With `adopt`,
         other publishers' objects are renewed too, and become this home's. An expired object is revived for `term` from now, if
         nodes still hold it. `listed` were taken from the listing, and are left out if they have been removed since.
-        `since_ms`: for these objects, the term counts from that time at the earliest.
+        `since_ms`: for these objects, the term counts from that time at the earliest. Retention spares what is renewed by hand.
 
         Raises:
             InputError: not this home's, the term is invalid, funds are short, the quote was declined, or there is no ledger.
@@ -548,9 +551,13 @@ class ContentWriter(Reader):
         if (ledger := self._paying_ledger()) is None:
             return self._changed(await renew(contents, confirm))
         await self._look_for(contents)
-        contents = await self._log.to_renew(contents)
+        asked, contents = set(contents), await self._log.to_renew(contents)
         logged = await self._log.logged(contents)
         anchors = dict.fromkeys(logged, await self.posts.anchor()) if logged else {}
         reviver = Reviver(self.network, self._catalog, ledger)
         result = await reviver.renew(contents, term, confirm, renew, quote, anchors=anchors, adopt=adopt)
-        return self._changed(await self._log.after_revival(result, lambda posts, rest: renew(posts, confirm, rest)))
+        result = await self._log.after_revival(result, lambda posts, rest: renew(posts, confirm, rest))
+        if is_by_hand:
+            renewed = asked - {row.content for row in result.contents if row.problem}
+            await asyncio.to_thread(self._catalog.histories.exempt, renewed)
+        return self._changed(result)

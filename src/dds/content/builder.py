@@ -27,12 +27,15 @@ from dds.content.unixfs import (
     UnixFSData,
     encode_metadata,
     encode_unixfs,
+    metadata_bytes,
 )
 from dds.primitives.cid import CID, DAG_PB, RAW, cid_from_digest, cid_of
 from dds.primitives.errors import FormatError, InputError, SourceChangedError
 from dds.primitives.units import CHUNK_BYTES
 
 FILE_LINKS_MAX: Final = 1024
+DEFINED_LINKS_MIN: Final = 16  # of a content-defined inner node,
+DEFINED_LINKS_MORE: Final = 32  # which has about so many more on average
 BASIC_DIRECTORY_BYTES_MAX: Final = 262_144
 
 _EMPTY_DIRECTORY_BYTES = len(encode_node(PBNode((), DIRECTORY_DATA)))
@@ -119,9 +122,12 @@ class FileBuilder:
 
     def _close_full(self) -> None:
         level = 0
-        while len(self._levels[level]) == FILE_LINKS_MAX:
+        while self._is_full(self._levels[level]):
             self._close(level, NO_METADATA)
             level += 1
+
+    def _is_full(self, children: list[Built]) -> bool:
+        return len(children) == FILE_LINKS_MAX
 
     def _close(self, level: int, metadata: Metadata) -> None:
         """Emit the parent of a level's waiting nodes, directly after its last child as post-order requires."""
@@ -132,6 +138,14 @@ class FileBuilder:
         if level + 1 == len(self._levels):
             self._levels.append([])
         self._levels[level + 1].append(Built(self._out.emit(block, DAG_PB), tsize, filesize))
+
+
+class ContentDefinedBuilder(FileBuilder):
+    """Ends its small inner nodes by the CID of a child, so that an inserted or changed chunk replaces only those above it."""
+
+    def _is_full(self, children: list[Built]) -> bool:
+        is_boundary = len(children) >= DEFINED_LINKS_MIN and children[-1].cid[-1] % DEFINED_LINKS_MORE == 0
+        return is_boundary or super()._is_full(children)
 
 
 def _file_node(children: list[Built], metadata: Metadata) -> bytes:
@@ -152,35 +166,33 @@ def measure_file(out: Output, chunk_sizes: Sequence[int], metadata: Metadata | N
 
 def measure_fixed_file(out: Output, size: int, metadata: Metadata | None) -> Built:
     """Like `measure_file`, for the fixed chunker. `out` sees the file as one block."""
-    if 0 < size <= CHUNK_BYTES:
-        tsize = leaf_bytes(size, metadata)
-    elif metadata is None:
-        tsize = fixed_file_tsize(size)
-    else:
-        tsize = measure_file(SizeOnly(), [min(CHUNK_BYTES, size - at) for at in range(0, size, CHUNK_BYTES)], metadata).tsize
-    return Built(out.emit(b"", RAW), tsize, size)
+    return Built(out.emit(b"", RAW), fixed_file_tsize(size, metadata), size)
 
 
-def fixed_file_tsize(size: int) -> int:
+def fixed_file_tsize(size: int, metadata: Metadata | None = None) -> int:
     """The Tsize of a file of `size` bytes under the fixed chunker, without reading it.
 
     Every level is a run of equal subtrees followed by at most one smaller one, so the work is O(levels).
     """
-    count, whole = size // CHUNK_BYTES, (CHUNK_BYTES, CHUNK_BYTES)
-    odd = (size % CHUNK_BYTES, size % CHUNK_BYTES)
-    while count + (odd[1] > 0) > 1:
+    if size <= CHUNK_BYTES:
+        return leaf_bytes(size, metadata) if size else len(encode_leaf(b"", metadata))
+    count, rest = divmod(size, CHUNK_BYTES)
+    of_leaves = leaf_metadata(metadata, count + (rest > 0))
+    whole, odd = (leaf_bytes(CHUNK_BYTES, of_leaves), CHUNK_BYTES), (leaf_bytes(rest, of_leaves), rest)
+    while count + (odd[1] > 0) > FILE_LINKS_MAX:
         groups, left = divmod(count, FILE_LINKS_MAX)
         tail = [(left, *whole), (int(odd[1] > 0), *odd)]
         odd = _node_sizes(tail) if left or odd[1] else (0, 0)
         count, whole = groups, _node_sizes([(FILE_LINKS_MAX, *whole)])
-    return whole[0] if count else odd[0]
+    return _node_sizes([(count, *whole), (int(odd[1] > 0), *odd)], metadata or NO_METADATA)[0]
 
 
-def _node_sizes(runs: list[tuple[int, int, int]]) -> tuple[int, int]:
+def _node_sizes(runs: list[tuple[int, int, int]], metadata: Metadata = NO_METADATA) -> tuple[int, int]:
     """(tsize, filesize) of the file node above runs of (count, tsize, filesize)."""
     filesize = sum(count * size for count, _, size in runs)
     links = sum(count * (link_bytes(0, tsize) + tsize) for count, tsize, _ in runs)
     data = 2 + 1 + varint_bytes(filesize) + sum(count * (1 + varint_bytes(size)) for count, _, size in runs)
+    data += metadata_bytes(metadata)
     return links + 1 + varint_bytes(data) + data, filesize
 
 

@@ -44,8 +44,11 @@ _ENTRY: Final = re.compile(rb"dds-private-([1-9][0-9]{0,3})-([0-9a-f]{48})")
 _SALT_OWN_BYTES: Final = 16  # followed by an 8-byte tag by which a home recognizes its own salt
 _BACKUP: Final = b"bak\x00"  # begins the salt of a key that a backup has started; the next byte is its scale
 _BACKUP_SCALES: Final = 4  # each doubles the size of small chunks
-_BACKUP_BYTES: Final = 64 * MIB  # below this the scale is 0. It grows with the folder, since every chunk costs time every night
+_FINE_SCALE: Final = 4  # half the size of scale 0, which only older keys have, and content-defined inner nodes
+# Smaller folders get _FINE_SCALE. Chunks grow with the folder, since each costs time every night.
+_BACKUP_BYTES: Final = 64 * MIB
 _SMALL_CHUNKS: Final = {256 * KIB: 32 * KIB, MIB: 128 * KIB}  # at scale 0
+_FINE_CHUNKS: Final = {256 * KIB: 16 * KIB, MIB: 128 * KIB}
 
 
 def _derive(secret: bytes, purpose: bytes, data: bytes = b"") -> bytes:
@@ -66,7 +69,7 @@ class Keys:
 
     def backup_salt_for(self, what: bytes, size_bytes: int) -> bytes:
         """Like `salt_for`, for a key whose versions are to share as much as possible. `size_bytes`: of the first one."""
-        scale = min((size_bytes // _BACKUP_BYTES).bit_length(), _BACKUP_SCALES - 1)
+        scale = min((size_bytes // _BACKUP_BYTES).bit_length(), _BACKUP_SCALES - 1) or _FINE_SCALE
         return self._beginning(_BACKUP + bytes([scale]), what)
 
     def salt_after(self, salt: bytes) -> bytes:
@@ -98,11 +101,18 @@ class Keys:
         return own + _derive(self._secret, b"mark", own)[:8]
 
 
+def is_fine(salt: bytes) -> bool:
+    """Whether it belongs to the backup of a small folder, where what each version stores besides its changes weighs most."""
+    return salt.startswith(_BACKUP + bytes([_FINE_SCALE]))
+
+
 def small_chunks(salt: bytes) -> dict[int, int]:
     """Maps a size to the maximum of a chunk, where no piece within that many bytes is larger. The first that applies counts.
 
     It is empty unless a backup has started the key. The salt decides, so that every home cuts every version alike.
     """
+    if is_fine(salt):
+        return _FINE_CHUNKS
     if not salt.startswith(_BACKUP) or (scale := salt[len(_BACKUP)]) >= _BACKUP_SCALES:
         return {}
     return {piece_bytes: chunk_bytes << scale for piece_bytes, chunk_bytes in _SMALL_CHUNKS.items()}

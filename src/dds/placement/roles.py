@@ -15,6 +15,7 @@ from dds.primitives.errors import NotEnoughNodes
 SSN: Final = "ssn"  # storage nodes
 ASN: Final = "asn"  # archive nodes: slower reads, longer terms and their own price
 STORAGE_ROLES: Final = frozenset({SSN, ASN})
+TERM_OFFERED: Final = "365d"  # the longest term of a node whose operator names none
 # By default a node that only archives asks half as much as a storage node, and serves a quarter as much for free.
 ARCHIVE_ASK_DIVISOR: Final = 2
 ARCHIVE_READS_DIVISOR: Final = 4

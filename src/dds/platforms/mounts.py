@@ -61,6 +61,16 @@ def file_system(where: Path | int) -> FileSystem:
     return found or FileSystem("", "", str(device))
 
 
+def is_mount_point(path: str) -> bool:
+    """By the table of mounts, without touching the path itself, whose server may be gone."""
+    import psutil
+
+    above, name = os.path.split(os.path.abspath(path))
+    with suppress(OSError):
+        return os.path.join(os.path.realpath(above), name) in {each.mountpoint for each in psutil.disk_partitions(all=True)}
+    return False
+
+
 def parse_mount(line: str) -> FileSystem:
     """Parse a line of /proc/self/mountinfo."""
     words = [re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), word) for word in line.split(" ")]

@@ -37,7 +37,7 @@ class Thresholds(NamedTuple):
 
 
 # A backup is paid for long and seldom read, and a repack sends a new manifest for each of its versions.
-BACKUP_THRESHOLDS: Final = Thresholds(waste_part=10, waste_left_part=25, small_segments_max=32)
+BACKUP_THRESHOLDS: Final = Thresholds(waste_part=12, waste_left_part=25, small_segments_max=32)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,12 +15,15 @@ from msgspec.structs import replace
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError
+from dds.protocol import histories
 from dds.protocol.catalog import merge, merge_tombstones, references_of, with_references
-from dds.protocol.histories import united_notes, unverified_note
+from dds.protocol.claims import compared
+from dds.protocol.histories import united_notes, unverified_note, with_safeguards
 from dds.protocol.references import Reference, united
 from dds.protocol.restoring import is_outdated
 from dds.wire import catalog as wire
 from dds.wire.catalog import Changes, Entry, Tombstone
+from dds.wire.histories import Claim
 from dds.wire.site_history import KEEP_MAX, History, Version
 
 LATER_MAX: Final = 4_000_000  # entries, and tombstones; as many as a catalog can hold
@@ -81,7 +84,7 @@ class Later:
         live = [(content, entry) for content in self.entries if (entry := self.live(content, now_ms))]
         for content, entry in (*((CID(each.content), each.entry) for each in removals), *live):
             kept[content] = joined(kept[content], unverified_entry(entry))
-        return kept
+        return kept | _with_open_claims(kept)
 
     def live(self, content: CID, now_ms: int) -> Entry | None:
         """The object's entry in the newest catalog."""
@@ -89,6 +92,29 @@ class Later:
             if raw := self.newest.get(wire.CONTENT_KEY + content):
                 return _checked(content, wire.decode_entry(raw), now_ms)
         return None
+
+
+def backups_in(entries: Mapping[CID, Entry]) -> list[histories.History]:
+    names = {note.name for entry in entries.values() for note in entry.versions if note.is_backup}
+    notes = (histories.Version(content, note) for content, entry in entries.items() for note in entry.versions)
+    return histories.histories_of(each for each in notes if each.note.name in names)
+
+
+def _with_open_claims(entries: Mapping[CID, Entry]) -> dict[CID, Entry]:
+    """Return those that change. A new claim stays only on a source's last backup, and only if it would change an option."""
+    left = dict[histories.Version, Claim | None]()
+    for own in (own for history in backups_in(entries) for own in history.by_source.values()):
+        retention, settings = own.trusted_options
+        for version in own.versions:
+            if (said := version.note.claim) is not None and said.changed is None:
+                claim = compared(said, settings)
+                is_open = version == own.last_backup and bool(claim.changed or claim.retention != retention)
+                left[version] = claim if is_open else left.get(version)
+    changed = dict[CID, Entry]()
+    for (content, note), rest in left.items():
+        entry = changed.get(content, entries[content])
+        changed[content] = replace(entry, versions=united_notes([*entry.versions, replace(note, claim=rest)]))
+    return changed
 
 
 def _checked(content: CID, entry: Entry, now_ms: int) -> Entry:
@@ -124,7 +150,9 @@ def joined(entry: Entry, other: Entry) -> Entry:
         return replace(entry, keep_term=keep_term)
     added = [each for each in references_of(other) if not each.role.is_exclusive]
     both = replace(entry, put_ms=max(entry.put_ms, other.put_ms), keep_term=keep_term, private=entry.private or other.private)
-    both = replace(both, versions=united_notes([*other.versions, *entry.versions]))
+    said = {each.key: each for each in other.versions}
+    notes = (with_safeguards(each, said.get(each.key, each)) for each in entry.versions)
+    both = replace(both, versions=united_notes([*other.versions, *notes]))
     return with_references(both, united([*added, *own]))
 
 

@@ -1,4 +1,4 @@
-"""Decides which runs and versions of a backup a retention policy keeps, as `restic forget` 0.14 does. No I/O.
+"""Decides which runs and versions of a backup a retention policy keeps, as `restic forget` 0.18 does. No I/O.
 
 Unlike restic, a run that is dated in the future uses up no rule. Source: docs/manual/backups.md, "Retention".
 """
@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from dds.primitives.errors import InputError
-from dds.protocol.histories import History, Version
+from dds.protocol.histories import History, Version, recorded_source, with_runs
 from dds.wire.histories import Retention, Run
 
 UNLIMITED: Final = -1
@@ -38,24 +38,38 @@ class Thinning(NamedTuple):
 
 
 def thinned(history: History, policy: Retention, now_ms: int) -> Thinning:
-    """A version goes with its last run, unless it is the newest, is held, or was put without retention.
-
-    Homes that take turns are thinned separately, as restic groups by host.
+    """Thin each source's runs separately, as restic groups by host and path. `policy` is for the source of the last backup;
+    the others keep their own. A version goes with its last run, unless it is held, or was put or paid for by hand.
     """
-    backups = [each for each in history.versions if each.note.retention is not None]
-    groups: dict[bytes, list[Run]] = {}
-    for run in (run for each in backups for run in each.note.runs):
-        groups.setdefault(run.home if history.is_shared else b"", []).append(run)
-    staying = {run for runs in groups.values() for run in kept(runs, policy, now_ms)}
+    staying = _last_runs(history)
+    for source, own in history.by_source.items():
+        notes = [note for _, note in own.versions if note.retention is not None]
+        runs = [[run for run in note.runs if history.source_of(note, run).id == source.id] for note in notes]
+        staying |= _staying(runs, policy if own.last_backup == history.last_backup else own.retention or policy, now_ms)
     found = Thinning([], [])
-    for version in backups:
-        note = version.note
-        runs = tuple(run for run in note.runs if run in staying)
-        if runs and runs != note.runs:
-            found.changed.append(Version(version.content, replace(note, runs=runs, thinned_ms=note.last_put_ms)))
-        elif not runs and note.is_retained and note.hold is None and version != history.newest:
-            found.going.append(version)
+    for content, note in (each for each in history.versions if each.note.retention is not None):
+        left = tuple(run for run in note.runs if run in staying)
+        if left and (note.hold or not note.is_retained):  # it outlasts its runs, and must do so for each of its sources
+            lasts = {run.source: run for run in (*note.runs, *left)}.values()
+            left = tuple(run for run in note.runs if run in left or run in lasts)
+        if left and left != note.runs:
+            found.changed.append(Version(content, replace(with_runs(note, left), thinned_ms=note.last_put_ms)))
+        elif not left and note.is_retained and note.hold is None and note != history.newest.note:
+            found.going.append(Version(content, note))
     return found
+
+
+def _last_runs(history: History) -> set[Run]:
+    """Of each source as it was recorded: the last run of release 0.4 may be from another machine than its successors."""
+    return set({recorded_source(note, run).id: run for _, note in reversed(history.versions) for run in note.runs}.values())
+
+
+def _staying(versions: Sequence[Sequence[Run]], policy: Retention, now_ms: int) -> set[Run]:
+    """From one source's runs, by version. A span needs only a version's last run in each hour, which keeps its note small."""
+    runs = [run for each in versions for run in each]
+    hourly = {run for each in versions for run in _last_of_each(each[::-1], "hourly")}
+    counted = kept(runs, replace(policy, within="", last=policy.last or 1), now_ms)
+    return set(kept(runs, policy, now_ms)) & {*hourly, *counted}
 
 
 def kept(runs: Iterable[Run], policy: Retention, now_ms: int) -> list[Run]:
@@ -71,10 +85,15 @@ def kept(runs: Iterable[Run], policy: Retention, now_ms: int) -> list[Run]:
 def _rules(runs: Sequence[Run], policy: Retention) -> Iterator[Iterable[Run]]:
     for count_name, duration_name in zip(COUNTS, DURATIONS, strict=True):
         count, duration = getattr(policy, count_name), getattr(policy, duration_name)
-        yield islice(_last_of_each(runs, count_name), None if count == UNLIMITED else count)
+        yield islice(_with_oldest(_last_of_each(runs, count_name), runs[-1]), None if count == UNLIMITED else count)
         if duration:
             since_ms = _before(runs[0], duration)
-            yield _last_of_each([run for run in runs if run.at_ms > since_ms], count_name)
+            yield (run for run in _with_oldest(_last_of_each(runs, count_name), runs[-1]) if run.at_ms > since_ms)
+
+
+def _with_oldest(runs: Iterable[Run], oldest: Run) -> Iterator[Run]:
+    """A rule that is not used up also keeps the oldest run."""
+    return iter(dict.fromkeys([*runs, oldest]))
 
 
 def _last_of_each(runs: Sequence[Run], period: str) -> Iterator[Run]:

@@ -31,4 +31,8 @@ def has_stopped(beats_ms: Sequence[int], last_run_ms: int, now_ms: int) -> bool:
     gaps_ms = [later - earlier for earlier, later in pairwise(beats_ms)]
     usual_ms = median_low(gaps_ms)
     pause_ms = max(each for each in gaps_ms if each <= PAUSE_FACTOR_MAX * usual_ms)
-    return now_ms - last_run_ms > max(PATIENCE_MS_MIN, 2 * usual_ms, 3 * pause_ms // 2)
+    return is_overdue(usual_ms, last_run_ms, now_ms) and now_ms - last_run_ms > 3 * pause_ms // 2
+
+
+def is_overdue(interval_ms: int, last_run_ms: int, now_ms: int) -> bool:
+    return now_ms - last_run_ms > max(PATIENCE_MS_MIN, 2 * interval_ms)

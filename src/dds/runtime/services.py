@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import re
+import unicodedata
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -118,8 +119,13 @@ def services_of(home: Home) -> list[Service]:
 
 
 def exec_start(service: Service) -> str:
-    command = map(_quoted, processes.python_command("dds.apps.cli.main"))
-    return "ExecStart=" + " ".join((*command, run_arguments(service), *map(_argument, service.options)))
+    command = command_text(processes.python_command("dds.apps.cli.main"))
+    return "ExecStart=" + " ".join((command, run_arguments(service), *map(_argument, service.options)))
+
+
+def command_text(command: Sequence[str]) -> str:
+    """For ExecStart, which expands variables in all words but the program."""
+    return " ".join((quoted_word(command[0]), *map(_argument, command[1:])))
 
 
 def run_arguments(service: Service) -> str:
@@ -128,7 +134,7 @@ def run_arguments(service: Service) -> str:
 
 
 def _argument(word: str) -> str:
-    return _quoted(word.replace("$", "$$"))
+    return quoted_word(word.replace("$", "$$"))
 
 
 def is_earlier_form(old: str, new: str) -> bool:
@@ -153,7 +159,7 @@ def unit_text(
         f"Description=DDS {service.name}",
         *(f"Wants={target}" for target in online),
         *(f"After={target}" for target in (*online, *after)),
-        *([f"RequiresMountsFor={_quoted(str(service.root))}"] if user else []),
+        *([f"RequiresMountsFor={quoted_word(str(service.root))}"] if user else []),
         *(line for disk in disks if user for line in _wanted_mounts(disk)),
         "StartLimitIntervalSec=0",
         "",
@@ -185,7 +191,7 @@ def _wanted_mounts(path: Path) -> list[str]:
     This spells out WantsMountsFor, which only systemd 256 has.
     """
     units = " ".join(_mount_unit(each) for each in (path, *path.parents) if each.name)
-    return [f"# The disk at {_quoted(str(path))}", f"Wants={units}", f"After={units}"] if units else []
+    return [f"# The disk at {quoted_word(str(path))}", f"Wants={units}", f"After={units}"] if units else []
 
 
 def _mount_unit(path: Path) -> str:
@@ -194,9 +200,9 @@ def _mount_unit(path: Path) -> str:
     return escaped.decode().replace("/", "-") + ".mount"
 
 
-def _quoted(word: str) -> str:
-    """One word by the rules of systemd.syntax(7), with specifiers escaped."""
-    if not word.isprintable():
-        raise InputError(f"a unit file cannot contain the path {word!r}", hint="use a path without control characters")
+def quoted_word(word: str) -> str:
+    """One word by the rules of systemd.syntax(7), with specifiers escaped. Raises InputError."""
+    if any(unicodedata.category(each) in ("Cc", "Cs") for each in word):
+        raise InputError(f"a unit file cannot contain the path {word!r}", hint="use a UTF-8 path without control characters")
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%")
     return f'"{escaped}"' if word in ("", ";") or set(word) & set(" \\\"'") else escaped

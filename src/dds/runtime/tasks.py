@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Coroutine, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextlib import suppress
-from typing import Any, TypeVar
+from threading import Event
+from typing import Any, ParamSpec, TypeVar
 
 from dds.platforms.shielding import shielded
+from dds.storage.trees.stopping import stopped_by
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -39,6 +42,16 @@ async def finished(work: Coroutine[Any, Any, T]) -> T:
         if not task.cancelled():
             task.exception()  # marks the exception as retrieved
         raise
+
+
+async def in_stoppable_thread(work: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+    """As `asyncio.to_thread`, for a pass over a source: a cancellation also ends the thread, at its next entry or chunk."""
+    with stopped_by(stop := Event()):
+        try:
+            return await asyncio.to_thread(work, *args, **kwargs)
+        except asyncio.CancelledError:
+            stop.set()
+            raise
 
 
 async def gather_all(work: Sequence[Coroutine[Any, Any, T]]) -> list[T]:

@@ -324,7 +324,7 @@ def _day_of(text: str, today: date) -> date:
 
 def _look_up(word: str, english: str, *, chars_min: int) -> set[int]:
     """The positions, from 1, of the English names that the word means in some language. It may be cut short to `chars_min`."""
-    from dateparser.languages.loader import default_loader  # type: ignore[import-untyped]
+    from dateparser.languages.loader import default_loader  # type: ignore[import-untyped]  # it ships no types
 
     meanings = [
         {

@@ -12,7 +12,7 @@ import pytest
 
 from dds import SyncClient
 from dds.api.filesystem import DDSFileSystem
-from dds.api.sync import LoopThread
+from dds.api.loop_thread import LoopThread
 from dds.primitives.ids import id_text
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
 from tests.support.network.discovery_samples import NETWORK

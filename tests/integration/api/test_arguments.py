@@ -125,3 +125,8 @@ def test_results_can_be_passed_back(world, tmp_path):
         with pytest.raises(InputError, match="is a directory") as refused:
             client.read(link)
         assert "/index.html" in refused.value.hint and "ls()" in refused.value.hint
+
+
+def test_a_wait_that_is_no_string_is_refused(tmp_path):
+    with pytest.raises(InputError, match="wait must be a string"):
+        Client(tmp_path, wait=300)

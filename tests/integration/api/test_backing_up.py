@@ -2,6 +2,7 @@
 
 import json
 import os
+import shlex
 import subprocess
 
 import pytest
@@ -26,7 +27,7 @@ def folder(path):
     return path
 
 
-def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world, home, tmp_path):
+def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world, home, tmp_path, capsys):
     source = folder(tmp_path / "guarded")
 
     def backup(*words):
@@ -55,12 +56,24 @@ def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world,
     assert partial["versions"] == 2 and [each["code"] for each in partial["alerts"]] == ["backup-suspicious"]
     assert world.owner.read(f"{partial['link']}/a") == b"guarded a"
     assert run(["backup", str(source), "--accept", "--home", home]) == 0
+    (alert,) = backup("--exclude", "*.tmp")[1]["alerts"]
+    assert alert["code"] == "backup-partial" and "b, closed, sub" in alert["found"]
+    assert "b, closed, sub" in next(iter(world.owner.versions("guarded"))).partial
+    capsys.readouterr()
+    assert run(["get", "guarded", "-o", str(tmp_path / "out"), "--home", home]) == 0
+    assert "is partial: 3 entries could not be stored: b, closed, sub" in capsys.readouterr().err
+    _, *words = shlex.split(alert["todo"].partition("dds backup ")[2])
+    status, excluded = backup(*words)
+    assert "*.tmp" in words and status == 0 and not excluded["alerts"] and not excluded["partial"]
 
 
 def test_python_repeats_the_options_and_holds_the_version_before_a_loss(world, tmp_path):
     source, client = folder(tmp_path / "notes"), world.owner
-    first = client.backup(source, keep_last=1, exclude=["*.tmp"], class_name="custom", k=1, m=2)
-    (source / "draft.tmp").write_text("left out")
+    (tmp_path / "excludes").write_text("*.log")
+    options = {"exclude": ["*.tmp"], "exclude_file": tmp_path / "excludes", "exclude_caches": True, "one_file_system": True}
+    first = client.backup(source, keep_last=1, **options, class_name="custom", k=1, m=2)
+    for name in ("draft.tmp", "build.log"):
+        (source / name).write_text("left out")
     second = client.backup(source)
     assert (second.name, second.removed, second.doubt) == ("notes", [first.stored.content], None)
     assert [each.name for each in client.ls(second.stored.link)] == ["a", "b", "sub"]
@@ -69,6 +82,8 @@ def test_python_repeats_the_options_and_holds_the_version_before_a_loss(world, t
     for wrong in ({}, {"keep": 1}, {"keep_daily": "x", "allow_empty": True}, {"term": 5, "allow_empty": True}):
         with pytest.raises(InputError):
             client.backup(source, **wrong)
+    with pytest.raises(InputError, match="exclude_file must be a path"):
+        client.backup(source, exclude_file=5)
     empty = client.backup(source, allow_empty=True)
     assert "shrunk" in empty.doubt and empty.versions == 2 and "--accept" in empty.warnings[-1]
     assert client.accept_backup(source) == 1

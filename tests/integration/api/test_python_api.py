@@ -21,7 +21,8 @@ from dds.api import results
 from dds.api.client import Client
 from dds.api.file import File
 from dds.api.incoming import as_path, local_path
-from dds.api.sync import LoopThread, RawFile, SyncFile
+from dds.api.loop_thread import LoopThread
+from dds.api.sync import RawFile, SyncFile
 from dds.client.read.opened import OpenedContent
 from dds.client.results import PutOptions
 from dds.primitives import errors
@@ -140,7 +141,7 @@ async def test_a_client_without_asyncio_works_where_a_loop_runs() -> None:
 def test_an_interrupt_ends_what_is_under_way() -> None:
     program = """
 import asyncio, os, signal, threading
-from dds.api.sync import LoopThread
+from dds.api.loop_thread import LoopThread
 thread = LoopThread()
 async def work():
     try:
@@ -162,7 +163,7 @@ thread.close()
 def test_a_forked_process_is_told_to_open_files_again() -> None:
     program = """
 import asyncio, multiprocessing
-from dds.api.sync import LoopThread
+from dds.api.loop_thread import LoopThread
 from dds.primitives.errors import InputError
 thread = LoopThread()
 def work():

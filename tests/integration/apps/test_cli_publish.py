@@ -21,7 +21,7 @@ from msgspec import structs
 
 from dds import InputError, SyncClient
 from dds.api.filesystem import DDSFileSystem
-from dds.api.sync import LoopThread
+from dds.api.loop_thread import LoopThread
 from dds.apps.cli.main import run
 from dds.client.keys.build_keys import create_build_key, revoke_build_key
 from dds.client.objects.home_terms import contract_of

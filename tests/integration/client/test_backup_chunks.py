@@ -15,6 +15,7 @@ from dds.wire.histories import Retention
 from tests.integration.client.test_private import KEYS, encrypt, opened
 
 SMALL = KEYS.backup_salt_for(b"folder", MIB)
+OF_RELEASE_04 = KEYS.salt_after(b"bak\0\0")
 LARGE = KEYS.backup_salt_for(b"folder", GIB)
 
 
@@ -25,7 +26,7 @@ def folder_of(root, files, size_bytes):
     return folder
 
 
-@pytest.mark.parametrize(("salt", "new_bytes_max"), [(SMALL, 160 * KIB), (LARGE, MIB)])
+@pytest.mark.parametrize(("salt", "new_bytes_max"), [(SMALL, 64 * KIB), (OF_RELEASE_04, 160 * KIB), (LARGE, MIB)])
 async def test_a_changed_small_file_costs_small_chunks_and_no_padding(tmp_path, salt, new_bytes_max):
     folder = folder_of(tmp_path, 500, 33_500)  # just over 16 MiB, where padding takes up to 512 KiB
     _, before, _ = await encrypt(folder, tmp_path / "spool", salt=salt)

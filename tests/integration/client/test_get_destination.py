@@ -221,3 +221,38 @@ def test_a_file_above_the_limit_of_its_file_system_is_refused_before_its_data(mo
     assert files_in(disk / "out") == {"small": b"x"} and "too large" in writer.screen.refusals[0].why
     with TreeWriter(disk / "film") as writer, pytest.raises(DDSError, match="too large"):
         writer.write(OpenFile(b"", 20 * GIB, REF))
+
+
+@PLAIN_AND_BACKUP
+async def test_a_get_takes_the_patterns_of_a_put(client, tmp_path, options):
+    www = write_files(tmp_path / "srv/www", {"index": b"good", "data/orders": b"old", "v1.2/data/deep": b"deep"})
+    get = await getter(client, www, options)
+    copy = tmp_path / "copy"
+    spellings = [(www, each) for each in ("www/data", "./www/data/", ".\\www\\data", "srv/www/data", f"{www}/data", "/data")]
+    for out, pattern in [*spellings, (copy, "copy/data"), (copy, "www/data"), (copy, f"{www}/data")]:
+        write_files(out, {"index": b"broken", "data/orders": b"today"})
+        await get(out, overwrite=True, exclude=[pattern])
+        assert files_in(out) == {"index": b"good", "data/orders": b"today", "v1.2/data/deep": b"deep"}, pattern
+    assert (await get(tmp_path / "part", path="v1.2", exclude=["www/v1.2/data"])).excluded == 1
+
+    nested = await getter(client, write_files(tmp_path / "app", {"app/data": b"inner", "data": b"outer"}), options)
+    await nested(tmp_path / "new", exclude=["app/data"])
+    assert files_in(tmp_path / "new") == {"data": b"outer"}
+
+
+@PLAIN_AND_BACKUP
+async def test_a_pattern_that_matches_nothing_stops_a_get_before_it_overwrites(client, tmp_path, options):
+    stored = {"index": b"good", "data/orders": b"old", "film": FILM, "v1.2/cache/x.tmp": b"x"}
+    get = await getter(client, write_files(tmp_path / "in", stored), options)
+    local = {"index": b"broken", "data/orders": b"today", "logs/new": b"only here"}
+    out = write_files(tmp_path / "out", local)
+    for pattern in ("dta", "Data", "other/data", "index/", "data,logs"):
+        with pytest.raises(InputError, match=f"nothing matches the pattern '{pattern}', so nothing was overwritten"):
+            await get(out, overwrite=True, exclude=["logs", pattern])
+    with pytest.raises(InputError, match="nothing matches"):
+        await get(out / "data", path="data/orders", name="orders", overwrite=True, exclude=["orders"])
+    assert files_in(out) == local and sorted(os.listdir(out)) == ["data", "index", "logs"]
+
+    warnings = []
+    await get(out, overwrite=True, exclude=["logs/new", "data", "data/orders", "cache/", "*.tmp"], warn=warnings.append)
+    assert files_in(out) == {**local, "index": b"good", "film": FILM} and warnings == []

@@ -1,13 +1,14 @@
 """Retention keeps what the real `restic forget --dry-run` keeps, for generated dates and options.
 
-`restic backup --time` takes most of a second, so only a few snapshots come from it. The others are copies with another time
-and host, encrypted with the repository's key.
+`restic backup --time` takes most of a second, so only a few snapshots come from it. The others are copies with another time,
+host and path, encrypted with the repository's key.
 """
 
 import base64
 import hashlib
 import json
 import os
+import re
 import shutil
 import subprocess
 from datetime import UTC, datetime, timedelta
@@ -19,11 +20,13 @@ import pytest
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
-from dds.protocol.retention import COUNTS, DURATIONS, kept, parse_policy, policy_text
-from dds.wire.histories import Run
+from dds.primitives.cid import cid_of
+from dds.protocol.histories import DEFAULT_RETENTION, Machine, Version, histories_of
+from dds.protocol.retention import COUNTS, DURATIONS, parse_policy, policy_text, thinned
+from dds.wire.histories import Retention, Run, VersionNote
+from tests.support.pages import REPOSITORY
 
-pytestmark = pytest.mark.skipif(not shutil.which("restic"), reason="restic is not installed")
-
+RESTIC_MIN = (0, 18)  # older ones do not keep the oldest snapshot
 ZONES = ["UTC", "Europe/Berlin", "America/Los_Angeles", "Asia/Kathmandu", "Australia/Lord_Howe", "Pacific/Kiritimati"]
 # The ends of months and of ISO years, a leap day, and the changes of daylight saving time.
 ENDS = ["2021-01-04", "2020-03-01", "2021-03-31", "2020-12-31", "2021-10-31", "2021-11-07", "2021-03-28", "2020-02-29"]
@@ -35,8 +38,18 @@ def run_at(time: datetime) -> Run:
     return Run(round(time.timestamp() * 1000), int(time.utcoffset().total_seconds()))
 
 
+@pytest.fixture
+def program() -> str:
+    for each in filter(None, (shutil.which(REPOSITORY / ".tools/restic/bin/restic"), shutil.which("restic"))):
+        said = subprocess.run([each, "version"], check=True, capture_output=True, text=True).stdout
+        if tuple(map(int, re.findall(r"\d+", said)[:2])) >= RESTIC_MIN:
+            return str(each)
+    pytest.skip("restic 0.18 or newer is not installed: run `make restic`")
+
+
 class Repository:
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, program: str) -> None:
+        self.program = program
         self.root = root / "repository"
         self.restic("init")
         (root / "file").write_text("data")
@@ -46,12 +59,12 @@ class Repository:
 
     def restic(self, *words: object) -> str:
         variables = {"PATH": os.environ["PATH"], "RESTIC_PASSWORD": "password", "TZ": "UTC"}
-        command = ["restic", "--no-cache", "--repo", self.root, *words]
+        command = [self.program, "--no-cache", "--repo", self.root, *words]
         return subprocess.run([*map(str, command)], env=variables, check=True, capture_output=True, text=True).stdout
 
-    def add(self, host: str, time: datetime) -> None:
+    def add(self, host: str, path: str, time: datetime) -> None:
         """In the format of restic's design document: AES-256-CTR, then Poly1305-AES."""
-        plain = json.dumps({"time": time.isoformat(), "hostname": host, "tree": self.real["tree"], "paths": ["/"]}).encode()
+        plain = json.dumps({"time": time.isoformat(), "hostname": host, "tree": self.real["tree"], "paths": [path]}).encode()
         secret, k, r = map(base64.b64decode, (self.key["encrypt"], self.key["mac"]["k"], self.key["mac"]["r"]))
         nonce = os.urandom(16)
         body = Cipher(algorithms.AES(secret), modes.CTR(nonce)).encryptor().update(plain)
@@ -79,16 +92,36 @@ def policies(random: Random, count: int) -> list[dict[str, int | str]]:
     return [{name: value(name) for name in each} for each in names]
 
 
+def staying(groups: dict[tuple[str, str], list[datetime]], policy: Retention) -> dict[tuple[str, str], list[Run]]:
+    """All groups are sources of one history, in which every run has found a change."""
+    versions = []
+    for (host, path), each in groups.items():
+        source = Machine(host.encode().ljust(8), host, b"home").source(path.encode(), path.encode(), "folder")
+        for run in (run_at(time)._replace(source=source.id) for time in each):
+            note = VersionNote(b"history", "folder", run.at_ms, (run,), retention=policy, is_retained=True, sources=(source,))
+            versions.append(Version(cid_of(repr(run).encode()), note))
+    (history,) = histories_of(versions)
+    going = {each.content for each in thinned(history, policy, NOW_MS).going}
+    return {
+        (source.machine, source.path.decode()): [Run(*note.runs[0][:2]) for cid, note in own.versions if cid not in going]
+        for source, own in history.by_source.items()
+    }
+
+
 @pytest.mark.parametrize("count", [6, pytest.param(100, marks=pytest.mark.full)])
-def test_retention_keeps_what_restic_keeps(tmp_path: Path, count: int) -> None:
-    random, repository = Random(count), Repository(tmp_path)
-    hosts = {f"host-{number}": times(random) for number in range(40)}
-    for host, each in hosts.items():
+def test_retention_keeps_what_restic_keeps(tmp_path: Path, program: str, count: int) -> None:
+    random, repository = Random(count), Repository(tmp_path, program)
+    groups = {(f"host-{number % 10}", f"/{number // 10}/folder"): times(random) for number in range(40)}
+    for (host, path), each in groups.items():
         for time in each:
-            repository.add(host, time)
-    hosts["real"] = [datetime.fromisoformat(repository.real["time"])]
+            repository.add(host, path, time)
+    groups["real", *repository.real["paths"]] = [datetime.fromisoformat(repository.real["time"])]
     every_rule = [dict.fromkeys(COUNTS, 3), {name: f"{3**power}d" for power, name in enumerate(DURATIONS)}]
-    for policy in map(parse_policy, every_rule + policies(random, count)):
-        groups = json.loads(repository.restic("forget", "--dry-run", "--no-lock", "--json", *policy_text(policy).split()))
-        theirs = {each["host"]: [run_at(datetime.fromisoformat(one["time"])) for one in each["keep"]] for each in groups}
-        assert {host: kept(map(run_at, each), policy, NOW_MS) for host, each in hosts.items()} == theirs, policy
+    oldest = [{"yearly": "unlimited"}, {"within_yearly": "9y"}]
+    for policy in (DEFAULT_RETENTION, *map(parse_policy, every_rule + oldest + policies(random, count))):
+        said = json.loads(repository.restic("forget", "--dry-run", "--no-lock", "--json", *policy_text(policy).split()))
+        theirs = {
+            (each["host"], *each["paths"]): [run_at(datetime.fromisoformat(one["time"])) for one in each["keep"]]
+            for each in said
+        }
+        assert staying(groups, policy) == theirs, policy

@@ -118,6 +118,13 @@ def test_a_large_home_with_many_troubles_fits_one_screen():
     assert any(line.startswith("50. ") for line in screen(found, Session(verbose=True), 80))
 
 
+def test_a_backup_that_has_gone_wrong_is_never_left_out():
+    codes = ["other"] * 9 + ["backup-suspicious", "backup-partial", "backup-failed"]
+    checks = [Check("alert", "warn", f"{code} {at} {'x ' * 200}", "", {"code": code}) for at, code in enumerate(codes)]
+    text = "\n".join(screen(status(NO_BACKUP, *checks), Session(), 80))
+    assert all(code in text for code in codes) and f"and {9 - text.count('other')} more" in text
+
+
 def test_a_new_machine_is_led_to_a_network_and_gets_no_home(tmp_path, capsys):
     assert run(["status", "--home", str(tmp_path / "home")]) == exits.FAILED
     assert "dds network join INVITATION" in capsys.readouterr().out and not any(tmp_path.iterdir())

@@ -1,5 +1,6 @@
 """Retention, holds and the rhythm of a backup, over many nights of a folder in memory."""
 
+import functools
 import itertools
 from random import Random
 
@@ -8,14 +9,20 @@ from msgspec.structs import replace
 
 from dds.primitives.cid import RAW, cid_of
 from dds.primitives.errors import InputError
+from dds.protocol.held_versions import accept_versions, open_suspicions
 from dds.protocol.histories import Version, histories_of, merge_notes, next_note
-from dds.protocol.probes import PROBE_FILES, probe_of, rank
+from dds.protocol.probes import BLOCK_BYTES, PROBE_FILES, rank, row_of
 from dds.protocol.retention import kept, parse_policy, policy_text, thinned
 from dds.protocol.rhythm import DAY_MS, has_stopped, with_beat
-from dds.protocol.suspicion import PARTIAL_HOLDS_MAX, accepted, judged
+from dds.protocol.suspicion import PARTIAL_HOLDS_MAX, Gaps, judge_version, record_gaps
 from dds.wire.histories import Hold, Place, Retention, Run, VersionNote
 
 HOUR_MS = DAY_MS // 24
+
+
+@functools.lru_cache(2 * PROBE_FILES)
+def row(file_rank, data):
+    return row_of(file_rank, len(data), lambda at: data[at : at + BLOCK_BYTES])
 
 
 class Folder:
@@ -54,7 +61,7 @@ class Folder:
     def write(self, versions):
         self.versions |= {each.note.put_ms: each for each in versions}
 
-    def night(self, missed=(), home=b"a", is_backup=True):
+    def night(self, missed=(), home=b"a", is_backup=True, torn=()):
         """Return the doubt."""
         self.day += 1
         now_ms, count = self.day * DAY_MS, len(self.files)
@@ -64,13 +71,20 @@ class Folder:
         self.write([Version(content, next_note(self.history, content, note))])
         if is_backup:
             if self.history.newest.note.findings is None:
-                probe = probe_of(sorted((rank(name), head) for name, head in self.files.items())[:PROBE_FILES])
-                self.write(judged(self.history, probe, missed))
+                chosen = sorted((rank(name), data) for name, data in self.files.items())[:PROBE_FILES]
+                self.write(judge_version(self.history, [row(*each) for each in chosen], Gaps(missed, torn)))
+            else:
+                self.write([record_gaps(self.history, Gaps(missed, torn))])
             changed, going = thinned(self.history, self.policy, now_ms)
             self.write(changed)
             for each in going:
                 del self.versions[each.note.put_ms]
         return self.history.newest.note.doubt
+
+    def accept(self, *days):
+        """By default all."""
+        puts_ms = [day * DAY_MS for day in days] or [each.put_ms for each in open_suspicions(self.history)]
+        self.write(accept_versions(self.history, puts_ms))
 
     def usual_nights(self, count):
         for _ in range(count):
@@ -93,7 +107,7 @@ def test_the_last_good_version_outlasts_ransomware_until_the_owner_accepts(files
         folder.files[b"log"] = b"%d" % folder.day
         folder.night()
     assert folder.days[0] == good_nights and len(folder.days) <= 10
-    folder.write(accepted(folder.history))
+    folder.accept()
     folder.add()
     assert not folder.night() and folder.days == [folder.day]
 
@@ -128,7 +142,7 @@ def test_a_folder_that_shrinks_at_once_or_slowly_keeps_its_largest_version(each_
     assert folder.days[0] == 1 and len(folder.days) == 8
 
 
-def test_a_file_that_vanishes_every_night_holds_few_versions_and_hides_nothing():
+def test_another_unreadable_file_every_night_holds_few_versions_and_hides_nothing():
     folder = Folder()
     folder.night()
     for night in range(2, 200):
@@ -178,7 +192,7 @@ def test_homes_that_take_turns_are_thinned_and_judged_separately():
         folder.files = own[home]
         folder.add()
         folder.night(home=home)
-    folder.write(accepted(folder.history))
+    folder.accept()
     for _ in range(5):
         folder.files = own[b"a"]
         folder.add()
@@ -205,7 +219,7 @@ def test_a_merge_keeps_a_new_hold_and_an_acceptance():
 def test_a_policy_is_read_as_restic_spells_it():
     policy = parse_policy({"daily": "unlimited", "last": 2, "yearly": "-1", "within": "3h0d1y"})
     assert policy_text(policy) == "--keep-last 2 --keep-daily unlimited --keep-yearly unlimited --keep-within 1y3h"
-    assert len(kept([Run(day * DAY_MS // 2) for day in range(2_000)], Retention(daily=-1), 1_000 * DAY_MS)) == 1_000
+    assert len(kept([Run(day * DAY_MS // 2) for day in range(2_000)], Retention(daily=-1), 1_000 * DAY_MS)) == 1_001
 
 
 @pytest.mark.parametrize(

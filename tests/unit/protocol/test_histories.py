@@ -4,10 +4,11 @@ from msgspec.structs import replace
 
 from dds.primitives.cid import cid_of
 from dds.protocol.catalog import merge
+from dds.protocol.claims import KEEP_ALL
 from dds.protocol.histories import Version, histories_of, merge_notes, next_note
-from dds.protocol.inheriting import joined, unverified_entry
-from dds.wire.catalog import Entry, decode_entry, encode
-from dds.wire.histories import Place, Retention, Run, Settings, VersionNote
+from dds.protocol.inheriting import Later
+from dds.wire.catalog import CONTENT_KEY, Entry, decode_entry, encode
+from dds.wire.histories import Findings, Place, Retention, Run, Settings, VersionNote
 
 A, B = cid_of(b"a"), cid_of(b"b")
 
@@ -53,19 +54,27 @@ def test_a_version_from_a_clock_that_is_behind_is_the_newest_all_the_same():
     assert after.newest.content == B and after.newest.note.put_ms == 10
 
 
-def test_homes_share_a_history_only_once_they_take_turns():
-    versions = [(A, note(1))]
-    for put_ms, home, is_shared in ((2, b"new", False), (3, b"new", False), (4, b"laptop", True)):
-        content = cid_of(bytes([put_ms]))
-        versions.append((content, next_note(history(*versions), content, note(put_ms, home=home))))
-        assert history(*versions).is_shared == is_shared
+def inherited(trusted, later):
+    said = Later()
+    said.add(catalog := {CONTENT_KEY + A: encode(later)}, 0, 100)
+    said.newest = catalog
+    return history(*((A, each) for each in said.kept({A: trusted}, (), 0, 100)[A].versions))
 
 
-def test_a_thiefs_notes_change_neither_retention_nor_settings():
-    own = note(1, retention=Retention(daily=7), is_retained=True, doubt="rewritten")
-    forged = {"retention": Retention(last=1), "settings": Settings(exclude=("*",)), "is_retained": True, "is_accepted": True}
-    kept = joined(entry(own), unverified_entry(entry(note(1, **forged), note(10**15, **forged))))
-    found = history(*((A, each) for each in kept.versions))
-    assert (found.retention, found.settings) == (Retention(daily=7), Settings())
-    assert found.versions[1].note == own
+def test_a_thiefs_notes_remove_nothing_spend_nothing_and_undo_no_exclusion():
+    own = note(1, retention=Retention(daily=7), settings=Settings(exclude=("a",)), is_retained=True, doubt="rewritten")
+    settings = Settings(exclude=("!a",), term="99y", follow_symlinks=True)
+    forged = {"retention": Retention(last=1), "settings": settings, "is_retained": True, "is_accepted": True}
+    found = inherited(entry(own), entry(note(1, **forged), note(10**15, **forged)))
+    assert (found.retention, found.settings) == (KEEP_ALL, Settings(exclude=("!a", "a")))
+    assert found.claim.changed == ("follow_symlinks", "exclude", "term")
+    assert found.versions[1].note == replace(own, was_accepted=True)
     assert (found.newest.note.put_ms, found.newest.note.is_retained) == (100, False)
+
+
+def test_a_later_backup_with_the_trusted_options_claims_nothing_and_keeps_its_marks_but_no_probe():
+    options = {"retention": Retention(daily=7), "settings": Settings(exclude=("a",))}
+    later = note(2, findings=Findings(probe=b"forged", missed=b"digest"), **options)
+    found = inherited(entry(note(1, **options)), entry(note(1, **options), later))
+    assert (found.claim, found.retention, found.settings) == (None, *options.values())
+    assert found.newest.note.findings == Findings(missed=b"digest", is_unverified=True)

@@ -10,6 +10,7 @@ from dds.protocol.inheriting import Later, kept_history, with_unsent
 from dds.wire.catalog import CONTENT_KEY, Entry, Tombstone, encode
 from dds.wire.codec import decode
 from dds.wire.codec import encode as encode_message
+from dds.wire.histories import SMALLER, Hold, Retention, Run, Source, VersionNote
 from dds.wire.site_history import KEEP_MAX, History, Version
 
 PHOTO = cid_of(b"photo")
@@ -37,6 +38,15 @@ def test_a_later_catalog_removes_no_name_or_mark_and_sets_no_date():
     assert (promised_ms(found), found.keep_term, found.put_ms) == (5000, "30d", NOW_MS)
     found = kept(None, catalog(replace(forged, keep_term="100y")))
     assert (promised_ms(found), found.keep_term) == (0, "1y")
+
+
+def test_a_trusted_version_gains_later_holds_and_sources_but_no_later_policy():
+    own, other, hold = Run(100, 0, b"d" * 16), Run(300, 0, b"l" * 16), Hold(SMALLER, 400, "it has shrunk", 9)
+    note = VersionNote(b"history", "photo", 100, (own,), retention=Retention(last=9), is_retained=True)
+    later = replace(note, runs=(own, other), sources=(Source(own.source), Source(other.source)), retention=Retention(last=1))
+    (found,) = kept(replace(ENTRY, versions=(note,)), catalog(replace(ENTRY, versions=(later.with_holds([hold]),)))).versions
+    assert (found.holds, found.retention) == ((hold,), note.retention)
+    assert [each.source for each in found.runs] == [own.source, other.source]
 
 
 def test_an_object_that_was_stored_and_dropped_since_keeps_its_first_name():

@@ -60,7 +60,7 @@ SECTIONS: Final = {  # the headings of `dds --help-all`
     "Durability": ("audit", "repair", "recover", "plan", "policy", "tier", "placement"),
     "Payments": ("wallet", "market", "contract", "endow", "sponsor", "explain", "verify-evidence"),
     "Networks": ("network", "setup", "node", "service", "stake", "ledger", "fund", "devnet"),
-    "Diagnostics": ("status", "doctor", "top", "version"),
+    "Diagnostics": ("status", "doctor", "alerts", "top", "version"),
 }
 
 # The module of each command, and of each group of commands.
@@ -91,6 +91,7 @@ COMMANDS: Final = {
     "version": "admin.version",
     "status": "admin.status",
     "doctor": "admin.doctor",
+    "alerts": "nodes.alerts",
     "endow": "money.endow",
     "sponsor": "content.sponsor",
     "explain": "ledgers.explain",

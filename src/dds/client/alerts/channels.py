@@ -180,8 +180,9 @@ def run_command(command: str, directory: str, alert: Alert) -> str:
 def _exit_status(command: str, directory: str, alert: Alert, output: int) -> int:
     """The alert is passed on standard input and in variables, never as part of the command."""
     fields = {"STATE": alert.state, "CODE": alert.code, "TITLE": alert.title, "MESSAGE": alert.message}
-    with subprocess.Popen(
-        ["/bin/sh", "-c", command],
+    with subprocess.Popen(  # noqa: S602 - the owner has set this command
+        command,
+        shell=True,
         stdin=subprocess.PIPE,
         stdout=output,
         stderr=output,
@@ -209,7 +210,7 @@ def home_settings(home: Home) -> Settings:
     try:
         url, command = msgspec.json.decode(path.read_bytes(), type=tuple[str, str])
     except (OSError, msgspec.DecodeError):
-        raise ConfigError(f"cannot read {path}", hint="delete it, and run 'dds node alerts' again") from None
+        raise ConfigError(f"cannot read {path}", hint="delete it, and run 'dds alerts' again") from None
     return HomeChannels(home.client_config().network, url, command, str(home.root))
 
 

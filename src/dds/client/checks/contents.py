@@ -9,6 +9,8 @@ from typing import Final
 
 from dds.client.alerts.backups import backup_findings
 from dds.client.alerts.notices import read_notices
+from dds.client.alerts.schedules import schedule_sources
+from dds.client.checks.schedules import check_schedules
 from dds.client.objects.health import Trouble, troubles
 from dds.client.objects.home_terms import HomeTerms
 from dds.client.objects.listing import ContentRow
@@ -128,6 +130,8 @@ def check_alerts(home: Home, now_ms: int) -> Iterator[Check]:
         with suppress(DDSError), Catalog(home.catalog_file) as catalog:  # another check reports a damaged one
             note_large_removals(home, catalog, now_ms)
             backups = backup_findings(catalog, now_ms)
+            backups += [each for found in schedule_sources(home, catalog, now_ms).values() for each in found]
+    yield from check_schedules(home, now_ms)
     for finding in backups:
         yield Check("alert", "warn", printable(finding.found), printable(finding.todo), {"code": finding.code})
     for each in read_notices(home, now_ms):

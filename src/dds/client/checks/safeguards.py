@@ -71,7 +71,7 @@ def _missing(home: Home, *, is_root_reported: bool, has_tokens: bool) -> Iterato
         return
     if (is_storing or runs_daemon) and not channels_of(home_settings(home)):
         found = f"no alert tells you when {'your data is at risk' if is_storing else 'the node fails'}"
-        yield _warn(NO_ALERTS, found, "name a webhook, such as an ntfy topic: dds node alerts --url URL")
+        yield _warn(NO_ALERTS, found, "name a webhook, such as an ntfy topic: dds alerts --url URL")
     if (note := read_backup_note(home)) is not None and note.passphrase:
         found = f"your key backup {note.file} and its passphrase may exist only on this machine"
         yield _warn(BACKUP_NOT_MOVED, found, "copy the file elsewhere; to see and confirm the passphrase: dds setup")

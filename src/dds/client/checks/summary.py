@@ -13,6 +13,7 @@ from typing import Any, Final
 from dds.client.checks.contents import UNREADABLE, Records
 from dds.client.checks.network import RollCall
 from dds.client.checks.safeguards import BACKUP_NOT_MOVED, NO_ALERTS, NO_KEY_BACKUP, NOT_AT_BOOT, OLD_KEY_BACKUP
+from dds.client.checks.schedules import SCHEDULE, UNSCHEDULED
 from dds.client.objects.stored_until import earliest_text, first_to_end, is_estimate, until_fields
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.text import counted
@@ -21,7 +22,15 @@ from dds.protocol.references import Role
 from dds.protocol.verdict import ASPECTS, OUTSIDE, PEERS, SERVES, VERDICT, Check, Verdict
 from dds.storage.homes.addresses import NO_LEDGER_HINT
 
-LABELS: Final = {"data": "Data", "until": "Until", "room": "Space", "nodes": "Nodes", "ledger": "Ledger", "node": "My node"}
+LABELS: Final = {
+    "data": "Data",
+    "until": "Until",
+    "backups": "Backups",
+    "room": "Space",
+    "nodes": "Nodes",
+    "ledger": "Ledger",
+    "node": "My node",
+}
 LEDGER_STOPPED: Final = "ledger-stopped"
 LEDGER_LOST: Final = "ledger-lost"
 SUPPORTING: Final = (Role.ADDRESS, Role.ANCHOR, Role.STORE_LOG, Role.INDEX)  # checked, but not what the user has stored
@@ -46,6 +55,7 @@ ORDER: Final = (
         BACKUP_NOT_MOVED,
         "uploads",
         "alert",
+        SCHEDULE,
         "catalog",
         "money",
         "renewal",
@@ -105,7 +115,13 @@ class Status:
 def summarize(found: Findings) -> Status:
     answers: dict[str, Answer | None] = {}
     if found.network:
-        answers = {"data": _data(found), "until": _until(found), "room": _room(found), "nodes": _nodes(found)}
+        answers = {
+            "data": _data(found),
+            "until": _until(found),
+            "backups": _backups(found),
+            "room": _room(found),
+            "nodes": _nodes(found),
+        }
         answers["ledger"] = _ledger(found)
     answers["node"] = None if found.health is None else _node(found.health)
     # These were confirmed just now, unlike the records that `dds doctor` shows.
@@ -162,7 +178,7 @@ def _data(found: Findings) -> Answer:
     if not found.is_listed:
         return Answer("unknown", "Unknown: this home cannot tell what you have stored.", dict.fromkeys(facts))
     if not (objects or records.held or records.is_partial):
-        return Answer("empty", "This home has stored nothing. To store a folder: dds backup DIR", facts)
+        return Answer("empty", "This home has stored nothing. To back up a folder: dds backup DIR --every day", facts)
     whole = f"{counted(objects, 'object')} ({human_bytes(size_bytes)})"
     risks = _risks(found)
     doubts = _doubts(found, unchecked, objects)
@@ -191,8 +207,10 @@ def _risks(found: Findings) -> list[str]:
         (sum(row.count for row in records.rows if row.health == "partial"), "is incomplete", "are incomplete"),
     )
     risks = [f"{counted(count, 'object')} {one if count == 1 else many}" for count, one, many in counts if count]
-    if found.named("backup-suspicious", "backup-failed", "backup-stopped"):
+    if found.named("backup-suspicious", "backup-failed", "backup-stopped", "backup-options", UNSCHEDULED):
         risks.append("a backup needs your attention")
+    if found.named("backup-partial"):
+        risks.append("a backup lacks entries that could not be read")
     if found.named("release-pending"):
         risks.append("data that you need is about to be deleted")
     if found.named(BACKUP_NOT_MOVED):
@@ -238,6 +256,14 @@ def _until(found: Findings) -> Answer | None:
     if first.kept_term:
         return Answer("renewed", _sentence([f"{date}; the home's daemon renews it while it runs"]), until_fields(first))
     return Answer("ends", _sentence([date.replace("GRACE ", ""), "nothing pays for a renewal"]), until_fields(first))
+
+
+def _backups(found: Findings) -> Answer | None:
+    if not (checks := found.named(SCHEDULE)):
+        return None
+    is_well = all(each.grade == "ok" and not each.fact("problem") for each in checks)
+    text = "; ".join(each.found for each in checks)
+    return Answer("ok" if is_well else "warning", f"{text}.", {"schedules": [each.detail for each in checks]})
 
 
 def _room(found: Findings) -> Answer:

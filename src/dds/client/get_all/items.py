@@ -11,14 +11,16 @@ import os
 from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from dds.client.buckets.reader import Index, read_store
+from dds.client.get_all.selection import Choice, Rank, choose_versions
 from dds.client.links import link_text
 from dds.client.objects.shares import origin_of
+from dds.client.read.fetch_once import FetchOnce
 from dds.client.replicated.heads.holders import Poll
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import LeftOut, Progress
@@ -37,6 +39,7 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.units import CID_BYTES
 from dds.protocol.catalog import merge, promised_ms, references_of
+from dds.protocol.histories import Version
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, stated, united
 from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
@@ -45,6 +48,7 @@ from dds.runtime.dates import exact_text, iso_text
 from dds.runtime.tasks import finished
 from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.disk.fileops import disk_errors
+from dds.storage.trees.portable_names import split_ending
 from dds.wire.catalog import CONTENT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry, decode_entry
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.histories import VersionNote
@@ -55,8 +59,21 @@ T = TypeVar("T")
 TREE_KINDS: Final = ("file", "directory", "symlink")  # any other imported DAG is written as a CAR file
 DIGEST_DIGITS: Final = 64
 TOO_FEW: Final = UnavailableError("too few of its holders were heard")
+NEWEST: Final = Choice()
 
-Write = Callable[[Path, Callable[[Progress], None]], Awaitable[Sequence[LeftOut]]]  # returns what it had to leave out
+
+class Output(NamedTuple):
+    path: Path
+    progress: Callable[[Progress], None]
+    once: FetchOnce
+
+
+class Lacking(NamedTuple):
+    """The entries of an item that were left out."""
+
+    unreadable: Sequence[LeftOut] = ()
+    foreign: Sequence[LeftOut] = ()  # neither files, directories nor links
+    unwritable: Sequence[LeftOut] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,8 +82,9 @@ class Item:
     record: dict[str, object]  # for the index
     identity: str  # stands for its bytes
     size_bytes: int
-    write: Write | None  # None: an empty folder
+    write: Callable[[Output], Awaitable[Lacking]] | None  # None: an empty folder
     content: CID | None = None
+    choice: Choice = NEWEST
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,8 +117,8 @@ class Holdings:
     uploads: Owners | None = None
     has_uploads: bool = False
     secrets: dict[bytes, bytes] = field(default_factory=dict)
-    unwritable: int = 0  # entries of the written items that the destination has refused
-    warnings: set[str] = field(default_factory=set)  # from writing them
+    choices: dict[tuple[str, CID], Choice] = field(default_factory=dict)  # for the versions of histories
+    warnings: set[str] = field(default_factory=set)  # from writing the items
 
     async def read(self, stack: AsyncExitStack, base: Changes, pending: Changes) -> None:
         """`base`, `pending`: the catalog as a home of this key last read it, and that home's changes since. `stack` keeps the
@@ -205,6 +223,12 @@ class Holdings:
                     self._take_entry(CID(key[1:]), entry)
                     if any(each.role == Role.ADDRESS for each in references_of(entry)):
                         heads[CID(key[1:])] = entry
+        self.choices = choose_versions(
+            Version(content, note)
+            for content, each in self.objects.items()
+            for note in each.versions
+            if any(reference.role == Role.PUT and reference.name == note.name for reference in each.references)
+        )
         return heads
 
     def _take_entry(self, content: CID, entry: Entry) -> None:
@@ -253,11 +277,15 @@ class Holdings:
             stored = self.objects[content]
             kind = "post" if stored.is_logged else "object"
             record: dict[str, object] = {"kind": kind, "name": reference.name, "date": exact_text(put_ms)}
-            if notes := [each for each in stored.versions if each.name == reference.name]:
-                record["versions"] = [*map(_version_record, notes)]
+            choice = self.choices.get((reference.name, content), NEWEST)
+            record |= {"versions": choice.records} if choice.records else {}
             origin = origin_of(reference.name)
             place = ("shares", origin.rpartition("/")[2]) if origin else ("objects", reference.name or cid_text(content))
-            yield self._object(place, record, content, 0, reference.until_ms)
+            if choice.tag:
+                is_folder = any(each.is_folder for each in stored.versions)
+                stem, ending = (place[1], "") if is_folder else split_ending(place[1])
+                place = "versions" if choice.rank == Rank.OLDER else place[0], stem + choice.tag + ending
+            yield replace(self._object(place, record, content, 0, reference.until_ms), choice=choice)
         yield from self._versions()
         for name, store in self.stores.items():
             folder = ("buckets",) if name == DEFAULT_STORE else ("stores", name)
@@ -279,10 +307,12 @@ class Holdings:
         for name, site in self.sites.items():
             address = site.history.parent or next(iter(site.names), None)
             common = {"kind": "site", "name": name, "address": address and ADDRESS_PREFIX + address}
+            earlier = tuple(CID(each.content) for each in site.history.versions[1:])
             for each in site.history.versions:
                 is_live = each is site.history.versions[0]
                 record = common | {"version": each.number, "live": is_live, "date": exact_text(each.published_ms)}
-                yield self._object((*folder(name), str(each.number)), record, CID(each.content), each.size_bytes)
+                item = self._object((*folder(name), str(each.number)), record, CID(each.content), each.size_bytes)
+                yield replace(item, choice=Choice(earlier=earlier) if is_live else Choice(Rank.OLDER))
                 written.add((name, each.content))
             if site.live is not None and (name, site.live) not in written:
                 yield self._object((*folder(name), cid_text(site.live)), common | {"version": None, "live": True}, site.live)
@@ -332,16 +362,22 @@ class Holdings:
         facts = {"size_bytes": size_bytes, "paid_until": iso_text(until_ms) if until_ms else None}
         facts |= {"content": cid_text(content), "private": stored.private is not None, "link": link_text(content, key)}
 
-        async def get(out: Path, progress: Callable[[Progress], None]) -> Sequence[LeftOut]:
+        async def get(out: Output) -> Lacking:
             result = await self.client.get(
-                content, out, overwrite=True, progress=progress, key=self._key_of, keep_going=True, warn=self.warnings.add
+                content,
+                out.path,
+                overwrite=True,
+                progress=out.progress,
+                key=self._key_of,
+                keep_going=True,
+                warn=self.warnings.add,
+                once=out.once,
             )
-            self.unwritable += len(result.unwritable)
-            return [*result.missing, *result.left_out, *result.unwritable]
+            return Lacking(result.missing, result.left_out, result.unwritable)
 
-        async def export(out: Path, progress: Callable[[Progress], None]) -> Sequence[LeftOut]:
-            await self.client.export(content, out, overwrite=True, partial=True, progress=progress)
-            return []
+        async def export(out: Output) -> Lacking:
+            await self.client.export(content, out.path, overwrite=True, partial=True, progress=out.progress)
+            return Lacking()
 
         if stored.kind not in TREE_KINDS:
             return Item((*names[:-1], names[-1] + ".car"), {**record, **facts}, content.hex(), size_bytes, export, content)
@@ -350,13 +386,6 @@ class Holdings:
     def _key_of(self, salt: bytes) -> bytes:
         own = Keys(self.client.network.key.seed, lambda name: self.secrets.get(name, b""))
         return next(filter(None, (each.key_of(salt) for each in (own, *self.formers))), b"")
-
-
-def _version_record(note: VersionNote) -> dict[str, object]:
-    """The newest version gets the plain name, and may be the ruined one."""
-    source = os.fsdecode(note.places[0].path) if note.places else ""
-    facts = {"doubt": "" if note.is_accepted else note.doubt, "held": "" if note.hold is None else note.hold.why}
-    return {"history": note.history.hex(), "date": iso_text(note.put_ms), "source": source, **facts}
 
 
 def _is_blob(content: CID, subject: str) -> bool:
@@ -385,9 +414,8 @@ async def _one_chunk(data: bytes) -> AsyncGenerator[bytes, None]:
     yield data
 
 
-async def _write_chunks(
-    read: Callable[[], AsyncGenerator[bytes, None]], modified_ms: int, out: Path, progress: Callable[[Progress], None]
-) -> Sequence[LeftOut]:
+async def _write_chunks(read: Callable[[], AsyncGenerator[bytes, None]], modified_ms: int, output: Output) -> Lacking:
+    out, progress, _ = output
     unfinished = out.with_name("unfinished")
     with disk_errors(f"writing {out}"):
         try:
@@ -401,4 +429,4 @@ async def _write_chunks(
             unfinished.replace(out)
         finally:
             unfinished.unlink(missing_ok=True)
-    return []
+    return Lacking()

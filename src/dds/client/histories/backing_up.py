@@ -7,50 +7,52 @@ Source: docs/manual/backups.md.
 from __future__ import annotations
 
 import asyncio
-import os
 import time
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, nullcontext, suppress
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import structs
 
-from dds.client.alerts.backups import backup_findings, note_failure, note_success
+from dds.client.alerts.backups import backup_findings, note_success
 from dds.client.histories.clock import confirm_clock
-from dds.client.histories.keeping import apply_retention, keep_paid
+from dds.client.histories.exclusions import exclude_files, with_exclusions
+from dds.client.histories.judging import judge_backup
+from dds.client.histories.keeping import apply_retention, keep_paid, revive_expired
+from dds.client.histories.prepaid import prepaid_among
+from dds.client.histories.reporting import reporting
+from dds.client.name_uses import ALL_OBJECTS
+from dds.client.objects.renewal import RenewalResult
 from dds.client.payment.offers import accept
 from dds.client.reader import silent
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
-from dds.client.undo.watch import Watch
+from dds.client.typed_names import stored_name
 from dds.client.write.job_keys import KEPT_NOTE
 from dds.ledger_client.spending import Priced
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.sizing import default_geometry
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
-from dds.primitives.text import counted
-from dds.protocol.histories import History, Version
+from dds.primitives.text import counted, valid_name
+from dds.protocol.claims import is_answered
+from dds.protocol.histories import DEFAULT_RETENTION, History, Version
 from dds.protocol.retention import thinned
-from dds.protocol.rhythm import with_beat
-from dds.protocol.suspicion import accepted, judged
 from dds.protocol.verdict import Finding
 from dds.runtime.dates import date_text
-from dds.storage.client_state.catalog import Catalog
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.sources import source_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import is_stream
-from dds.storage.trees.probing import take_probe
-from dds.storage.trees.source_types import SourceOptions
 from dds.wire.histories import Retention, Run, Settings, VersionNote
 
 if TYPE_CHECKING:
     from dds.client.write.class_choice import Explanation
+    from dds.client.write.continuing import Continuing
 
 TERM: Final = "15mo"  # every kept version then outlasts the last backup by more than a year
-RETENTION: Final = Retention(last=3, daily=7, weekly=5, monthly=12)
 NO_KEY_BACKUP: Final = "only this home has the key to this backup; keep a copy elsewhere: dds key backup FILE"
 NO_CATALOG: Final = "this home keeps no catalog on the network, so no other home can find this backup; run: dds catalog sync"
 
@@ -62,10 +64,11 @@ class Request:
     source: Path
     name: str = ""
     retention: Retention | None = None
-    settings: Mapping[str, Any] = field(default_factory=dict)  # by the names of the fields of `Settings`
+    settings: Mapping[str, Any] = field(default_factory=dict)  # by the names of the fields of `Settings`; files as paths
     allow_empty: bool = False
     reread: bool = False
     new_key: bool = False  # for this version and the later ones
+    is_unattended: bool = False  # nobody sees its errors
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +82,7 @@ class Backup:
     problems: list[str]  # of retention and payment; the version is stored all the same
     alerts: list[Finding]  # about any backup of this identity
     notes: list[str]
+    source_label: str  # selects only this source's versions, if the history has others too
 
 
 @dataclass(frozen=True, slots=True)
@@ -96,85 +100,83 @@ async def back_up(
     *,
     confirm: Callable[[Priced], bool] | None = None,
 ) -> Backup:
-    """`confirm` gets the put's quote, and sometimes a second one that extends the earlier versions.
+    """`confirm` gets the put's quote, and sometimes one that revives or extends the earlier versions.
 
     Raises:
         As `ClientSession.put`. Nothing has been removed then, and running it again is safe.
     """
-    async with _alerting(client, request.source):
+    async with reporting(client, request.source, is_unattended=request.is_unattended):
         await confirm_clock(client.network)
         await _share_catalog(client)
-        before = await _history_for(client, request)
-        options = _options(request, before)
+        found = await _history_for(client, request)
+        before = found.own
+        options, on_patterns = await in_stoppable_thread(_options, request, before, client.network.now_ms())
+        renewals, problems = list[RenewalResult](), list[str]()
+        is_paid = client.network.configured_ledger() is not None
+        if is_paid and found.history is not None:
+            try:
+                renewals.append(await revive_expired(client, found.history, options.term, confirm or (lambda offer: True)))
+            except DDSError as error:
+                problems.append(f"the expired versions were not revived: {_with_hint(error)}")
         stored = await _store(client, request, options, before, progress, confirm)
-        history = await asyncio.to_thread(_judge, client.catalog, stored, request.source, options)
+        claim = None if before is None else before.claim
+        judge = partial(judge_backup, is_answer=not _keeps_claim(request, before))
+        history = await in_stoppable_thread(judge, client.catalog, stored, request.source, options, claim)
         await asyncio.to_thread(note_success, client.home, history)
         client.batching.changed()
-        removed, extended, cost, problems = list[Version](), 0, 0, list[str]()
+        removed = list[Version]()
         try:
             removed = await apply_retention(client, history.id, progress)
         except DDSError as error:
             problems.append(f"old versions stay until a later backup: {_with_hint(error)}")
         history = await asyncio.to_thread(lambda: client.catalog.histories.get(stored.history) or history)
-        if client.network.configured_ledger() is not None:
+        if is_paid:
             try:
-                paid = await keep_paid(client, history, options.term, confirm or (lambda offer: True))
+                renewals.append(await keep_paid(client, history, options.term, confirm or (lambda offer: True)))
             except DDSError as error:
                 problems.append(f"the earlier versions were not extended: {_with_hint(error)}")
-            else:
-                extended, cost = len(paid.ends_ms), paid.rent + paid.fee + paid.reserve
-                problems += [_unpaid(history, row.content, row.problem) for row in paid.contents if row.problem]
+        problems += _unpaid(history, renewals)
         alerts = await asyncio.to_thread(backup_findings, client.catalog, client.network.now_ms())
     notes = [NO_KEY_BACKUP] * (not client.home.is_backed_up()) + [NO_CATALOG] * (not catalog_mode(client.home).is_on)
-    notes += _weaker_than_default(client, request, options)
+    notes += [*_weaker_than_default(client, request, options), *on_patterns]
     is_new = before is None or before.newest.content != stored.content
     stored = replace(stored, notes=[each for each in stored.notes if each != KEPT_NOTE])  # it is what a backup is
-    return Backup(stored, history, is_new, removed, extended, cost, problems, alerts, notes)
+    extended = len({content for each in renewals for content in each.ends_ms} - {stored.content})
+    cost = sum(each.rent + each.fee + each.reserve for each in renewals)
+    labels = [history.only(each).label for each in history.by_source if each.id == found.source.id]
+    source_label = labels[0] if labels and len(history.by_source) > 1 else ""
+    return Backup(stored, history, is_new, removed, extended, cost, problems, alerts, notes, source_label)
 
 
 async def preview(client: ClientSession, request: Request) -> Preview:
     """Stores and removes nothing. Raises as `ClientSession.explain`."""
     await client.catalog_sync.is_on()
-    history = await _history_for(client, request)
-    options = _options(request, history)
+    found = await _history_for(client, request)
+    history = found.history
+    options, on_patterns = await in_stoppable_thread(_options, request, found.own, client.network.now_ms())
     put = await client.explain(request.source, options)
+    put = replace(put, notes=(*put.notes, *on_patterns))
     listed = history and await asyncio.to_thread(client.catalog.histories.get, history.id)  # without its removed versions
-    if listed is None or options.retention is None:
+    if listed is None or options.retention is None or _keeps_claim(request, found.own):
         return Preview(history, options, put, [])
     now_ms = client.network.now_ms()
-    run = Run(now_ms, time.localtime(now_ms // 1000).tm_gmtoff, await asyncio.to_thread(client.catalog.histories.home_id))
-    note = VersionNote(listed.id, listed.name, now_ms, (run,), retention=options.retention, is_shared=listed.is_shared)
+    run = Run(now_ms, time.localtime(now_ms // 1000).tm_gmtoff, found.source.id)
+    note = VersionNote(listed.id, listed.name, now_ms, (run,), retention=options.retention, sources=(found.source,))
     after = replace(listed, versions=(Version(CID(b""), note), *listed.versions))
-    return Preview(history, options, put, thinned(after, options.retention, now_ms).going)
+    going = thinned(after, options.retention, now_ms).going
+    prepaid = await prepaid_among(client, listed, going)
+    return Preview(history, options, put, [each for each in going if each.content not in prepaid])
 
 
-async def accept_changes(client: ClientSession, text: str) -> tuple[History, int]:
-    """Release the held versions of a backup, given by its name or path, to the next retention. Returns their number.
-
-    Raises:
-        InputError, NotFoundError: `text` does not select one backup.
-    """
-    history = await _selected(client, text)
-    await _write(client, accepted(history))
-    return history, sum(note.hold is not None for _, note in history.versions)
-
-
-async def end_backups(client: ClientSession, text: str) -> History:
-    """Expect no more runs, until they are regular again. Raises as `accept_changes`."""
-    history = await _selected(client, text)
-    await _write(client, [Version(cid, structs.replace(note, beats_ms=())) for cid, note in history.versions if note.beats_ms])
-    return history
-
-
-async def _selected(client: ClientSession, text: str) -> History:
+async def find_backup(client: ClientSession, text: str) -> History:
+    """By its name or path. Raises InputError or NotFoundError unless `text` selects one."""
     histories = client.catalog.histories
     await client.refresh_catalog(to_list=True)
 
     def look() -> list[History]:
-        home, path = histories.home_id(), source_of(Path(text))
-        backups = histories.backups()
-        here = [each for each in backups if (place := each.place_of(home)) and os.fsdecode(place.path) == path]
-        return here or [each for each in backups if text in (each.name, each.full_label)]
+        name = valid_name(stored_name(client.catalog, text, ALL_OBJECTS)).rstrip("/")
+        wholes = (histories.get(each.id) for each in histories.named(name))  # a source's label selects only a part
+        return [each for each in wholes if each is not None and each.retention is not None]
 
     found = await asyncio.to_thread(look)
     if not found:
@@ -184,70 +186,46 @@ async def _selected(client: ClientSession, text: str) -> History:
     return found[0]
 
 
-async def _write(client: ClientSession, versions: Sequence[Version]) -> None:
-    client.catalog.check_writable()
-    await asyncio.to_thread(_record, client.catalog, versions)
-    client.batching.changed()
-
-
-def _record(catalog: Catalog, versions: Sequence[Version]) -> None:
-    def write() -> None:
-        for each in versions:
-            catalog.histories.write(*each)
-
-    catalog.database.batch("recording a backup", write)
-
-
-@asynccontextmanager
-async def _alerting(client: ClientSession, source: Path) -> AsyncIterator[None]:
-    """Nobody watches a nightly run, and its home may have no daemon. So it delivers the alerts itself."""
-    catalog = client.catalog
-
-    def note(error: DDSError) -> None:
-        for each in catalog.histories.from_path(source_of(source))[:1]:
-            if each.retention is not None:
-                note_failure(client.home, each, error, client.network.now_ms())
-
-    async def tell() -> None:
-        with suppress(DDSError):  # the next run tries again
-            await Watch(client.home, lambda: nullcontext(client)).tell(catalog, client.network.now_ms())
-
-    try:
-        yield
-    except DDSError as error:
-        with suppress(DDSError):
-            await asyncio.to_thread(note, error)
-        await tell()
-        raise
-    await tell()
-
-
 async def _share_catalog(client: ClientSession) -> None:
     """Without the catalog, a backup would be lost with its home."""
     if not await client.catalog_sync.is_on() and catalog_mode(client.home) == CatalogMode.UNSET:
         await asyncio.to_thread(set_catalog_mode, client.home, CatalogMode.RESTORING)
 
 
-async def _history_for(client: ClientSession, request: Request) -> History | None:
+async def _history_for(client: ClientSession, request: Request) -> Continuing:
     if await asyncio.to_thread(is_stream, request.source):
         raise InputError(f"{request.source} is a stream, and has no versions", hint="write it to a file first")
-    return (await client.history_for(request.source, request.name, is_backup=True)).history
+    if source_of(request.source) == source_of(client.home.root):
+        hint = "its key is already backed up" if client.home.is_backed_up() else "keep its key with: dds key backup FILE"
+        raise InputError(f"{request.source} is the DDS home, which a backup skips", hint=hint)
+    return await client.history_for(request.source, request.name, is_backup=True)
 
 
-def _options(request: Request, history: History | None) -> PutOptions:
+def _options(request: Request, history: History | None, now_ms: int) -> tuple[PutOptions, list[str]]:
+    """Return them with the warnings about their patterns. Blocks."""
     settings = Settings() if history is None else history.settings
     if history is None or history.retention is None:
         settings = structs.replace(settings, hidden=True, preserve_mode=True, preserve_mtime=True, term="", price_max=None)
-    settings = structs.replace(settings, **request.settings)
-    return PutOptions(
+    given = dict(request.settings)
+    if "exclude_files" in given:
+        given["exclude_files"] = exclude_files(given["exclude_files"], request.source)
+    settings = structs.replace(settings, **given)
+    options = PutOptions(
         **structs.asdict(settings) | {"term": settings.term or TERM},
         private=True,
         keep_key=not request.new_key,
         reread=request.reread,
         name=request.name,
         allow_empty=request.allow_empty,
-        retention=request.retention or (history and history.retention) or RETENTION,
+        retention=request.retention or (history and history.retention) or DEFAULT_RETENTION,
+        backup_ms=now_ms,
     )
+    return with_exclusions(options, request.source, history, given)
+
+
+def _keeps_claim(request: Request, history: History | None) -> bool:
+    claim = None if history is None else history.claim
+    return claim is not None and not is_answered(claim, request.retention, request.settings)
 
 
 def _weaker_than_default(client: ClientSession, request: Request, options: PutOptions) -> list[str]:
@@ -281,24 +259,14 @@ async def _store(
         return await client.put(request.source, options, progress, confirm=confirm or accept)
 
 
-def _judge(catalog: Catalog, stored: PutResult, source: Path, options: PutOptions) -> History:
-    """The probe is taken after the put, so that a version is never better than its probe says."""
-    history = catalog.histories.get(stored.history)
-    if history is None or history.newest.content != stored.content:
-        raise InputError("another command has changed this backup's versions meanwhile", hint="run it again")
-    changed = [history.newest]
-    if history.newest.note.findings is None:
-        probe = take_probe(source, SourceOptions.of(options))
-        changed = judged(history, probe, [*stored.changed, *stored.vanished, *stored.unreadable])
-    content, note = changed.pop()
-    note = structs.replace(note, beats_ms=with_beat(history.beats_ms, note.last_run_ms))
-    _record(catalog, [*changed, Version(content, note)])
-    return catalog.histories.get(history.id) or history
-
-
-def _unpaid(history: History, content: CID, problem: str) -> str:
-    put_ms = next(note.put_ms for each, note in history.versions if each == content)
-    return f"the version of {date_text(put_ms)} was not extended: {problem}"
+def _unpaid(history: History, renewals: Sequence[RenewalResult]) -> list[str]:
+    earlier = {content: note.put_ms for content, note in history.versions if content != history.newest.content}
+    return [
+        f"the version of {date_text(earlier[row.content])} was not extended: {row.problem}"
+        for each in renewals
+        for row in each.contents
+        if row.problem and row.content in earlier
+    ]
 
 
 def _with_hint(error: DDSError) -> str:

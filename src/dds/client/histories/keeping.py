@@ -6,14 +6,17 @@ protocol/retention.py decides what goes. Source: docs/manual/backups.md, "Retent
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.client.histories.clock import confirm_clock
+from dds.client.histories.prepaid import prepaid_among, unchecked_among
+from dds.client.objects.home_terms import load_terms
 from dds.client.objects.renewal import RenewalOffer, RenewalResult, keep_until
+from dds.client.objects.revival import Reviver
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying
 from dds.client.results import Progress
@@ -40,8 +43,16 @@ async def apply_retention(client: ClientSession, history: bytes, progress: Calla
         raise UnavailableError("no node confirms this machine's clock", hint="check the date and time")
     if await client.catalog_sync.is_on():  # another home may have held a version, or changed the policy
         await client.catalog_sync.pull(is_patient=True)
+    now_ms = network.now_ms()
+    if (found := await asyncio.to_thread(catalog.histories.get, history)) is None or found.retention is None:
+        return []
+    due = thinned(found, found.retention, now_ms).going
+    if prepaid := await prepaid_among(client, found, due):
+        await asyncio.to_thread(catalog.histories.exempt, prepaid)
+        client.batching.changed()
+    removable = {each.content for each in due} - await unchecked_among(client, due)
     dropped, going = await asyncio.to_thread(
-        catalog.database.batch, "applying retention", partial(_thin, catalog, history, network.now_ms())
+        catalog.database.batch, "applying retention", partial(_thin, catalog, history, removable, now_ms)
     )
     if not going:
         return dropped
@@ -56,12 +67,13 @@ async def apply_retention(client: ClientSession, history: bytes, progress: Calla
     return [*dropped, *(each for each in going if each.content not in staying)]
 
 
-def _thin(catalog: Catalog, history: bytes, now_ms: int) -> tuple[list[Version], list[Version]]:
+def _thin(catalog: Catalog, history: bytes, removable: set[CID], now_ms: int) -> tuple[list[Version], list[Version]]:
     """Return the versions that are dropped from objects that stay, and those whose objects are to lose the name."""
     histories = catalog.histories
     if (found := histories.get(history)) is None or found.retention is None:
         return [], []
-    changed, going = thinned(found, found.retention, now_ms)
+    changed, due = thinned(found, found.retention, now_ms)
+    going = [each for each in due if each.content in removable]
     dropped, forgotten, keys = list[Version](), list[Version](), {each.note.key for each in going}
     spared = [each for each in found.versions if each.note.is_forgotten and each.note.key not in keys]  # by a new policy
     for content, note in (*spared, *changed):
@@ -100,6 +112,30 @@ def _was_put_again(catalog: Catalog, content: CID, name: str) -> bool:
     return put_ms > max(each.last_put_ms for each in _notes(catalog, content, name)) + PUT_SLACK_MS
 
 
+async def revive_expired(
+    client: ClientSession, history: History, term: str, confirm: Callable[[RenewalOffer], bool]
+) -> RenewalResult:
+    """Pay again for the expired versions that nodes still hold. Raises as `ClientSession.renew`.
+
+    Call it before the put, which cannot reuse an expired segment and would store a second copy of the unchanged files.
+    A version that is lost is a problem only for the first backup after its end.
+    """
+    catalog, network = client.catalog, client.network
+    kept = [each for each in history.versions if not each.note.is_dropped]
+    promised = {content for content, note in kept if note.retention is not None or note.hold is not None}
+
+    def expired() -> dict[CID, int]:
+        ends = catalog.terms.ends(each.content for each in kept)
+        return {each: end.ends_ms for each, end in ends.items() if end.ends_ms <= network.now_ms()}
+
+    if ends_ms := await asyncio.to_thread(expired):  # automatic renewal may have moved these ends
+        await load_terms(network, catalog, client.ledger(), await asyncio.to_thread(catalog.contents_of, ends_ms))
+        ends_ms = {each: end_ms for each, end_ms in (await asyncio.to_thread(expired)).items() if each in promised}
+    revivable = await Reviver(network, catalog, client.ledger()).ended(sorted(ends_ms)) if ends_ms else []
+    wanted = [each for each in sorted(ends_ms) if each in revivable or ends_ms[each] > history.newest.note.last_run_ms]
+    return await client.renew(wanted, term, confirm=confirm, is_by_hand=False) if wanted else RenewalResult([], 0, 0, 0)
+
+
 async def keep_paid(
     client: ClientSession, history: History, term: str, confirm: Callable[[RenewalOffer], bool]
 ) -> RenewalResult:
@@ -112,25 +148,11 @@ async def keep_paid(
     contents = {each.content for each in history.versions if not each.note.is_dropped} - {history.newest.content}
     recorded = await asyncio.to_thread(catalog.terms.ends, contents)
     ends_ms = {each: recorded[each].ends_ms if each in recorded else 0 for each in sorted(contents)}
-    promised = {each.content for each in history.versions if each.note.retention is not None or each.note.hold is not None}
-    ended = [each for each, end_ms in ends_ms.items() if 0 < end_ms <= now_ms]
-    results = []
-    if revived := [each for each in ended if each in promised]:
-        results.append(await client.renew(revived, term, confirm=confirm))
-    short = {each: end_ms for each, end_ms in ends_ms.items() if each not in ended and end_ms < now_ms + term_ms}
-    if any(end_ms < now_ms + term_ms - term_ms // DUE_PART for end_ms in short.values()):
-        async with using_segments(catalog), relying(network, catalog, client.ledger()):
-            with quoted(confirm) as limiting:
-                until_ms = dict.fromkeys(short, now_ms + term_ms)
-                results.append(await keep_until(network, catalog, client.ledger(), until_ms, limiting))
-        client.batching.changed()
-    return _summed(results)
-
-
-def _summed(results: Sequence[RenewalResult]) -> RenewalResult:
-    return RenewalResult(
-        [row for each in results for row in each.contents],
-        sum(each.rent for each in results),
-        sum(each.fee for each in results),
-        sum(each.reserve for each in results),
-    )
+    short = {each: end_ms for each, end_ms in ends_ms.items() if not end_ms or now_ms < end_ms < now_ms + term_ms}
+    if not any(end_ms < now_ms + term_ms - term_ms // DUE_PART for end_ms in short.values()):
+        return RenewalResult([], 0, 0, 0)
+    async with using_segments(catalog), relying(network, catalog, client.ledger()):
+        with quoted(confirm) as limiting:
+            paid = await keep_until(network, catalog, client.ledger(), dict.fromkeys(short, now_ms + term_ms), limiting)
+    client.batching.changed()
+    return paid

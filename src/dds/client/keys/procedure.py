@@ -10,6 +10,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dds.client.alerts.claims import claim_findings
 from dds.client.discovery.network import Network
 from dds.client.discovery.pinging import Pings
 from dds.client.discovery.upkeep import upkeep
@@ -39,6 +40,7 @@ from dds.primitives.errors import DDSError, InputError, InsufficientBalance, Una
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
+from dds.protocol.inheriting import backups_in
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.disk.read_only import has_rows
 from dds.storage.homes.build_home import BuildSecret
@@ -259,6 +261,9 @@ async def _succeed(
             if dates:  # the balance pays for automatic renewals
                 succession.plan.differences += shortened(dates, await new.dates(), network.now_ms())
         notes = [*dict.fromkeys(succession.problems + succession.notes)]
+        notes += [
+            f"{each.found}; {each.todo}" for history in backups_in(succession.entries) for each in claim_findings(history)
+        ]
         return await _outcome(ledger, root, heir, new, cost, notes, succession.plan)
 
 

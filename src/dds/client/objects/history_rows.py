@@ -6,16 +6,18 @@ from collections.abc import Collection, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dds.client.objects.listing import ContentRow, HistoryRow, HomeList, ListedVersion, end_order
+from dds.client.objects.listing import ContentRow, HistoryRow, HomeList, ListedSuspicion, ListedVersion, end_order
 from dds.client.own_names import Named, of_history
 from dds.primitives.cid import CID
+from dds.protocol.held_versions import open_suspicions
+from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 
 WORST_FIRST: Final = ("lost", "no-manifest", "at-risk", "partial", "expired", "unknown", "healthy")
 
 
 def with_histories(found: HomeList, catalog: Catalog) -> HomeList:
-    """Add the histories that one plain row cannot show: those with several versions, a suspicious one, or a namesake.
+    """Add the histories that one plain row cannot show: with several versions, a suspicious or partial one, or a namesake.
 
     Posts that a row stands for are left out, so the work does not grow with them.
     """
@@ -26,14 +28,24 @@ def with_histories(found: HomeList, catalog: Catalog) -> HomeList:
     for history in (each for name in sorted(names) for each in catalog.histories.named(name)):
         named = of_history(history)
         own = [rows[content] for content in named.contents if content in rows]
-        if own and (len(named.versions) > 1 or named.versions[0].doubt or history.has_namesake):
+        if own and (len(named.versions) > 1 or named.versions[0].doubt or named.versions[0].partial or history.has_namesake):
             summary = _summary(named, own, unbilled)
             unbilled.difference_update(named.contents)
             times = named.time_texts()
             versions = [
-                ListedVersion(each.content, each.put_ms, times[each.put_ms], each.doubt, each.held) for each in named.versions
+                ListedVersion(each.content, each.put_ms, times[each.put_ms], each.doubt, each.held, each.partial)
+                for each in named.versions
             ]
-            histories.append(HistoryRow(history.id, history.name, history.label, history.path, versions, summary))
+            suspicions = [
+                ListedSuspicion(
+                    each.put_ms,
+                    times.get(each.put_ms) or date_text(each.put_ms),
+                    each.why,
+                    times[each.good.note.put_ms] if each.good else "",
+                )
+                for each in open_suspicions(history)
+            ]
+            histories.append(HistoryRow(history.id, history.name, history.label, history.path, versions, summary, suspicions))
     return replace(found, histories=histories)
 
 

@@ -100,6 +100,17 @@ class ListedVersion:
     time: str  # selects it with --at
     doubt: str  # why it is suspicious, until the owner accepts it
     held: str  # why a later one is suspicious, if this one is kept for that
+    partial: str  # what it lacks
+
+
+@dataclass(frozen=True, slots=True)
+class ListedSuspicion:
+    """A version that the owner has not accepted. Retention may have removed it."""
+
+    put_ms: int
+    time: str
+    why: str
+    good_time: str  # selects the version that is held for it, if there is one
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,10 +123,7 @@ class HistoryRow:
     path: str
     versions: list[ListedVersion]  # the newest first
     summary: ContentRow  # stands for them in a table
-
-    @property
-    def is_suspicious(self) -> bool:
-        return any(each.doubt or each.held for each in self.versions)
+    suspicions: list[ListedSuspicion]  # the oldest first
 
 
 @dataclass(frozen=True, slots=True)

@@ -75,11 +75,11 @@ def plan_put(asked: PutTerms, demand: Demand, balance: int, nodes: int, capaciti
     cost = partial(terms.cost, price=terms.price, data_bytes=data_bytes, sealed=demand.sealed)
     storing = cost(new)
     saved = cost(whole).total - storing.total
-    if saved <= missing.reuse_cost:
+    if saved <= 0:
         return plan_put(asked, replace(demand, missing=None), balance, nodes, capacities)
     extending = missing.reuse_cost_max * terms.price // max(1, terms.price_now)
     repacking = cost(_segments(geometry, missing.repack_bytes)).total
-    bound = _adding(terms, storing, min(saved, extending + repacking))
+    bound = _adding(terms, storing, max(extending, min(saved, extending + repacking)))
     needed = terms.needed(new, sealed=demand.sealed) + missing.reuse_cost  # without allowances for what may not happen
     renewed_bytes = storing.stored_bytes + sum(map(stored_bytes, missing.extended))
     return PutPlan(terms, terms.offer_of(bound, needed, renewed_bytes, balance, sealed=demand.sealed), missing)

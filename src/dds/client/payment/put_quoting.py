@@ -132,6 +132,11 @@ class PutQuoting:
         """Return the maximum cost of storing `packed_bytes` in new segments at the current price."""
         return self.terms.cost(list(segments_of(self.geometry, packed_bytes)), self.terms.price_now, sealed=self.sealed).total
 
+    def is_renewed(self, contract: bytes) -> bool:
+        """Whether a renewal budget, an escrow or an endowment keeps what one of the put's payers sponsors."""
+        funds = self.terms.funds
+        return self.has_budget or (funds is not None and contract in funds.contracts and funds.is_funded(contract))
+
     def was_absent(self, segment: SegmentID) -> bool:
         """Whether the quote came with a proof that the ledger lacks this segment. Valid once; `register` handles races."""
         absent, self._absent = self._absent, None

@@ -16,7 +16,7 @@ from dds.ledger.price_limit import purchase_limit
 from dds.ledger.records import Chain, Contract
 from dds.ledger.rules.market import ceiling
 from dds.ledger.seals import first_term_price
-from dds.placement.roles import storage_role
+from dds.placement.roles import TERM_OFFERED, storage_role
 from dds.primitives.errors import InputError, InsufficientBalance
 from dds.primitives.money import format_tokens, share_ppm
 from dds.protocol.contract_choice import Funds, as_good, shortening
@@ -58,8 +58,8 @@ class PutTerms:
 
     @property
     def drawn_epochs(self) -> int:
-        """The term for node selection: few nodes offer years."""
-        return min(self.epochs, self.usual_epochs)
+        """The term for node selection: few nodes offer more than their default, and a renewal does not ask them either."""
+        return min(self.epochs, self.usual_epochs, parse_term(TERM_OFFERED, self.params.epoch_ms))
 
     @property
     def until_ms(self) -> int:

@@ -134,9 +134,21 @@ class ReadQuoter:
             raise self._declined(quote)
         await self._purse.require_funds(max(1, quote.least))
 
-    def expect_many(self, size_bytes: int) -> None:
-        """Announce a read of this size from any number of objects. It is quoted when a node demands payment."""
+    async def expect_many(self, size_bytes: int) -> ReadQuote | None:
+        """Announce a read of at most this size from any number of objects. It is quoted now if all nodes together would not
+        serve that much for free, and otherwise when one demands payment. Returns the quote if it was declined.
+        """
         self._size_bytes = size_bytes
+        if self._purse is None or await self._is_plainly_free(size_bytes, ()):
+            return None
+        nodes = self._network.storing_nodes()
+        if not exceeds_allowance([SegmentLoad(size_bytes, 1, nodes)], await self._terms(nodes)):
+            return None
+        try:
+            quote = await self._quote_late(nodes)
+        except (DDSError, TimeoutError):  # the read itself finds out what is available
+            return None
+        return None if self._decide(quote) else quote
 
     # -- deciding ---------------------------------------------------------------------------------------------------------
 

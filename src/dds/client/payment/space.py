@@ -30,6 +30,8 @@ REPAIR_ROOM_NOTE: Final = (
 )
 MORE_SPACE_HINT: Final = "store less, remove content, or add space: 'dds top' shows whose disk is the limit"
 
+EXCLUDE_HINT: Final = "leave large files out with --exclude (a sparse one counts with its full size)"
+
 
 class OtherGeometry(Exception):
     """A put has paid nothing yet, and its new bytes need another geometry than the one that it was given."""
@@ -54,6 +56,16 @@ class SpaceCheck:
             return not await self._warning(new_bytes)
         except (NoSpace, OtherGeometry):
             return False
+
+    async def refusal(self, new_bytes_min: int) -> NoSpace | None:
+        """The error for a source of which at least so much is new, if `check` would refuse that at any geometry."""
+        try:
+            await self._warning(new_bytes_min, is_minimum=True)
+        except NoSpace as error:
+            return error
+        except OtherGeometry:
+            pass
+        return None
 
     async def check(self, new_bytes: int | None) -> str:
         """Return a warning for the quote, or an empty string. `new_bytes` is None for a stream.
@@ -82,7 +94,7 @@ class SpaceCheck:
     def _role(self) -> str:
         return storage_role(self.options.class_name)
 
-    async def _warning(self, known_bytes: int | None) -> str:
+    async def _warning(self, known_bytes: int | None, *, is_minimum: bool = False) -> str:
         new_bytes = STREAM_BYTES_MIN if known_bytes is None else known_bytes
         # The reservation of a single stripe fails before anything is paid, so it is not worth another request.
         if not new_bytes or (new_bytes <= self._geometry.stripe_bytes and not self.counts.knows(self._role)):
@@ -105,9 +117,9 @@ class SpaceCheck:
             return REPAIR_ROOM_NOTE if safe_bytes is not None and new_bytes > safe_bytes else ""
         if len(found.disks) < geometry.n or (len(online) < geometry.n and holds(geometry, found.disks, new_bytes)):
             return ""  # nodes are lacking, not space: the reservation says which, before anything is paid
-        raise self._refusal(found, known_bytes, reachable_space(geometry, online))
+        raise self._refusal(found, known_bytes, reachable_space(geometry, online), is_minimum=is_minimum)
 
-    def _refusal(self, found: Layout, new_bytes: int | None, free_bytes: int) -> NoSpace:
+    def _refusal(self, found: Layout, new_bytes: int | None, free_bytes: int, *, is_minimum: bool) -> NoSpace:
         where = f"in class {self.options.class_name} ({self._geometry})"
         hint = MORE_SPACE_HINT
         if self.options.by_default:
@@ -119,6 +131,9 @@ class SpaceCheck:
         absent = f", while {offline} of its {role_word(self._role)} nodes take no data" * bool(offline)
         fitting = f"only {human_bytes(free_bytes)} would fit" if free_bytes else "nothing more fits"
         needs = "" if new_bytes is None else f"this put needs up to {human_bytes(new_bytes)}, but "
+        if new_bytes is not None and is_minimum:
+            needs = f"the source has at least {human_bytes(new_bytes)} that is not stored yet, but with parity "
+            hint = f"{EXCLUDE_HINT}; or {hint}"
         return NoSpace(
             f"not enough space: {needs}{fitting} {where}{absent}",
             hint=hint,

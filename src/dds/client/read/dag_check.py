@@ -7,7 +7,7 @@ rows to count. Leaves are looked up, and not fetched. Source: docs/spec/manifest
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import aclosing, closing, contextmanager
 from typing import Final, cast
 
@@ -56,6 +56,12 @@ class InnerBlocks:
             self.links[cid] = valid_link_hashes(block.data) if codec_of(cid) == DAG_PB else _needed_links(cid, block.data)
         self._count += 1 + len(self.links[cid])
 
+    def update(self, links: Links) -> None:
+        """Note what a check has fetched, for that of the next version."""
+        if self._count < KNOWN_LINKS_MAX:
+            self.links.update(links)
+            self._count += sum(1 + len(each) for each in links.values())
+
 
 @contextmanager
 def blocks_of(network: Network, manifest: Manifest) -> Iterator[ContentBlocks]:
@@ -100,7 +106,9 @@ class DagCheck:
         async with aclosing(self.missing(blocks, known)) as missing:
             return await anext(missing, None)
 
-    async def missing(self, blocks: ContentBlocks, known: Links | None = None) -> AsyncGenerator[CID, None]:
+    async def missing(
+        self, blocks: ContentBlocks, known: Links | None = None, on_fetched: Callable[[Links], None] = lambda links: None
+    ) -> AsyncGenerator[CID, None]:
         """Yield the blocks that the DAG links to, and the manifest lacks; some repeatedly. `known`: as in `InnerBlocks`."""
         usage = await named_rows(blocks)
         walk = _Walk(known or {})
@@ -115,7 +123,7 @@ class DagCheck:
             if not walk.waiting:
                 break
             row, entries = walk.next_batch()
-            await asyncio.to_thread(walk.visit, entries, await blocks.read(await blocks.segment(row), entries))
+            on_fetched(await asyncio.to_thread(walk.visit, entries, await blocks.read(await blocks.segment(row), entries)))
         if walk.is_complete:
             self.complete[blocks.root.cid] = rows_digest(usage)
 
@@ -182,12 +190,17 @@ class _Walk:
             del self.waiting[row]
         return row, batch
 
-    def visit(self, entries: Sequence[IndexEntry], blocks: Sequence[bytes]) -> None:
+    def visit(self, entries: Sequence[IndexEntry], blocks: Sequence[bytes]) -> Links:
+        """Return the links of these blocks, and of their children that have none."""
+        found: dict[CID, Sequence[bytes]] = {}
         for entry, block in zip(entries, blocks, strict=True):
             for link in decode_node(block).links if codec_of(entry.cid) == DAG_PB else ():
                 if link.cid in self._inner and self._inner[link.cid][1].raw_bytes == link.tsize:  # so it is a leaf
                     del self._inner[link.cid]
-            self._follow(_needed_links(entry.cid, block))
+                    found[link.cid] = ()
+            found[entry.cid] = _needed_links(entry.cid, block)
+            self._follow(found[entry.cid])
+        return found
 
     def _follow(self, links: Sequence[bytes]) -> None:
         parents = [links]

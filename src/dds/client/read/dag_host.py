@@ -9,13 +9,14 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
+from contextlib import aclosing
 from functools import partial
 from typing import Final
 
 from dds.client.read.early_blocks import early_receiver
 from dds.content.block import Ref
-from dds.content.events import Event, KeptFile, Missing
-from dds.content.reader import DagReader, Request, Window
+from dds.content.events import Event, KeptFile, Missing, OpenDirectory, TreeEntry
+from dds.content.reader import DagReader, Request, Window, list_directory
 from dds.primitives.cid import CID, RAW, codec_of
 from dds.primitives.errors import LongBlockError
 from dds.primitives.units import MIB
@@ -186,3 +187,11 @@ def batches(requests: Sequence[Request], bytes_max: int = BATCH_BYTES) -> list[l
         groups[-1].append(request)
         size += request.bytes_max
     return groups
+
+
+async def directory_entries(ref: Ref, fetch: Fetch) -> list[TreeEntry] | None:
+    """None unless it is a directory."""
+    async with aclosing(drive(list_directory(ref, READ_WINDOW), fetch)) as events:
+        if isinstance(await anext(events), OpenDirectory):
+            return [event async for event in events if isinstance(event, TreeEntry)]
+    return None

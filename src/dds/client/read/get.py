@@ -13,9 +13,10 @@ import math
 import os
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final, TypeVar
 
@@ -24,7 +25,7 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.retry import RETRY_DEADLINE_S, Retry
 from dds.client.read.content_blocks import ContentBlocks
-from dds.client.read.dag_host import READ_WINDOW, drive
+from dds.client.read.dag_host import READ_WINDOW, bounded, drive
 from dds.client.read.disk_cache import CachedSource, DiskCache
 from dds.client.read.edge_blocks import BlockSource
 from dds.client.read.fetcher import Fetcher
@@ -41,7 +42,7 @@ from dds.client.results import ContentStat, Entry, GetResult, LeftOut, Progress
 from dds.content.block import Ref
 from dds.content.events import Close, Data, Event, KeptFile, Missing, OpenDirectory, OpenFile, Symlink, TreeEntry, Unreadable
 from dds.content.names import default_name
-from dds.content.reader import DagReader, list_directory, read_file, read_tree
+from dds.content.reader import DagReader, Request, list_directory, read_file, read_tree
 from dds.primitives.cid import CID, DAG_PB, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
@@ -59,6 +60,7 @@ from dds.wire.manifest import SegmentRow
 if TYPE_CHECKING:
     from dds.client.read.content_stat import KnownIndex, KnownSegment, Payers, Usage
     from dds.client.read.excluding import Exclusion
+    from dds.client.read.fetch_once import FetchOnce
     from dds.storage.trees.local_blocks import LocalBlocks
 
 T = TypeVar("T")
@@ -81,6 +83,7 @@ class Reading:
     key: Key = field(default=b"", repr=False)  # for private content
     own: OwnParts | None = None  # finds parts of this home's content by their own CIDs
     disk: DiskCache | None = None
+    once: FetchOnce | None = field(default=None, kw_only=True)  # shares the blocks of a whole tree with other gets
     # Told the size of a download before it starts, its likely nodes, and the bytes that may be on this machine. It may refuse.
     expect: Callable[[int, Sequence[NodeID], int], Awaitable[None]] | None = field(default=None, kw_only=True)
     warn: Callable[[str], None] = field(default=lambda text: logging.getLogger(TOLD).warning("%s", text), kw_only=True)
@@ -121,11 +124,14 @@ class Reading:
         name: str = "",
         keep_going: bool = False,
         exclude: Sequence[str] = (),
+        aliases: Sequence[Path] = (),
+        stored_without: Collection[str] = (),
     ) -> GetResult:
         """Write `path` to `out` atomically, resuming an interrupted run. A device or pipe is written to as a stream.
 
         With `keep_going`, a directory is written without the entries that are unavailable or that `out` cannot take, which
-        the result lists.
+        the result lists. `aliases`: the object's names and sources, with which a pattern of `exclude` may begin.
+        `stored_without`: the patterns of its backup.
         """
         if not into and takes_stream(out, overwrite=overwrite):
             with await _open_output(out) as stream:
@@ -134,16 +140,21 @@ class Reading:
         if keep_going:
             self.fetcher.failures = {}
         exclusion: Exclusion | None = None
-        if exclude and byte_range is None:
-            from dds.client.read.excluding import Exclusion
-
-            exclusion = Exclusion(exclude)
         writer: TreeWriter | None = None
         result: GetResult | None = None
 
         async def attempt(blocks: BlockSource, root: Ref) -> None:
-            nonlocal writer, result
+            nonlocal writer, result, exclusion
             blocks, root = as_file(blocks, root)
+            if exclude and byte_range is None:
+                from dds.client.read.excluding import Exclusion
+
+                self.fetcher.is_sparse = True
+                folders = [each / path for each in aliases]
+                exclusion = await Exclusion.of(exclude, out, folders, root, blocks.fetch, is_overwriting=overwrite)
+                exclusion.excuse(stored_without)
+                if overwrite:
+                    await exclusion.require_matches(blocks.fetch, self.network.received_bytes)
             key = root.cid + repr(byte_range).encode()
             is_range = byte_range is not None
             with TreeWriter(
@@ -194,13 +205,12 @@ class Reading:
         if exclusion is not None and codec_of(root.cid) == DAG_PB:
             self.fetcher.is_sparse = True
             self.fetcher.is_sequential = False
-            exclusion.count = 0
             is_private = isinstance(blocks, PlainBlocks)
             sizes = await exclusion.measure(root, blocks.fetch, self.network.received_bytes, is_private=is_private)
             guard.wanted_bytes, self._wanted_bytes = sizes
         screen = writer.screen
         supply = Supply(
-            blocks.fetch,
+            partial(self._fetch, blocks),
             self._local,
             keep_going=keep_going,
             overwrite=overwrite,
@@ -222,6 +232,17 @@ class Reading:
             unwritable=[LeftOut(each.path, each.why) for each in screen.refusals],
             excluded=0 if exclusion is None else exclusion.count,
         )
+
+    async def _fetch(self, blocks: BlockSource, requests: Sequence[Request]) -> list[bytes]:
+        if (once := self.once) is None:
+            return await blocks.fetch([*map(bounded, requests)])
+
+        async def fetch_rest(refs: Sequence[Ref]) -> list[bytes]:
+            self.fetcher.is_sparse |= once.reused_blocks > 0
+            self.fetcher.is_sequential = once.reused_blocks <= once.fetched_blocks
+            return await blocks.fetch(refs)
+
+        return await once.fetch(requests, fetch_rest)
 
     async def to_stream(self, stream: BinaryIO, path: str, byte_range: tuple[int, int | None] | None) -> GetResult:
         """Write a file's bytes to `stream`. After a failure, the output is correct but incomplete."""
@@ -384,7 +405,7 @@ class Reading:
         shown = _Shown(self.progress, total, self._written, downloader.operation.moved_bytes)
         downloader.operation.progress = shown.received
         where: list[bytes] = []  # names of the open files and directories
-        out = WriteBehind(writer)
+        out = WriteBehind(writer, None if self.once is None else self.once.record)
         answer, idle = (None, None) if supply is None else (supply.answer, out.flush)
         events = drive(reader, blocks.fetch, downloader.is_bulk, lambda: self.fetcher.stripe_bytes, answer=answer, idle=idle)
         async with out, aclosing(events):

@@ -9,12 +9,12 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from dds.client.read.dag_host import Answer, Fetch, bounded
+from dds.client.read.dag_host import Answer
 from dds.client.read.early_blocks import early_receiver
 from dds.client.results import LeftOut
 from dds.content.events import KeptFile, Missing
@@ -44,7 +44,7 @@ class Supply:
 
     def __init__(
         self,
-        fetch: Fetch,
+        fetch: Callable[[Sequence[Request]], Awaitable[list[bytes]]],
         local: Sequence[LocalBlocks],
         *,
         keep_going: bool,
@@ -138,7 +138,7 @@ class Supply:
         if not requests:
             return found
         try:
-            return found | dict(zip(requests, await self._fetch([bounded(request) for request in requests]), strict=True))
+            return found | dict(zip(requests, await self._fetch(requests), strict=True))
         except (NotFoundError, NotEnoughFragments, IntegrityError) as error:
             if not self._keep_going:
                 raise

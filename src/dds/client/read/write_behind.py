@@ -7,7 +7,7 @@ bounded and a slow disk eventually slows the download.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from types import TracebackType
 from typing import Final, Protocol, Self
@@ -29,8 +29,10 @@ class WriteBehind:
     block raised. Only a cancellation or a failed write drops them.
     """
 
-    def __init__(self, writer: Writer) -> None:
+    def __init__(self, writer: Writer, prepare: Callable[[], None] | None = None) -> None:
+        """`prepare` runs in the thread, before each group."""
         self._writer = writer
+        self._prepare = prepare
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="write")
         self._group: list[Event] = []
         self._group_bytes = 0
@@ -91,6 +93,8 @@ class WriteBehind:
         if self._failed:
             return
         self._failed = True
+        if self._prepare is not None:
+            self._prepare()
         for event in group:
             self._writer.write(event)
         self._failed = False

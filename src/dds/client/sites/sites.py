@@ -65,6 +65,7 @@ from dds.protocol.references import SITE_PREFIX, Reference, Role, address_of, ve
 from dds.protocol.replacement import paying
 from dds.protocol.terms import LedgerSnapshot, paid_until_ms
 from dds.runtime.dates import date_text
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.homes.build_home import build_site_of
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.emptiness import has_data
@@ -255,7 +256,7 @@ async def _store_as_long(
     if endowed_ms > prepaid_ms:
         outcome: PutResult | str = "you named a shorter term"
         if not term:
-            outcome = await match_endowment(partial(store, endowed_ms), confirm, await asyncio.to_thread(copies), allowed)
+            outcome = await match_endowment(partial(store, endowed_ms), confirm, await in_stoppable_thread(copies), allowed)
         if not isinstance(outcome, str):
             return outcome, []
         (params,) = await client.ledger().find_many([(PARAMS, b"")])
@@ -391,8 +392,8 @@ async def _store(
     with readable(source) as opened:
         if not isinstance(opened, Path):
             raise InputError(f"{source} is a pipe, and cannot be published", hint="write it to a file first")
-        tree = await asyncio.to_thread(_small_tree, opened, SourceOptions.of(options))
-    if not (may_be_empty or await asyncio.to_thread(has_data, opened, SourceOptions.of(options))):
+        tree = await in_stoppable_thread(_small_tree, opened, SourceOptions.of(options))
+    if not (may_be_empty or await in_stoppable_thread(has_data, opened, SourceOptions.of(options))):
         raise InputError(
             f"there is nothing in {source} to publish, so {name} stays as it is",
             hint="check your build and its exclusions; to empty the site, pass --allow-empty (in Python: allow_empty=True)",

@@ -75,7 +75,13 @@ def earlier_versions(
     returning = {each.note.name for each in versions_in(restored)}
     names = returning | {each.name for name, _ in asked for each in catalog.histories.named(name)}
     histories = with_restored([each for name in names for each in catalog.histories.named(name)], restored)
-    wanted = [(of_history(each), path) for name, path in asked for each in histories if name in (each.name, each.full_label)]
+    parts = [part for each in histories for part in each.parts]
+    wanted = [
+        (of_history(each), path)
+        for name, path in asked
+        for each in parts
+        if name == each.full_label or (name == each.name and each.source is None)
+    ]
     versions = {each.content for history in histories for each in history.versions}
     for name, path in asked:  # such as streams, which have only their name in common
         others = [

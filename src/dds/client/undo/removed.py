@@ -20,7 +20,7 @@ from dds.ledger.records import ENDED
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES
-from dds.protocol.histories import History, Version
+from dds.protocol.histories import labels_of
 from dds.protocol.keeping import is_leaving
 from dds.protocol.references import Role
 from dds.protocol.restoring import is_outdated, reference_of, restorable_until, site_of, tombstones_of
@@ -79,8 +79,7 @@ class Names:
         self._index = dict[str, list[Tombstone]]()
         for each in tombstones:
             content = CID(each.content)
-            labels = (History((Version(content, note),)).full_label for note in each.entry.versions)
-            for name in {each.entry.name, site_of(each), cid_text(content), *labels} - {""}:
+            for name in {each.entry.name, site_of(each), cid_text(content), *labels_of(content, each.entry.versions)} - {""}:
                 self._index.setdefault(name, []).append(each)
 
     def called(self, text: str) -> list[Tombstone]:

@@ -20,6 +20,7 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.erasing import purge_due
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.maintenance.compaction.other_homes import for_each
+from dds.client.name_uses import RESTORE
 from dds.client.objects.erased_segments import find_erased
 from dds.client.objects.recovery import Recovering, RecoveryResult, scratch_catalog
 from dds.client.objects.renewal import RenewalOffer
@@ -29,6 +30,7 @@ from dds.client.payment.books import read_books
 from dds.client.payment.executor import Executor
 from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, change_site, find_site
+from dds.client.typed_names import stored_name
 from dds.client.undo.choosing import Choice, SiteChange
 from dds.client.undo.histories import EarlierVersion, earlier_versions, outlived
 from dds.client.undo.manifests import publish_again
@@ -105,7 +107,7 @@ async def restore(
     client.catalog.check_writable()
     first_ms, last_ms = (at_ms.first_ms, at_ms.last_ms) if isinstance(at_ms, Span) else (at_ms, at_ms)
     choice = Choice(client, await find_removed(client, with_unfinished=True), first_ms, erased, last_ms=last_ms)
-    await choice.make(names)
+    await choice.make([await asyncio.to_thread(stored_name, client.catalog, each, RESTORE) for each in names])
     work = _Restoring(client, choice, term, is_whole_home=not names)
     async with AsyncExitStack() as stack:
         buckets = None

@@ -17,6 +17,7 @@ from dds.client.alerts.backups import STOPPED, backup_sources
 from dds.client.alerts.channels import channels_of, home_settings
 from dds.client.alerts.delivery import EVENTS, Alerts
 from dds.client.alerts.notices import read_notices
+from dds.client.alerts.schedules import schedule_sources
 from dds.client.objects.abandoned import abandoned_drafts
 from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
@@ -200,6 +201,7 @@ class Watch:
             f"{EVENTS}/{each.about}/{each.since_ms}/{each.code}": [Finding(each.code, each.found, each.todo)]
             for each in read_notices(self._home, now_ms)
         }
+        found |= schedule_sources(self._home, catalog, now_ms)
         found["check"] = _check_findings(catalog, now_ms)
         if self._failures or abs(now_ms - self._content_ms) >= CONTENT_EVERY_MS:
             self._content_ms = now_ms

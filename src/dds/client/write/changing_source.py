@@ -33,4 +33,5 @@ def with_changes(result: PutResult, tree: BuiltTree) -> PutResult:
     if caveats.outdated.count:
         notes.append(f"directories changed during the put ({caveats.outdated}); put it again to store their new entries")
     unreadable = [*result.unreadable, *map(name_text, caveats.unreadable)]
-    return replace(result, changed=changed, vanished=vanished, unreadable=unreadable, notes=notes)
+    reasons = result.reasons | {name_text(path): why for path, why in caveats.unreadable.items()}
+    return replace(result, changed=changed, vanished=vanished, unreadable=unreadable, reasons=reasons, notes=notes)

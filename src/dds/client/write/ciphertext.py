@@ -10,15 +10,15 @@ small piece never makes one, or chunks would show where large files end. Source:
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import accumulate
 
 from dds.content.block import Block, Built, UnreadBlock
-from dds.content.builder import FileBuilder, PostOrder
+from dds.content.builder import ContentDefinedBuilder, FileBuilder, PostOrder
 from dds.content.chunking import FASTCDC_BYTES_MAX, first_chunk
-from dds.content.private import VERSION
+from dds.content.private import VERSION, is_fine, small_chunks
 from dds.primitives.cid import CID, cid_of
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.hashing import tagged_hash
@@ -31,12 +31,13 @@ class _Piece:
 
 
 class Ciphertext:
-    """`write`, `defer` and `defer_all` are for `Encrypting`. `limits`: from `small_chunks`."""
+    """`write`, `defer` and `defer_all` are for `Encrypting`. `salt`: selects the layout of a backup."""
 
-    def __init__(self, key: bytes, cache: FileCache, out: PostOrder, limits: Mapping[int, int] | None = None) -> None:
-        self._limits = limits or {}
-        self._key, self._cache, self._out, self._file = key, cache, out, FileBuilder(out)
-        self._family = cache.read_family(key) if limits else b""  # small chunks are too many to look up one by one
+    def __init__(self, key: bytes, cache: FileCache, out: PostOrder, salt: bytes = b"") -> None:
+        self._limits = small_chunks(salt)
+        self._key, self._cache, self._out = key, cache, out
+        self._file = ContentDefinedBuilder(out) if is_fine(salt) else FileBuilder(out)
+        self._family = cache.read_family(key) if self._limits else b""  # small chunks are too many to look up one by one
         # The pieces that are not cut to their end yet. Separate lists let a folder of small files pass without a loop.
         self._pieces = list[_Piece]()
         self._names = list[bytes]()  # the same only for the same bytes

@@ -7,7 +7,6 @@ Source: docs/manual/classes.md, "Choosing by policy".
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
 from collections.abc import Sequence
@@ -20,7 +19,9 @@ from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
 from dds.client.write.renaming import STAYS
+from dds.client.write.source_limits import check_limits
 from dds.content.chunking import FIXED
+from dds.content.private import BLOCKS_MAX
 from dds.erasure.geometry import (
     CUSTOM_CLASS,
     SIZED_CLASSES,
@@ -40,6 +41,7 @@ from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
 from dds.protocol.space import Disk, Layout, layout
 from dds.runtime.logs import TOLD
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.homes.policy_file import is_built_in
 from dds.storage.trees.source import MeasuredTree, measure_dag
 from dds.storage.trees.source_facts import STREAM, check_patterns, may_have_patterns, measure_source, notes_on
@@ -149,7 +151,7 @@ async def check_exclusions(source: Path | BinaryIO, options: PutOptions) -> None
     """Warn of patterns that miss. Raises InputError if that would publish what one was aimed at."""
     if isinstance(source, Path) and may_have_patterns(source, SourceOptions.of(options)):
         is_public = not options.private and options.key_of is None
-        for line in await asyncio.to_thread(check_patterns, source, SourceOptions.of(options), is_public=is_public):
+        for line in await in_stoppable_thread(check_patterns, source, SourceOptions.of(options), is_public=is_public):
             logging.getLogger(TOLD).warning("%s", line)
 
 
@@ -160,12 +162,13 @@ async def choose_class(source: Path | BinaryIO | Facts, options: PutOptions, pol
     segment.
 
     Raises:
-        InputError: the source cannot be read.
+        InputError: the source cannot be read. LimitError: it is too large for an object.
     """
     facts, said = source if isinstance(source, Facts) else STREAM, list[str]()
     tree = None
     if isinstance(source, Path):
-        facts, tree = await asyncio.to_thread(measure_source, source, SourceOptions.of(options))
+        facts, tree = await in_stoppable_thread(measure_source, source, SourceOptions.of(options))
+        check_limits(source, tree, options)
         said = notes_on(tree)
     if options.class_name != AUTO:
         return Choice(options, facts, None, "", tuple(said), tree=tree)
@@ -200,7 +203,7 @@ async def fit_network(
         return _laid_out(choice, found)
     if not choice.is_default and nodes > geometry.m:  # as m + 1 copies
         return choice
-    width = await _width(source, choice, geometry)
+    width = _width(source, choice, geometry)
     if width is None and is_one_block:
         (shapes,) = segments_of(geometry, packed_bytes_max(geometry, choice.facts.size_bytes or 0, 1))
         width = len(sizes_by_index(shapes))
@@ -278,13 +281,20 @@ def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -
     return replace(choice, sized=sized, is_narrowed=True)
 
 
-async def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:
+def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:
     """Return the most nodes that a segment of this put needs, or None if that is not known in advance."""
-    if isinstance(source, Path):
-        unread = replace(choice, options=replace(choice.options, chunker=FIXED))  # the others must read the files
-        width = (await explain_put(source, unread)).nodes_per_segment
-        return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
-    return None
+    if not isinstance(source, Path) or choice.tree is None:
+        return None
+    packed_bytes = packed_bytes_max(geometry, *_dag_max(source, choice.tree, choice.options))
+    width = len(sizes_by_index(next(segments_of(geometry, packed_bytes))))  # the first is the largest
+    return None if width < geometry.n and choice.options.ack == "local" else width  # the daemon packs it with others
+
+
+def _dag_max(source: Path, tree: MeasuredTree, options: PutOptions) -> tuple[int, int]:
+    """Return the most bytes and blocks that are stored."""
+    if options.private or options.key_of is not None:  # `tree.blocks` is only an upper bound
+        return encrypted_dag_max(tree.root.tsize, min(tree.blocks, BLOCKS_MAX), name_of(source))
+    return tree.root.tsize, tree.blocks
 
 
 async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
@@ -298,11 +308,9 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
     options = choice.options
     tree = choice.measured
     if tree is None:
-        tree = await asyncio.to_thread(measure_dag, source, SourceOptions.of(options))
+        tree = await in_stoppable_thread(measure_dag, source, SourceOptions.of(options))
     geometry = class_geometry(options.class_name, options.k, options.m)
-    block_bytes, blocks = tree.root.tsize, tree.blocks
-    if options.private or options.key_of is not None:
-        block_bytes, blocks = encrypted_dag_max(block_bytes, blocks, name_of(source))
+    block_bytes, blocks = _dag_max(source, tree, options)
     packed_bytes = packed_bytes_max(geometry, block_bytes, blocks)
     sizes = [sizes_by_index(shapes) for shapes in segments_of(geometry, packed_bytes)]
     widths = [len(each) for each in sizes]

@@ -26,7 +26,6 @@ from dds.content.private import Keys
 from dds.primitives.errors import DDSError, LinkDown, OverLimit, RemoteError, SourceChangedError, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import printable
-from dds.protocol.samples import Likeness
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.put_jobs import JobKey, JobNote, PutJobs, job_id
@@ -36,6 +35,7 @@ from dds.storage.trees.sampling import SampledSource, is_elsewhere
 from dds.transport.long_outage import OutageDeadline, outlasting_outages
 
 STALLS_MAX: Final = 3  # attempts in a row that get no further
+OBSTACLES_MAX: Final = 100  # entries that each make a backup start again
 SMALL_ATTEMPTS_MAX: Final = 2  # of a put that is not recorded
 LONG_ATTEMPT_MS: Final = 10 * 60_000  # the machine may have slept, and what the attempt knew of the network is stale
 
@@ -116,9 +116,7 @@ class Job:
         source = SampledSource(self.source)
         for note in notes:
             sample = self._records.sample(note.id)
-            is_alike = (
-                job_id(self._path, is_private=bool(note.key.salt)) == self._id and source.likeness(sample) == Likeness.SAME
-            )
+            is_alike = job_id(self._path, is_private=bool(note.key.salt)) == self._id and source.matches(sample)
             if is_alike and not is_elsewhere(sample, note.path, self._path):
                 with try_lock(self._records.lock_file(note.id), shared=False) as is_stopped:
                     if is_stopped:
@@ -130,6 +128,7 @@ class Job:
     async def _repeat(self, confirm: Confirm, attempt: Callable[[Confirm], Awaitable[PutResult]]) -> PutResult:
         stalls = 0
         furthest_bytes = 0
+        obstacles = set[str]()
         while True:
             began_ms = wall_clock_ms()
             self._stored_segments = 0
@@ -137,13 +136,22 @@ class Job:
                 return await attempt(confirm)
             except (SourceChangedError, OverLimit, UnavailableError, RemoteError) as error:
                 # Storing the same part again is no progress, or a network that loses data would be paid forever.
-                stalls = 0 if self._done_bytes > furthest_bytes else stalls + 1
+                is_stall = not self._is_new_obstacle(error, obstacles)
+                stalls = 0 if self._done_bytes > furthest_bytes else stalls + is_stall
                 furthest_bytes = max(furthest_bytes, self._done_bytes)
                 if stalls >= (STALLS_MAX if self.note else SMALL_ATTEMPTS_MAX) or not self._may_pass(
                     error, wall_clock_ms() - began_ms
                 ):
                     raise
                 told.warning("%s, so the source is read again and the put resumes", error.message)
+
+    def _is_new_obstacle(self, error: DDSError, met: set[str]) -> bool:
+        """A backup's next walk gets past the entry that has stopped this one, so each such entry earns another attempt."""
+        is_entrys = isinstance(error, SourceChangedError) and "path" in error.fields
+        if self._options.retention is None or not is_entrys or error.message in met or len(met) >= OBSTACLES_MAX:
+            return False
+        met.add(error.message)
+        return True
 
     def _may_pass(self, error: DDSError, lasted_ms: int) -> bool:
         is_by_daemon = self._options.ack != "all"  # which does not say what it has paid for

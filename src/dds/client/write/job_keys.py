@@ -18,8 +18,9 @@ from dds.storage.client_state.put_jobs import JobKey, PutJobs
 
 KEPT_NOTE: Final = "all versions of this path share one key, so any of their links can open the others; --new-key ends that"
 REVOKED_NOTE: Final = (
-    "a version with this path's kept key was erased or abandoned, or its working key revoked, so this one and later ones have "
-    "a new key"
+    "this version has a new encryption key, because you revoked a working key, or erased a version or abandoned a put that had "
+    "the old one. So all files were stored once more, and old links do not open it. The kept versions stay readable; there is "
+    "nothing to do"
 )
 CHANGED_NOTE: Final = (
     "the source has changed since this put began. The link's key also decrypts what was uploaded of files that you have "
@@ -49,6 +50,8 @@ class JobKeys:
         self._path = path
         self._keep = options.keep_key
         selected = repr((options.hidden, options.follow_symlinks, tuple(options.exclude)))
+        if any(further := (options.file_patterns, options.exclude_caches, options.one_file_system)):
+            selected += repr(further)
         self._selection = tagged_hash(b"dds/put-selection/v1", selected.encode())
         self._fingerprint = b""  # of the last reading
         self._is_kept = False

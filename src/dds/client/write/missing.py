@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dds.client.discovery.former_keys import is_own
@@ -17,13 +18,15 @@ from dds.client.write.dedup import SEGMENTS_AHEAD_MAX
 from dds.client.write.folding import BACKUP_PIECES_MAX, PIECES_MAX, ends_earlier_version, segments_to_fold
 from dds.client.write.manifest_bodies import ROW_BYTES_MAX, RUN_BYTES_MAX
 from dds.client.write.repeats import ADDED_BYTES_MAX
-from dds.client.write.reuse_paid import cached_segment, choose_copies
+from dds.client.write.reuse_cost import Costs, added_cost, blocks_to_copy, sparse_blocks
+from dds.client.write.reuse_paid import cached_segment
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.client.write.survey import Survey
 from dds.erasure.geometry import SIZED_CLASSES
 from dds.erasure.savings import rows_of
 from dds.ledger.records import Course
 from dds.primitives.ids import ID_BYTES, SegmentID
+from dds.primitives.money import AMOUNT_MAX
 from dds.protocol.compaction import SMALL_BYTES, SMALL_SEGMENTS_MAX, WASTE_LEFT_PART, WASTE_PART
 from dds.protocol.quote import packed_bytes_max
 from dds.protocol.replacement import paying
@@ -104,10 +107,20 @@ def _missing(
         raw_bytes = survey.block_bytes - sum(each.raw_bytes for each in shared)
         return packed_bytes_max(payment.geometry, raw_bytes, survey.blocks - sum(each.blocks for each in shared))
 
+    def weighing(segment: Segment, stripes: set[int]) -> int:
+        cost = stored.share_cost(segment.record, stripes)
+        own = {each.contract for each in paying(states[segment.segment_id].entry)} & payment.terms.payers
+        if not own or cost == AMOUNT_MAX:
+            return cost
+        return added_cost(cost, is_backup=options.retention is not None, is_renewed=any(map(payment.is_renewed, own)))
+
     shared = {segment.segment_id: sharing(segment, rows) for segment, rows in reusable()}
     is_replacing = options.previous is not None
-    whole_cost = payment.storing_cost(bytes_without(()))
-    copies = choose_copies(stored, reusable, bytes_without(shared.values()), whole_cost, is_replacing=is_replacing)
+    # No quote binds yet. Near the end of a term, sharing costs a little more than the whole source, and is still right.
+    costs, unknown_bytes = Costs(weighing, payment.storing_cost, AMOUNT_MAX), bytes_without(shared.values())
+    copies = blocks_to_copy(reusable(), unknown_bytes, costs)
+    if is_replacing and not copies:
+        copies = sparse_blocks(reusable(), unknown_bytes, replace(costs, quote=payment.storing_cost(bytes_without(()))))
     is_new_version = survey.blocks > sum(each.blocks for each in shared.values())
     pieces = {at: each.live_bytes for at, each in shared.items() if each.ends_version}
     may_fold = is_new_version and not options.version_name  # sites are compacted instead

@@ -33,14 +33,16 @@ from dds.content.private import BLOCKS_MAX, ROOT_BYTES_MAX, Encrypting, Keys, en
 from dds.erasure.geometry import class_geometry
 from dds.primitives.cid import CID
 from dds.primitives.cid_set import CIDSet
-from dds.primitives.errors import SourceChangedError, UnavailableError
+from dds.primitives.errors import SourceChangedError
 from dds.protocol.quote import packed_bytes_max
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.disk.scratch import make_scratch
 from dds.storage.trees.file_cache import FileCache, Unread
 from dds.storage.trees.recording import Recording
 from dds.storage.trees.source import MeasuredTree, build_dag, build_stream
 from dds.storage.trees.source_types import BuiltTree
+from dds.storage.trees.stopping import check_stopped, is_stopped
 
 LINK_BYTES_MAX: Final = 64  # what one chunk adds to the DAG nodes above it
 END_PIECES: Final = 2  # the padding, and the table with the footer
@@ -89,7 +91,7 @@ class PrivateSource:
         self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
         self.options = replace(self.options, preserve_mode=False, preserve_mtime=False)  # only the plaintext has them
         self._source, self._how, self._keys, self._progress = source, reading_options(options), keys, progress
-        self._name, self._blocks, self._is_stopped = name_of(source), 0, False
+        self._name, self._blocks = name_of(source), 0
         self._allowed = CIDSet() if isinstance(source, Path) else None  # the plain blocks that may be encrypted; None: any
         self._has_key = False
         self._recording: Recording | None = None
@@ -111,11 +113,11 @@ class PrivateSource:
             fingerprint = self._keys.salt_for(secrets.token_bytes(32))
             has_salt = measured is not None and await asyncio.to_thread(self._share_key, measured)
             if isinstance(self._source, Path) and not has_salt:
-                self.plain = await asyncio.to_thread(self._build, self._count, self._count_leaves, "reading")
+                self.plain = await in_stoppable_thread(self._build, self._count, self._count_leaves, "reading")
                 fingerprint = self._fingerprint(self.plain)
             if self._job_keys is not None:
                 if not has_salt:
-                    self.salt = await asyncio.to_thread(self._job_keys.choose, fingerprint, self.salt, self._content_with)
+                    self.salt = await in_stoppable_thread(self._job_keys.choose, fingerprint, self.salt, self._content_with)
                 self._has_key = True
                 fingerprint = self._job_keys.key.fingerprint or self._keys.salt_for(os.fsencode(self.path or ""))
             self.salt = self.salt or fingerprint
@@ -124,10 +126,9 @@ class PrivateSource:
             else:
                 with disk_errors(f"writing to {spool}"):
                     scratch = await asyncio.to_thread(make_scratch, spool)
-                    written = await asyncio.to_thread(self._write, scratch / (self._name or "-"))
+                    written = await in_stoppable_thread(self._write, scratch / (self._name or "-"))
                 yield written
         finally:
-            self._is_stopped = True
             if scratch is not None:
                 await asyncio.to_thread(shutil.rmtree, scratch, ignore_errors=True)
 
@@ -151,7 +152,7 @@ class PrivateSource:
         out, key = PostOrder(sink), self._keys.key_of(self.salt)
         warn_if_chunking_is_slow()
         with self._cache() as cache:
-            file = Ciphertext(key, cache, out, small_chunks(self.salt))
+            file = Ciphertext(key, cache, out, self.salt)
             self._encrypt(Encrypting(key, file.write, file.defer, file.defer_all), "")
             built = file.finish()
         return BuiltTree(build_directory(out, {entry_name(self.salt): built}), 1, 1, 0, built.filesize)
@@ -222,8 +223,7 @@ class PrivateSource:
         """Build the plaintext DAG. `phase` is empty if the put reports the progress itself."""
 
         def reach(position: int) -> None:
-            if self._is_stopped:
-                raise UnavailableError("the put was stopped")
+            check_stopped()
             if phase:
                 self._progress(Progress(phase, position))
 
@@ -238,7 +238,7 @@ class PrivateSource:
         if isinstance(self._source, Path):
             walk = partial(self._walk, self._source)
             return walk(take, take_leaves) if self._recording is None else self._recording.read(walk, take, take_leaves)
-        return build_stream(StoppableInput(self._source, lambda: self._is_stopped), self._how, take)
+        return build_stream(StoppableInput(self._source, is_stopped), self._how, take)
 
     def _walk(self, path: Path, sink: Sink, leaves_sink: LeavesSink) -> BuiltTree:
         with self._cache() as cache:

@@ -187,14 +187,14 @@ class Put(PutThread):
             await self._finish_drafts()
             return finished
         except BaseException as error:
-            self._stop = True
+            self._stop.set()
             await self._cancel_all()  # before the refund, since running tasks may still reserve or register
             if self.desk is not None:
                 is_over = isinstance(error, EarlierCopyStays) or (isinstance(source, KeptSource) and not source.key)
                 await self.desk.fail(() if is_over else self._segments.worth_keeping(error))
             raise
         finally:
-            self._stop = True
+            self._stop.set()
             await self._cancel_all()
             await reuse.close()
 
@@ -229,7 +229,7 @@ class Put(PutThread):
             segments = {row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments}
             if catalog.holders(list(segments)).keys() == segments:
                 return None
-        end = catalog.terms.end(note.cid)
+        end = None if cid else catalog.terms.end(note.cid)  # automatic renewal may have moved it, so it only spares a guess
         return None if end is not None and end.ends_ms <= self.network.now_ms() else note
 
     async def _prepare_small(self, source: Source | KeptPack, block_bytes: int | None) -> SegmentID | None:

@@ -13,6 +13,7 @@ from contextlib import suppress
 from contextvars import copy_context
 from dataclasses import dataclass, field
 from pathlib import Path
+from threading import Event
 from typing import Any, TypeVar
 
 from dds.client.discovery.network import Network
@@ -53,6 +54,7 @@ from dds.primitives.units import human_bytes
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.trees.file_cache import Unread
 from dds.storage.trees.source_types import BuiltTree
+from dds.storage.trees.stopping import check_stopped, stopped_by
 from dds.wire.manifest import INLINE_BODY_BYTES_MAX, SegmentRow
 from dds.wire.rooms import Room
 from dds.wire.segment import EncodingRecord
@@ -97,7 +99,7 @@ class PutThread:
     _replacement: Replacement = field(init=False)
     _origin: PutOrigin | None = None
     _started: float = field(default_factory=time.monotonic)
-    _stop: bool = False
+    _stop: Event = field(default_factory=Event)
 
     def _read_or_save(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
         """If the source or the quote fails a job, what was sent so far is stored for its next attempt."""
@@ -120,6 +122,7 @@ class PutThread:
 
     def _read(self, source: Source | KeptPack, packer: Packer, ahead: LookAhead, total_bytes: int | None) -> BuiltTree:
         def sink(block: Block, position: int) -> None:
+            check_stopped()
             self._inner.add(block)
             ahead.block(packer, block, position)
             self._read_bytes += block.size_bytes
@@ -129,7 +132,7 @@ class PutThread:
             packer.room(source.room)
             return source.blocks.replay(sink)
         with file_cache(self.spool_dir, source, self.options, self.unread) as cache:
-            reader = SourceReader(source, reading_options(self.options), lambda: self._stop, cache=cache)
+            reader = SourceReader(source, reading_options(self.options), self._stop.is_set, cache=cache)
             built = reader.read(sink)
             ahead.finish(packer)
             may_copy = reader.is_repeatable and not self.packed.segments  # a pack has already chosen for all its objects
@@ -153,8 +156,7 @@ class PutThread:
         take, reused_bytes = self._packer.second_pass(copies), self._packer.reused_bytes
 
         def sink(block: Block, position: int) -> None:
-            if self._stop:
-                raise UnavailableError("the put was stopped")
+            check_stopped()
             if take(block, position) in ahead.reuse.from_others:
                 ahead.from_others_bytes -= block.size_bytes
 
@@ -208,7 +210,7 @@ class PutThread:
 
     def _await(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop from the worker thread and wait for it. This applies backpressure to the worker."""
-        if self._stop:
+        if self._stop.is_set():
             work.close()
             raise UnavailableError("the put was stopped")
         try:
@@ -224,12 +226,14 @@ class PutThread:
         so that the spending limits apply to whatever the thread asks the loop to do.
         """
         thread = ThreadPoolExecutor(1, thread_name_prefix="put")
-        task = asyncio.ensure_future(self._loop.run_in_executor(thread, copy_context().run, work))
+        with stopped_by(self._stop):
+            context = copy_context()
+        task = asyncio.ensure_future(self._loop.run_in_executor(thread, context.run, work))
         thread.shutdown(wait=False)  # the thread exits after this job
         try:
             return await shielded(task)
         except asyncio.CancelledError:
-            self._stop = True
+            self._stop.set()
             await self._cancel_all()
             await asyncio.gather(task, return_exceptions=True)
             raise

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import asyncio
 import logging
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -25,9 +24,12 @@ from dds.client.write.put_source import Source, listed_name
 from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.survey import PROBE_BYTES_MAX, Survey, skips_unchanged, survey_source, was_put
 from dds.ledger_client.outage import surviving_outages
-from dds.primitives.errors import InsufficientBalance, OverLimit, UnavailableError
+from dds.primitives.cid import CID
+from dds.primitives.errors import InsufficientBalance, OverLimit
 from dds.runtime.logs import TOLD
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.sources import source_of
+from dds.storage.trees.stopping import check_stopped
 
 SURVEYS_MAX: Final = 2  # then the whole source is quoted, which no loss can exceed
 
@@ -64,28 +66,26 @@ async def _survey(put: Put, source: Source, packed_bytes: int | None) -> Survey 
     if not await _is_worth_a_survey(put, source, packed_bytes or 0):
         return None
     await put.learn_history(source)
-    stopped = threading.Event()
     is_related = put.job is not None and (put.job.has_segments or put.job.keys.is_shared)
 
     def on_read(done_bytes: int) -> None:
-        if stopped.is_set():
-            raise UnavailableError("the put was stopped")
+        check_stopped()
         put.progress(Progress("reading", done_bytes))
 
-    try:
-        return await asyncio.to_thread(
-            survey_source, put.catalog, put.spool_dir, source, put.options, put.unread, on_read, is_related=is_related
-        )
-    finally:
-        stopped.set()
+    return await in_stoppable_thread(
+        survey_source, put.catalog, put.spool_dir, source, put.options, put.unread, on_read, is_related=is_related
+    )
 
 
 async def _is_worth_a_survey(put: Put, source: Source, packed_bytes: int) -> bool:
     options = put.options
     path = plain_source(source)
-    if put.desk is None or not isinstance(path, Path) or packed_bytes <= SMALL_PUT_BYTES_MAX:
+    if put.desk is None or not isinstance(path, Path) or options.dedup == OFF or options.sealed or options.ack != "all":
         return False
-    if options.dedup == OFF or options.sealed or options.ack != "all":
+    earlier = options.previous or options.follows
+    if earlier is not None and await asyncio.to_thread(_is_half_over, put, earlier):
+        return True  # a quote for the whole source may not cover its extension, and the put would store it again
+    if packed_bytes <= SMALL_PUT_BYTES_MAX:
         return False
     if put.job is not None and put.job.has_segments:  # the survey finds those whose terms must be extended first
         return True
@@ -107,3 +107,9 @@ async def _is_worth_a_survey(put: Put, source: Source, packed_bytes: int) -> boo
         await put.desk.offer(packed_bytes)
         return False
     return True
+
+
+def _is_half_over(put: Put, version: CID) -> bool:
+    """Whether it was last put longer ago than it is still paid for."""
+    note, end, now_ms = put.catalog.content(version), put.catalog.terms.end(version), put.network.now_ms()
+    return note is not None and end is not None and now_ms - note.put_ms > end.ends_ms - now_ms

@@ -2,7 +2,7 @@
 
 Rent is paid for whole stripes, and a contract extends all its stripes of a segment together. So one small file that lies beside
 a large object can cost thousands of times what its own copy does. Even a segment that is paid already costs its row in the
-manifest. The choice made here never costs more than storing everything. Pure.
+manifest. Pure.
 Source: docs/spec/deduplication.md, "What reuse costs".
 """
 
@@ -44,7 +44,7 @@ class Costs:
 
     share: Callable[[Segment, set[int]], int]  # the cost of reusing these stripes
     storing: Callable[[int], int]  # the maximum cost of this many bytes in new segments
-    quote: int  # what it leaves beside the manifest's sections
+    quote: int  # the most that the choice may cost, beside the manifest's sections
     naming: int = 0  # the part of the sections' cost that a put without any reuse would not have
 
 
@@ -74,6 +74,15 @@ def blocks_to_copy(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, c
     if unchanged <= costs.quote and SAVING_PART_MIN * (unchanged - total(best)) < unchanged:
         return {}
     return {segment_id: each.copied for segment_id, each in best.items() if each.copied}
+
+
+def added_cost(share_cost: int, *, is_backup: bool, is_renewed: bool) -> int:
+    """What sharing a segment of the home's own counts for, against a copy.
+
+    A copy does not end the payment for the original. A backup extends its earlier versions anyway. Under automatic renewal,
+    sharing only pays in advance, so a copy is right only if it avoids prepaying mostly other data.
+    """
+    return 0 if is_backup else share_cost // SPARSE_PART if is_renewed else share_cost
 
 
 def sparse_blocks(reused: Iterable[tuple[Segment, set[int]]], new_bytes: int, costs: Costs) -> Copies:

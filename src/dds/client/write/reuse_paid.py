@@ -6,7 +6,7 @@ Uses the manifest's runs and the segment indexes in the catalog; reuse_cost.py c
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby, islice
 
@@ -73,7 +73,9 @@ def cheaper_to_copy(
     if missing is None and width is not None and (sections := _sections_cost(payment, packer.runs, width)):
         quote -= sections
         naming = max(0, sections - _sections_cost(payment, _without_reuse(packer), packer.geometry.n))
-    return planned | choose_copies(stored, reused, new_bytes, quote, is_replacing=is_replacing, naming=naming)
+    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), payment.storing_cost, quote, naming)
+    copies = blocks_to_copy(reused(), new_bytes, costs)
+    return planned | (sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies)
 
 
 def _sections_cost(payment: PutPayment, runs: list[PlacedRun], width: int) -> int:
@@ -89,24 +91,6 @@ def _without_reuse(packer: Packer) -> list[PlacedRun]:
         part = list(adjacent)
         runs += [replace(part[0], segment=last)] if is_reused else part
     return runs
-
-
-def choose_copies(
-    stored: StoredSegments,
-    reused: Callable[[], Iterator[tuple[Segment, set[int]]]],
-    new_bytes: int,
-    quote: int,
-    *,
-    is_replacing: bool,
-    naming: int = 0,
-) -> Copies:
-    """`reused` yields segments with the index rows that the put needs, one at a time, because their indexes are large.
-    `quote` and `naming` are as in `Costs`.
-    """
-    assert stored.desk is not None
-    costs = Costs(lambda segment, stripes: stored.share_cost(segment.record, stripes), stored.desk.storing_cost, quote, naming)
-    copies = blocks_to_copy(reused(), new_bytes, costs)
-    return sparse_blocks(reused(), new_bytes, costs) if is_replacing and not copies else copies
 
 
 def packed_bytes(packer: Packer) -> int:

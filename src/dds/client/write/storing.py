@@ -40,10 +40,12 @@ from dds.client.write.put import Put
 from dds.client.write.put_source import Blocks, KeptSource, Source, file_cache, listed_name
 from dds.client.write.renaming import renaming_notes
 from dds.client.write.repeated_put import offer_missing, put_missing
+from dds.client.write.source_limits import check_space
 from dds.client.write.stoppable_input import read_ahead
 from dds.client.write.stored_segments import RepairSegment
 from dds.content.anchors import anchor_bytes, find_anchor
 from dds.content.builder import FILE_LINKS_MAX, Sink
+from dds.content.chunking import FIXED
 from dds.content.private import Keys
 from dds.erasure.geometry import (
     SMALL_CLASS,
@@ -66,6 +68,7 @@ from dds.primitives.ids import ID_BYTES
 from dds.primitives.units import SLOT_BYTES_MIN
 from dds.protocol.quote import packed_bytes_max
 from dds.protocol.references import anchor_reference
+from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.standing_terms import StandingTerms
@@ -238,8 +241,10 @@ class Storing(Fitting):
 
         Raises:
             InputError: this name was private before, and the options do not say what it is now; or `key_of` is a share.
+            NoSpace: its sizes show that it does not fit.
         """
         options, name, care = choice.options, name_of(source), self._catalog.care
+        await self._check_space(source, choice)
         if (job := job_of(source)) is not None:
             job.source_bytes = choice.facts.size_bytes or 0
         if not options.private and options.key_of is None:
@@ -262,6 +267,11 @@ class Storing(Fitting):
         private = PrivateSource(source, options, keys, salt, progress, None if job is None else job.keys)
         async with private.prepared(self._home.spool_dir, choice.measured) as encrypted:
             yield PreparedPut(encrypted, private.options, choice, private)
+
+    async def _check_space(self, source: Path | BinaryIO, choice: Choice) -> None:
+        if isinstance(source, Path) and (payment := self.payment(choice.options, accept)) and payment.space is not None:
+            with surviving_outages():
+                await check_space(source, choice.facts.size_bytes or 0, choice.options, self._catalog, payment.space)
 
     async def finish(self, put: PreparedPut, result: PutResult) -> PutResult:
         """Record a private object in the catalog, and describe its plaintext in the result."""
@@ -378,6 +388,11 @@ class Storing(Fitting):
         return await self.explain_choice(source, await self.choose(source, options, new_bytes=None))
 
     async def explain_choice(self, source: Path | BinaryIO, choice: Choice) -> Explanation:
+        try:
+            await self._check_space(source, choice)
+        except NoSpace as error:
+            unread = replace(choice, options=replace(choice.options, chunker=FIXED))  # the others must read the files
+            return replace(await explain_put(source, unread), no_offer=error.message)
         found = await explain_put(source, choice)
         put = self.new_put(choice.options)
         if (payment := put.desk) is None:
@@ -387,7 +402,7 @@ class Storing(Fitting):
         except (InputError, NoSpace) as error:  # the price is above the limit, or the account or the network has too little
             return replace(found, no_offer=error.message)
         with_catalog = await catalog_pricing(self.network, self._catalog)
-        notes = await asyncio.to_thread(inherited_term_notes, self._catalog, source, choice.options, found, payment.terms)
+        notes = await in_stoppable_thread(inherited_term_notes, self._catalog, source, choice.options, found, payment.terms)
         if choice.options.private or choice.options.key_of is not None:
             notes.append("this quote is for all of it; the put pays less for what is stored under the same key already")
         notes = [*found.notes, *filter(None, [offer.narrowed]), *notes]
@@ -454,5 +469,5 @@ async def dag_bytes(
 
     tree = measured
     if tree is None:
-        tree = await asyncio.to_thread(measure)
+        tree = await in_stoppable_thread(measure)
     return packed_bytes_max(class_geometry(options.class_name, options.k, options.m), tree.root.tsize, tree.blocks)

@@ -162,6 +162,7 @@ def _history(history: HistoryRow, now_ms: int, unit_of: int) -> Json:
         "label": history.label,
         "path": valid_name(history.path),
         "versions": [{**asdict(each), "content": cid_text(each.content)} for each in history.versions],
+        "suspicions": [asdict(each) for each in history.suspicions],
         "summary": _row(history.summary, now_ms, unit_of),
     }
 

@@ -6,7 +6,7 @@ import asyncio
 from dataclasses import asdict, replace
 from typing import Final
 
-from dds.client.histories.backing_up import accept_changes
+from dds.client.histories.judging import accept_changes
 from dds.client.own_names import Named, Which, of_history, removal_of
 from dds.client.session import ClientSession
 from dds.client.versions import list_versions
@@ -16,6 +16,8 @@ from dds.gateway.page.changes import Consent, Proposal
 from dds.primitives.cid import cid_text
 from dds.primitives.text import counted
 from dds.primitives.time_span import Span
+from dds.protocol.held_versions import open_suspicions
+from dds.runtime.dates import date_text
 
 VERSIONS_COMPARED_MAX: Final = 8  # in one request
 
@@ -43,16 +45,17 @@ async def renew(client: ClientSession, history: str, term: str, consent: Consent
     return await actions.renew(client, (await _named(client, history)).contents, term, consent)
 
 
-async def accept(client: ClientSession, history: str, consent: Consent) -> list[str]:
-    """The proposal names each doubt, so one that arises meanwhile is asked about again."""
+async def accept(client: ClientSession, history: str, put_ms: int | None, consent: Consent) -> list[str]:
+    """Accept one version, or else all. The proposal names each, so one that arises meanwhile is asked about again."""
     named = await _named(client, history)
     assert named.history is not None
-    times = named.time_texts()
-    effects = [f"You accept the version of {times[each.put_ms]}: {each.doubt}." for each in named.versions if each.doubt]
+    if not (shown := [each for each in open_suspicions(named.history) if put_ms in (None, each.put_ms)]):
+        raise Refusal(404, "this is no longer suspicious", "reload the page")
+    effects = [f"You accept the version of {date_text(each.put_ms)}: {each.why}." for each in shown]
     consent.require(
         Proposal(0, effects, ["The next backup may then remove the earlier versions that were kept because of it."])
     )
-    await accept_changes(client, named.history.full_label)
+    await accept_changes(client, named.history, shown)
     return ["Accepted."]
 
 

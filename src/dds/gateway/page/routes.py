@@ -177,7 +177,9 @@ class _PageRoutes:
             case ["histories", history, "renew"]:
                 return partial(histories.renew, self._client, history, term)
             case ["histories", history, "accept"]:
-                return partial(histories.accept, self._client, history)
+                return partial(histories.accept, self._client, history, None)
+            case ["histories", history, version, "accept"] if (put_ms := _decimal(version)) is not None:
+                return partial(histories.accept, self._client, history, put_ms)
             case ["histories", history, "remove"]:
                 return partial(histories.remove, self._client, history, None)
             case ["histories", history, version, "remove"] if (put_ms := _decimal(version)) is not None:

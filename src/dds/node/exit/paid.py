@@ -24,6 +24,8 @@ from dds.node.exit.handover import ShareHandover
 from dds.node.repair.inventory import assigned_here, own_entry
 from dds.node.repair.manifests import hand_on
 from dds.node.repair.own_client import OwnClient, RepairContext
+from dds.placement.roles import TERM_OFFERED
+from dds.primitives.amounts import parse_epochs
 from dds.primitives.ids import NodeID, SegmentID
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
@@ -32,7 +34,6 @@ from dds.wire.ledger import SetAsk, SetRoles
 
 AGAIN_S_MAX: Final = 600.0  # before retrying a handover; at most one epoch
 RETIRED_LOOK_S: Final = 300.0  # between checks for retirement
-TERM_DEFAULT_MS: Final = 365 * 24 * 3_600_000
 NEWCOMERS_MAX: Final = 1 << 16  # new holders per round of sending manifests, which scans all of them
 NOT_BROUGHT: Final = "they were just assigned or have not arrived yet; the node checks again, usually within an hour"
 NOT_COPIED: Final = "their new holders have yet to copy a log or a name from this node"
@@ -144,7 +145,7 @@ class PaidExit(GracefulExit):
         if node.status != NodeStatus.ACTIVE:
             return
         if node.term_epochs_max == 0:
-            term = (notes.term_epochs if notes else 0) or TERM_DEFAULT_MS // params.epoch_ms
+            term = (notes.term_epochs if notes else 0) or parse_epochs(TERM_OFFERED, params.epoch_ms)
             room = max(node.promised_bytes, self._node.config.capacity_bytes)
             await self._ledger.submit(self._node.key, SetAsk(node.number, node.ask_price, room, term))
         roles = sorted(set(self._node.config.roles))

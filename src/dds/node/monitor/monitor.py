@@ -134,7 +134,7 @@ class Monitor(Part):
         """`parts`: what the node's other parts report for /healthz."""
         failures = sorted(self._alerts.failures) + ["heartbeat"] * ("heartbeat" in self._due_s and self._is_unheard)
         found = f"the node cannot deliver to its {' or '.join(failures)}"
-        self._found["alerts"] = [Finding("alerts", found, "run: dds node alerts --test", is_problem=False)] * bool(failures)
+        self._found["alerts"] = [Finding("alerts", found, "run: dds alerts --test", is_problem=False)] * bool(failures)
         self._found |= {"parts": _of_parts(parts), "traffic": self.traffic.findings(), **self._outside.present()}
         return Verdict.of(each for source in sorted(self._found) for each in self._found[source])
 

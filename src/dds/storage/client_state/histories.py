@@ -11,15 +11,19 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Sequence
 from enum import IntEnum
+from pathlib import Path
 from typing import Any, Final
 
+from msgspec import structs
+
 from dds.primitives.cid import CID
-from dds.protocol.histories import LABEL_MARK, History, Version, histories_of, united_notes
+from dds.protocol.histories import LABEL_MARK, History, Machine, Version, histories_of, united_notes, with_runs
 from dds.protocol.references import decode_references, puts
 from dds.storage.client_state.post_index import PostIndex
+from dds.storage.client_state.sources import called_name, machine_of, source_of, typed_path
 from dds.storage.disk.database import Database
 from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_several, encode
-from dds.wire.histories import VersionNote
+from dds.wire.histories import Source, VersionNote
 
 HOME_ID_BYTES: Final = 8
 TABLES: Final = (
@@ -48,7 +52,7 @@ class _State(IntEnum):
 
 def _row(content: bytes, note: VersionNote) -> tuple[object, ...]:
     path = note.places[0].path if note.places else b""
-    return content, note.history, note.put_ms, note.name, path, note.retention is not None, encode(note)
+    return content, note.history, note.put_ms, note.name, path, note.is_backup, encode(note)
 
 
 def _home_id(db: Database) -> bytes:
@@ -71,6 +75,13 @@ class Histories:
     def home_id(self) -> bytes:
         return self._db.run("looking up this home's id", lambda: _home_id(self._db))
 
+    def machine(self) -> Machine:
+        return machine_of(self.home_id(), self._db.path.parent)
+
+    def source_at(self, path: str | Path) -> Source:
+        """The source that a put of this path from this home has."""
+        return self.machine().source(os.fsencode(typed_path(path)), os.fsencode(source_of(path)), called_name(path))
+
     def all(self) -> list[History]:
         return self._select("1")
 
@@ -80,11 +91,12 @@ class Histories:
         return [each for each in found if each.retention is not None]
 
     def named(self, text: str) -> list[History]:
-        """Those with this name, or else the one with this label."""
+        """Those with this name, or else the one with this label. A source's label narrows it to that source."""
         if found := self._select("v.name = ?", text):
             return found
         name, mark, _ = text.rpartition(LABEL_MARK)
-        return [each for each in self._select("v.name = ?", name) if each.full_label == text] if mark else []
+        namesakes = self._select("v.name = ?", name) if mark else []
+        return [part for each in namesakes for part in each.parts if part.full_label == text]
 
     def repeated_names(self) -> set[str]:
         """At least the names that have several versions, or a backup. It reads no note."""
@@ -97,13 +109,17 @@ class Histories:
         found = self._select("v.name IN (SELECT name FROM versions WHERE history = ?)", history, among=among)
         return next((each for each in found if each.id == history), None)
 
-    def from_path(self, path: str) -> list[History]:
-        """Those with a version that any home has put from this path, as `source_of` spells it. Unlike the other methods, this
-        includes held and removed versions, so that a put finds their key.
+    def from_path(self, path: str, name: str | None = None) -> list[History]:
+        """Those with a version that any home has put from this path, as `source_of` spells it, and those with this name.
+        Unlike the other methods, this includes held and removed versions, so that a put finds their key.
         """
         spelled = os.fsencode(path)
-        found = self._select("v.name IN (SELECT name FROM versions WHERE path = ?)", spelled, among=_State.REMOVED)
-        return [each for each in found if any(place.path == spelled for _, note in each.versions for place in note.places)]
+        where = "v.name IN (SELECT name FROM versions WHERE path = ? UNION SELECT ?)"
+        return [
+            each
+            for each in self._select(where, spelled, name, among=_State.REMOVED)
+            if each.name == name or any(place.path == spelled for _, note in each.versions for place in note.places)
+        ]
 
     def of(self, contents: Iterable[CID]) -> dict[CID, set[bytes]]:
         """The ids of each object's histories, also if it was removed. Identical content can be in several."""
@@ -121,10 +137,32 @@ class Histories:
         """Add a note, or replace the one with its key."""
         self._db.write("recording a version", lambda: self._db.execute(_ADD, _row(content, note)))
 
+    def exempt(self, contents: Iterable[CID]) -> None:
+        """From now on, only the owner removes these objects' versions."""
+
+        def exempt() -> None:
+            for content, notes in self.notes(contents).items():
+                for note in (each for each in notes if each.is_retained):
+                    self.write(content, structs.replace(note, is_retained=False, is_forgotten=False))
+
+        self._db.batch("exempting versions from retention", exempt)
+
     def drop(self, content: CID, note: VersionNote) -> None:
         """For one of several notes of a name. The last one goes by removing the reference, and then returns with a restore."""
         statement = "DELETE FROM versions WHERE cid = ? AND history = ? AND put_ms = ?"
         self._db.write("deleting a version", lambda: self._db.execute(statement, (content, *note.key)))
+
+    def drop_runs(self, content: CID, going: VersionNote) -> None:
+        """Like `drop`, but the note stays for the runs that `going` does not have."""
+
+        def drop_runs() -> None:
+            for note in (each for each in self.notes([content])[content] if each.key == going.key):
+                if left := set(note.runs) - set(going.runs):
+                    self.write(content, structs.replace(with_runs(note, left), thinned_ms=note.last_put_ms))
+                else:
+                    self.drop(content, note)
+
+        self._db.batch("deleting a version", drop_runs)
 
     # Inside an operation
 

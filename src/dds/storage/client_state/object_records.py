@@ -217,6 +217,11 @@ class ObjectRecords:
         self._db.check_intact()
         return sorted(found, key=lambda note: (-note.put_ms, note.cid))
 
+    def listed_bytes(self) -> int:
+        """The size of all objects, counting only the largest version of each name."""
+        query = "SELECT max(size) FROM contents GROUP BY name"
+        return self._db.run("listing objects", lambda: sum(int(size) for (size,) in self._db.execute(query)))
+
     def named(self, pattern: str) -> list[ContentNote]:
         """List the objects whose name matches a GLOB pattern, newest first."""
         return self._contents("WHERE name GLOB ? ORDER BY put_ms DESC, cid", (pattern,))

@@ -1,21 +1,67 @@
-"""Spells the paths in the records of a home, and decides which of several private objects of one name gives its key."""
+"""Spells the paths and the machine in a home's records, and decides which of several private namesakes gives its key."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from dds.platforms.machines import this_host
 from dds.primitives.cid import CID
 from dds.primitives.hashing import tagged_hash
+from dds.primitives.text import printable, valid_name
+from dds.protocol.histories import Machine
+from dds.wire.histories import MACHINE_ID_BYTES
 
 DIGEST_BYTES: Final = 16
+ROOT_NAME: Final = "root"  # for the top of a file system or drive, which has no name
+MACHINE_VARIABLE: Final = "DDS_MACHINE"
+MACHINE_CHARACTERS_MAX: Final = 64  # of its name, as shown
 
 
 def source_of(path: str | Path) -> str:
     """One spelling for all ways to name a path."""
     return os.path.realpath(path)
+
+
+def typed_path(path: str | Path) -> str:
+    """Absolute, with its symbolic links, also those by which the shell has reached the working directory."""
+    directory = os.environ.get("PWD", "")
+    if not os.path.isabs(path) and os.path.isabs(directory):
+        with suppress(OSError):
+            path = os.path.join(directory, path) if os.path.samefile(directory, os.path.curdir) else path
+    parts = Path(path).parts
+    if os.path.pardir in parts:  # the parent of a link is that of its target
+        end = len(parts) - parts[::-1].index(os.path.pardir)
+        path = os.path.join(os.path.realpath(Path(*parts[:end])), *parts[end:])
+    return os.path.abspath(path)
+
+
+def called_name(path: str | Path) -> str:
+    """The name of a path's history, unless the user gives another."""
+    return valid_name(os.path.basename(os.path.abspath(path))) or ROOT_NAME
+
+
+def directory_identity(directory: Path) -> bytes:
+    """Differs for a copy, also for one that takes the original's place."""
+    try:
+        inode = os.stat(directory).st_ino
+    except OSError:
+        inode = 0
+    return os.fsencode(f"{source_of(directory)} {inode}")
+
+
+def machine_of(home: bytes, directory: Path) -> Machine:
+    """The machine of the home with this id and directory, unless the user has named it. A copied home is another machine."""
+    if name := os.environ.get(MACHINE_VARIABLE, "").strip():
+        facts = [os.fsencode(name)]
+    else:
+        name, host = this_host()
+        facts = [home, directory_identity(directory), *host]
+    digest = tagged_hash(b"dds/machine/v1", repr(facts).encode())
+    return Machine(digest[:MACHINE_ID_BYTES], printable(valid_name(name))[:MACHINE_CHARACTERS_MAX], home)
 
 
 def path_digest(source: bytes) -> bytes:

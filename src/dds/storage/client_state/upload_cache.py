@@ -112,6 +112,15 @@ class UploadCache:
 
         return self._db.run("looking up holders", look)
 
+    def known_bytes(self) -> int:
+        """The raw size of the blocks of all known segments. It reads every index."""
+
+        def add_up() -> int:
+            indexes = self._db.execute("SELECT entries FROM segments")
+            return sum(entry.raw_bytes for (index,) in indexes for entry in decode_index(index))
+
+        return self._db.run("looking up segments", add_up)
+
     def forget_segment(self, segment_id: SegmentID) -> None:
         """Forget a lost or unreadable segment, and its chunks."""
 

@@ -11,6 +11,7 @@
       node-names       the names of nodes, as last read (storage/homes/known_names.py)
       known-nodes      nodes that answered recently (storage/homes/known_nodes.py)
       commands.sock    the socket of the command server (apps/cli/warm.py)
+      schedules/       the scheduled backups (storage/homes/schedules.py)
       spool/           data space of uploads in progress
       cache/           recently read blocks (storage/node_state/home_cache.py)
       terms/           the default term of each contract (storage/client_state/standing_terms.py)
@@ -97,6 +98,7 @@ CONNECT_HINT: Final = (
 )
 HOME_VARIABLE: Final = "DDS_HOME"
 WORKING_KEY_NAME: Final = "working-key.json"
+BACKED_UP_NAME: Final = "backed-up"
 EXPECTED_NAME: Final = "key-expected"
 RESTORE_UNFINISHED: Final = b"restore\n"  # in that file, which is otherwise empty
 FINISH_RESTORE: Final = (
@@ -350,14 +352,14 @@ class Home:
     def note_backed_up(self) -> None:
         """Only advice depends on it, so a failure is ignored."""
         with suppress(OSError, DDSError):
-            write_atomic(self.root / "backed-up", self.identity().public)
+            write_atomic(self.root / BACKED_UP_NAME, self.identity().public)
 
     def is_backed_up(self) -> bool:
         """Whether the present identity was written to a key backup, came from one, or derives from a root."""
         if (self.root / WORKING_KEY_NAME).exists():
             return True
         try:
-            return (self.root / "backed-up").read_bytes() == self.identity().public
+            return (self.root / BACKED_UP_NAME).read_bytes() == self.identity().public
         except OSError:
             return False
 

@@ -38,6 +38,7 @@ class Tally:
 class Caveats:
     """Paths are relative to the root."""
 
+    reads_ignore_files: bool = True
     hidden: Tally = field(default_factory=Tally)
     broken_links: Tally = field(default_factory=Tally)  # their targets are not in the content
     has_well_known: bool = False  # at the root, and skipped as hidden
@@ -46,8 +47,14 @@ class Caveats:
     changed: list[bytes] = field(default_factory=list)  # files that may be torn
     vanished: list[bytes] = field(default_factory=list)  # entries that were listed, but gone when their turn came
     outdated: Tally = field(default_factory=Tally)  # directories that changed after they were listed
-    unreadable: list[bytes] = field(default_factory=list)  # entries that were left out for their permissions
+    unreadable: dict[bytes, str] = field(default_factory=dict)  # entries that a backup has left out, and why
     special: Tally = field(default_factory=Tally)  # sockets, pipes and devices that were left out
+    homes: Tally = field(default_factory=Tally)  # of DDS, which a backup has skipped
+    only_keys: Tally = field(default_factory=Tally)  # those of them whose key has no backup
+    stores: Tally = field(default_factory=Tally)  # the same for directories with a node's fragments
+    caches: Tally = field(default_factory=Tally)
+    mounts: Tally = field(default_factory=Tally)  # of other file systems
+    ignore_files: list[bytes] = field(default_factory=list)  # those that were not applied
 
     def add_problems(self, file: bytes, problems: Sequence[str]) -> None:
         if problems and len(self.problems) < EXAMPLES_MAX:

@@ -1,7 +1,7 @@
 """The directory that `dds get --all` fills: gives each item a path of its own, and records what is there.
 
     index.json       the list of all items, mode 0600
-    .dds-get-all/    the record of what was written, and unfinished downloads
+    .dds-get-all/    the record of the written items and their blocks, and unfinished downloads
     earlier/N/       what run N found in its way, or found to be no longer current
 
 An item appears under its path by one rename. Nothing is ever deleted or overwritten: it may be the last copy.
@@ -27,8 +27,12 @@ from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.fileops import DIRECTORY_MODE, FILE_MODE, FileOps, disk_errors
 from dds.storage.disk.removal import remove
 from dds.storage.disk.sqlite_file import Durability
+from dds.storage.trees.overlay import OPEN_DIRECTORY
 from dds.storage.trees.portable_names import folded, safe_name
 from dds.storage.trees.scratch import Scratch
+from dds.storage.trees.staging import staged_trees
+from dds.storage.trees.written_blocks import SCHEMA as BLOCKS_SCHEMA
+from dds.storage.trees.written_blocks import WrittenBlocks
 
 INDEX_FILE: Final = "index.json"
 WORK: Final = ".dds-get-all"
@@ -38,14 +42,17 @@ _LAYOUT: Final = Layout(
     "the record of written files",
     "Files that it no longer lists are fetched again",
     Durability.LOSABLE,
-    1,
+    2,
     """
 CREATE TABLE IF NOT EXISTS items(path TEXT PRIMARY KEY, identity TEXT, signature BLOB, is_whole INT, run INT, record TEXT);
 CREATE TABLE IF NOT EXISTS names(parent TEXT, folded TEXT, name TEXT, folder BLOB, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS names_folder ON names(parent, folder);
 CREATE TABLE IF NOT EXISTS numbers(parent TEXT, folded TEXT, next INT, PRIMARY KEY(parent, folded)) WITHOUT ROWID;
-CREATE TABLE IF NOT EXISTS runs(number INTEGER PRIMARY KEY)
-""",
+CREATE TABLE IF NOT EXISTS runs(number INTEGER PRIMARY KEY);
+CREATE TABLE IF NOT EXISTS parts(name TEXT PRIMARY KEY, identity TEXT) WITHOUT ROWID;
+CREATE INDEX IF NOT EXISTS items_identity ON items(identity);
+"""
+    + BLOCKS_SCHEMA,
 )
 
 Record = Mapping[str, object]
@@ -79,11 +86,26 @@ class Collection:
                 self.stores_modes = platforms.IS_WINDOWS or trials.stores_modes()
             self._db = Database(root / WORK / "items.sqlite", _LAYOUT)
             stack.callback(self._db.close)
+            self.forget_names()
             with self._db.transaction("starting a run"):
-                self._db.execute("DELETE FROM names")
-                self._db.execute("DELETE FROM numbers")
                 self._run = self._db.execute("INSERT INTO runs VALUES (NULL)").lastrowid
+            self.is_resumed = any(name not in (WORK, "lost+found") for name in os.listdir(root)) or self._parts.exists()
             self.close = stack.pop_all().close
+
+    def forget_names(self) -> None:
+        """After this, the same calls of `place` give the same paths again."""
+        with self._db.transaction("starting a run"):
+            self._db.execute("DELETE FROM names")
+            self._db.execute("DELETE FROM numbers")
+
+    def free_bytes(self) -> int | None:
+        """None if the file system does not tell."""
+        with disk_errors(f"checking the space in {self.root}"):
+            fd = platforms.open(self.root / WORK, OPEN_DIRECTORY)
+            try:
+                return platforms.free_space(fd)[0]
+            finally:
+                os.close(fd)
 
     def place(self, names: Sequence[str], *, is_folder: bool = False) -> str:
         """Choose a path that nothing else in this run has. Equal names of folders lead to the same folder."""
@@ -115,21 +137,63 @@ class Collection:
         """Return where to write an item, or None if an earlier run has written all of it, and nobody has changed it.
         `identity` stands for its bytes. What an earlier run has written of it is there already.
         """
-        part = self._parts / sha256(f"{identity} {path}".encode())[:16].hex() / "data"
+        part = self._part(path, identity)
         with disk_errors(f"writing {self.root / path}"):
-            with self._db.using("looking up a file"):
-                query = "SELECT signature, is_whole FROM items WHERE path = ? AND identity = ?"
-                signature, is_whole = self._db.execute(query, (path, identity)).fetchone() or (b"", False)
-            is_there = signature == signature_of(self.root / path)
+            is_there, is_whole = self._state(path, identity)
             if is_there and is_whole:
-                self._note(path, identity, signature, record, is_whole=True)
+                self.keep(path, identity, record)
                 return None
             part.parent.mkdir(DIRECTORY_MODE, parents=True, exist_ok=True)
+            with self._db.transaction("recording a file"):
+                self._db.execute("REPLACE INTO parts VALUES (?, ?)", (part.parent.name, identity))
             if is_there and not os.path.lexists(part):
                 _move(self.root / path, part)
             elif part.is_symlink():  # a get would follow it
                 part.unlink()
         return part
+
+    def keep(self, path: str, identity: str, record: Record) -> None:
+        """If an earlier run has written this item here, it stays."""
+        with self._db.transaction("recording a file"):
+            statement = "UPDATE items SET run = ?, record = ? WHERE path = ? AND identity = ?"
+            self._db.execute(statement, (self._run, json.dumps(record), path, identity))
+
+    def lacking_bytes(self, path: str, identity: str, size_bytes: int) -> int:
+        """How much of an item is not written yet. For an unfinished one it is an estimate."""
+        is_there, is_whole = self._state(path, identity)
+        if is_there and is_whole:
+            return 0
+        trees = [self._part(path, identity).parent, *[self.root / path] * is_there]
+        return max(0, size_bytes - sum(map(_file_bytes, trees)))
+
+    def has_data(self, path: str, identity: str) -> bool:
+        """Whether all of an item is in place, or at least one of its files."""
+        is_there, is_whole = self._state(path, identity)
+        return is_there and (is_whole or _file_bytes(self.root / path) > 0)
+
+    def _state(self, path: str, identity: str) -> tuple[bool, bool]:
+        """Whether the item is at `path` as a run has left it, and whether that run wrote all of it."""
+        with self._db.using("looking up a file"):
+            query = "SELECT signature, is_whole FROM items WHERE path = ? AND identity = ?"
+            row = self._db.execute(query, (path, identity)).fetchone()
+        return (False, False) if row is None else (row[0] == signature_of(self.root / path), bool(row[1]))
+
+    def _part(self, path: str, identity: str) -> Path:
+        return self._parts / sha256(f"{identity} {path}".encode())[:16].hex() / "data"
+
+    def blocks_for(self, part: Path) -> WrittenBlocks:
+        """`part`: from `begin`. It does not block."""
+        return WrittenBlocks(self._db, self.root, part.parent.name, self._trees_of)
+
+    def _trees_of(self, part: str) -> Iterator[Path]:
+        """In the order in which a tree moves, so that one that is moving is not missed."""
+        folder = self._parts / part
+        for tree in (*staged_trees(folder), *staged_trees(folder / "data"), folder / "data"):
+            yield tree.relative_to(self.root)
+        with self._db.using("looking up a file"):
+            query = "SELECT path FROM items JOIN parts USING (identity) WHERE name = ?"
+            rows = self._db.execute(query, (part,)).fetchall()
+        yield from (Path(path) for (path,) in rows)
 
     def end(self, path: str, identity: str, record: Record, part: Path, signature: bytes | None, *, is_whole: bool) -> None:
         """Move what was written into place. `signature`: from `signature_of`; None if nothing was."""
@@ -243,6 +307,19 @@ def signature_of(path: Path, *, sync: bool = False) -> bytes | None:
                 if sync:
                     _sync(each)
     return digest.digest()
+
+
+def _file_bytes(tree: Path) -> int:
+    size_bytes = 0
+    waiting = [tree]
+    while waiting:
+        with suppress(OSError):
+            found = platforms.lstat(each := waiting.pop())
+            if stat.S_ISDIR(found.st_mode):
+                waiting += each.iterdir()
+            else:
+                size_bytes += found.st_size
+    return size_bytes
 
 
 def _sync(file: Path) -> None:

@@ -1,8 +1,8 @@
 """The file cache: the chunks of files that puts have read, so that an unchanged file is not read again.
 
 A file counts as unchanged while its path, size, inode, modification time and change time are, on a file system where
-those show every change. The cache says nothing about what is stored: if a put needs a chunk's bytes after all, they are read
-then, and checked against their CID. No put fails for want of the cache.
+those show changes. A backup also reads it when its turn has come (rereading.py). The cache says nothing about what is stored:
+if a put needs a chunk's bytes after all, they are read then, and checked against their CID. No put fails for want of the cache.
 Source: docs/spec/deduplication.md, "Unchanged files".
 """
 
@@ -32,9 +32,11 @@ from dds.primitives.units import MIB
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import Durability
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, reread_chunk
+from dds.storage.trees.rereading import is_due, next_reading_ms
 
 T = TypeVar("T")
-Row = tuple[bytes, bytes, bool]  # the digest, the chunks, and whether its use was recorded lately
+# The digest, the chunks, whether its use was recorded lately, and when a backup must read the files again (None: it has none).
+Row = tuple[bytes, bytes, bool, int | None]
 log = logging.getLogger(__name__)
 
 CACHE_NAME: Final = "file-cache.db"
@@ -52,13 +54,21 @@ DIRECTORY_ROWS_MAX: Final = 20_000  # in memory at once; further files are looke
 _RUNS: Final = tagged_hash(b"dds/file-cache-runs/v1")[:HALF_KEY_BYTES]  # starts the key of a run (file_runs.py)
 _LAST: Final = b"\xff" * HALF_KEY_BYTES
 _SEPARATOR: Final = os.sep.encode()
+
+
+def _add_due_times(db: Database) -> None:
+    if "due_ms" not in {row[1] for row in db.execute("PRAGMA table_info(files)")}:
+        db.execute("ALTER TABLE files ADD COLUMN due_ms INT DEFAULT 0")
+
+
 _LAYOUT: Final = Layout(
     "the file cache",
     "Nothing is lost: files are read again",
     Durability.LOSABLE,
-    1,
-    "CREATE TABLE IF NOT EXISTS files(key BLOB PRIMARY KEY, digest BLOB, chunks BLOB, day INT); "
+    2,
+    "CREATE TABLE IF NOT EXISTS files(key BLOB PRIMARY KEY, digest BLOB, chunks BLOB, day INT, due_ms INT DEFAULT 0); "
     "CREATE INDEX IF NOT EXISTS files_day ON files(day)",
+    migrate=_add_due_times,
     is_shared=True,
     is_derived=True,
     is_salvaged=False,
@@ -111,15 +121,19 @@ class Unread:
 
 
 class FileCache:
-    """For one reading of a source. Without a `path` it is empty and stays so; with `reread` it only learns."""
+    """For one reading of a source. Without a `path` it is empty and stays so; with `reread` it only learns.
 
-    def __init__(self, path: Path | None, *, reread: bool = False, unread: Unread | None = None) -> None:
-        self._path, self._reread = path, reread
+    `backup_ms`: when the backup began that reads it. That is the same for all its readings, so only the first finds a file due.
+    """
+
+    def __init__(self, path: Path | None, *, reread: bool = False, unread: Unread | None = None, backup_ms: int = 0) -> None:
+        self._path, self._reread, self._backup_ms = path, reread, backup_ms
+        self._drops_runs = reread  # a file may have other chunks for the same state, and its run would hide them
         self.unread = unread or Unread()
         self._is_sound: dict[int, bool] = {}  # by device: a tree may span several file systems
         self._db: Database | None = None
         self._day = time.time_ns() // (86_400 * SECOND_NS)
-        self._pending: dict[bytes, tuple[bytes, bytes, bytes, int]] = {}
+        self._pending: dict[bytes, tuple[bytes, bytes, bytes, int, int | None]] = {}
         self._pending_bytes = 0
         self._family: tuple[bytes, dict[bytes, Row]] = b"", {}
         self._directories: dict[bytes, tuple[bytes, dict[bytes, Row]]] = {}  # the current one and its parents
@@ -139,14 +153,19 @@ class FileCache:
         """Whether any file in this directory, a path with a final slash, may be unchanged."""
         return bool(self._rows(_prefix(directory.replace(_SEPARATOR, b"/")), 1))
 
-    def chunks_of(self, path: bytes, chunker: str, state: FileState) -> bytes:
-        """Those of the file at this absolute path if it is unchanged, or nothing."""
+    def chunks_of(self, path: bytes, chunker: str, state: FileState) -> tuple[bytes, int]:
+        """Those of the file at this absolute path, and when it is due; nothing if it must be read."""
         key, row = self._file_row(path, chunker, state)
-        return b"" if row is None else self._checked(key, state.encode(), row)
+        if row is None or self._is_due(row):
+            return b"", 0
+        return self._checked(key, state.encode(), row), row[3] or 0
+
+    def _is_due(self, row: Row) -> bool:
+        return bool(self._backup_ms) and row[3] is not None and is_due(row[3], self._backup_ms)
 
     def replay(self, path: bytes, chunker: str, state: FileState, out: Output, on_found: Callable[[], None]) -> Built | None:
         """Build the file at this absolute path if it is unchanged. `on_found` is called before its first block is emitted."""
-        if not (chunks := self.chunks_of(path, chunker, state)):
+        if not (chunks := self.chunks_of(path, chunker, state)[0]):
             return None
         on_found()
         self.unread.trust((path,))
@@ -167,10 +186,19 @@ class FileCache:
 
     def learn(self, path: bytes, chunker: str, state: FileState, chunks: bytes, began_ns: int) -> None:
         """Record a reading that began at that time. `chunks` is empty if they cannot be trusted."""
-        if key := self._file_row(path, chunker, state)[0]:
-            self.unread.read(path, state.size_bytes, state.size_bytes)
-            if chunks and not state.is_generated and is_settled(state.times_ns, began_ns):
-                self.note(key, state.encode(), chunks)
+        key, row = self._file_row(path, chunker, state)
+        if not key:
+            return
+        self.unread.read(path, state.size_bytes, state.size_bytes)
+        if not chunks or state.is_generated or not is_settled(state.times_ns, began_ns):
+            return
+        known = self._checked(key, state.encode(), row)
+        self._drops_runs |= known not in (b"", chunks)
+        due_ms = 0  # after a put, the next backup reads it
+        if self._backup_ms:
+            is_confirmed = row is not None and known == chunks and self._is_due(row)
+            due_ms = next_reading_ms(path, state.times_ns[1] // 1_000_000, self._backup_ms, is_confirmed=is_confirmed)
+        self.note(key, state.encode(), chunks, due_ms)
 
     def _file_row(self, path: bytes, chunker: str, state: FileState) -> tuple[bytes, Row | None]:
         """The key is empty if the cache does not apply. No lookup is made then: earlier releases recorded such files."""
@@ -206,8 +234,8 @@ class FileCache:
         self._family = prefix, self._rows(prefix)
         return prefix
 
-    def note(self, key: bytes, state: bytes, chunks: bytes) -> None:
-        self._pending[key] = key, _digest(key, state, chunks), chunks, self._day
+    def note(self, key: bytes, state: bytes, chunks: bytes, due_ms: int | None = None) -> None:
+        self._pending[key] = key, _digest(key, state, chunks), chunks, self._day, due_ms
         self._pending_bytes += len(chunks)
         if self._pending_bytes >= PENDING_BYTES_MAX:
             self._flush()
@@ -215,10 +243,10 @@ class FileCache:
     def find_run(self, label: bytes, state: bytes) -> bytes:
         """Like `find`. An old row is made again from those of its files, or these would expire."""
         row = self._rows(key := _run_key(label)).get(key)
-        return self._checked(key, state, row) if row is not None and row[2] else b""
+        return self._checked(key, state, row) if row is not None and row[2] and not self._is_due(row) else b""
 
-    def note_run(self, label: bytes, state: bytes, blocks: bytes) -> None:
-        self.note(_run_key(label), state, blocks)
+    def note_run(self, label: bytes, state: bytes, blocks: bytes, due_ms: int | None = None) -> None:
+        self.note(_run_key(label), state, blocks, due_ms)
 
     def _directory(self, path: bytes) -> tuple[bytes, dict[bytes, Row]]:
         """The common start of its files' keys, and their rows."""
@@ -229,18 +257,21 @@ class FileCache:
         return self._directories[path]
 
     def _rows(self, prefix: bytes, limit: int = 0) -> dict[bytes, Row]:
-        query = "SELECT key, CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ? FROM files WHERE key BETWEEN ? AND ? LIMIT ?"
+        query = (
+            "SELECT key, CAST(digest AS BLOB), CAST(chunks AS BLOB), day > ?, CAST(due_ms AS INT) FROM files "
+            "WHERE key BETWEEN ? AND ? LIMIT ?"
+        )
         values = self._day - TOUCH_DAYS, prefix, prefix + _LAST, limit or DIRECTORY_ROWS_MAX
         found = None if self._reread else self._use(lambda db: db.run("reading", lambda: db.execute(query, values).fetchall()))
         return {row[0]: row[1:] for row in found or ()}
 
     def _checked(self, key: bytes, state: bytes, row: Row | None) -> bytes:
         """The digest reveals both another state and a damaged row."""
-        digest, chunks, is_recent = row or (b"", b"", False)
+        digest, chunks, is_recent, due_ms = row or (b"", b"", False, None)
         if not chunks or digest != _digest(key, state, chunks):
             return b""
         if not is_recent:
-            self.note(key, state, chunks)
+            self.note(key, state, chunks, due_ms)
         return chunks
 
     def load(
@@ -264,13 +295,14 @@ class FileCache:
         rows, self._pending, self._pending_bytes = list(self._pending.values()), {}, 0
 
         def write(db: Database) -> None:
-            db.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?)", rows)
-            if self._reread:  # a file may now have other chunks for the same state, and its run would hide them
+            db.executemany("INSERT OR REPLACE INTO files VALUES (?, ?, ?, ?, ?)", rows)
+            if self._drops_runs:
                 db.execute("DELETE FROM files WHERE key BETWEEN ? AND ?", (_RUNS, _RUNS + _LAST))
             db.execute("DELETE FROM files WHERE day < ?", (self._day - UNUSED_DAYS_MAX,))
 
         if rows:
             self._use(lambda db: db.write("writing", partial(write, db)))
+            self._drops_runs = self._reread
 
     def _use(self, action: Callable[[Database], T]) -> T | None:
         if self._path is None:

@@ -19,6 +19,7 @@ from dds.content.builder import FileBuilder, PostOrder, measure_file, measure_fi
 from dds.content.chunking import FASTCDC_BYTES_MIN, FIXED, make_chunker, read_chunks
 from dds.content.leaves import leaf_block, leaf_metadata
 from dds.content.unixfs import SECOND_NS, Metadata
+from dds.primitives.units import CHUNK_BYTES
 from dds.storage.trees.file_cache import CHUNK, FileCache, FileState
 from dds.storage.trees.large_file import build_large_file, sequential_reader
 
@@ -36,6 +37,7 @@ class FileReader:
     cache: FileCache
     metadata_of: Callable[[os.stat_result], Metadata | None]
     large_bytes_min: int
+    tries_first: bool = False  # read a large file to its end before passing it on, because the disk has failed in another
 
     def without_reading(
         self, path: bytes, status: os.stat_result, on_found: Callable[[], None], fd: int = NOT_OPEN
@@ -48,9 +50,18 @@ class FileReader:
         return self.cache.replay(path, self.chunker, self._state(fd, status), self.out, on_found)
 
     def read(
-        self, fd: int, status: os.stat_result, path: bytes, where: Callable[[], str], *, waits: bool
+        self,
+        fd: int,
+        status: os.stat_result,
+        path: bytes,
+        where: Callable[[], str],
+        on_found: Callable[[], None],
+        *,
+        waits: bool,
     ) -> tuple[Built, bool]:
-        """Return the file, and whether it is intact. `waits`: give a writer that was just active the time to show itself."""
+        """Return the file, and whether it is intact. `on_found` is called before its first block is emitted. `waits`: give a
+        writer that was just active the time to show itself.
+        """
         if not isinstance(self.out, PostOrder):
             sizes = [len(chunk) for chunk in read_chunks(sequential_reader(fd), make_chunker(self.chunker))]
             return measure_file(self.out, sizes, self.metadata_of(status)), True
@@ -64,6 +75,11 @@ class FileReader:
                 time.sleep(TICK_NS / SECOND_NS)
             if is_intact := self._is_intact(fd, before, sum(map(len, chunks))):
                 break
+        if chunks is None and self.tries_first:
+            read = sequential_reader(fd, before.size_bytes)
+            while read(CHUNK_BYTES):
+                pass
+        on_found()
         seen = bytearray()
         if chunks is None:
             built = self._stream(fd, where(), before, self.out, seen)

@@ -86,9 +86,10 @@ def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: Sour
     states = [(each.st_size, each.st_ino, each.st_mtime_ns, changed_ns(NOT_OPEN, each), each.st_mode) for each in statuses]
     state = marshal.dumps((names, states), _MARSHAL_VERSION)
     if not (row := cache.find_run(label, state)):
-        if not (row := _joined_rows(cache, directory, run, options)):
+        row, due_ms = _joined_rows(cache, directory, run, options)
+        if not row:
             return None
-        cache.note_run(label, state, row)
+        cache.note_run(label, state, row, due_ms)
     cids, sizes = _unpacked(row)
     cache.unread.trust(map(directory.__add__, names))
 
@@ -130,14 +131,15 @@ def _label(directory: bytes, names: list[bytes], options: SourceOptions) -> byte
     return b"%s %d %d %s" % (options.chunker.encode(), options.preserve_mode, options.preserve_mtime, directory + names[0])
 
 
-def _joined_rows(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> bytes:
-    """The CID and size of each file's block; nothing if a file is not known as it is now."""
-    row = bytearray()
+def _joined_rows(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> tuple[bytes, int]:
+    """The CID and size of each file's block, and when the first of them is due; nothing if a file must be read."""
+    row, dues_ms = bytearray(), []
     for name, status in zip(*run, strict=True):
         metadata = options.metadata_of(status)
-        chunks = cache.chunks_of(directory + name, options.chunker, state_of(NOT_OPEN, status, metadata))
+        chunks, due_ms = cache.chunks_of(directory + name, options.chunker, state_of(NOT_OPEN, status, metadata))
         if len(chunks) != CHUNK.size:
-            return b""
+            return b"", 0
+        dues_ms.append(due_ms)
         cid, size_bytes = CHUNK.unpack(chunks)
         row += CHUNK.pack(cid, leaf_bytes(size_bytes, metadata))
-    return bytes(row)
+    return bytes(row), min(dues_ms)

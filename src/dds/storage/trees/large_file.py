@@ -23,6 +23,7 @@ from dds.content.unixfs import Metadata
 from dds.primitives.cid import CID
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
+from dds.storage.trees.stopping import check_stopped
 
 LARGE_FILE_BYTES_MIN: Final = 32 * MIB
 OPEN_FILES_MAX: Final = 64  # in this process; the blocks of further files are spooled
@@ -65,6 +66,7 @@ def sequential_reader(fd: int, bytes_max: int | None = None) -> Callable[[int], 
 
     def read(size_bytes: int) -> bytes:
         nonlocal at
+        check_stopped()
         data = platforms.pread(fd, size_bytes if bytes_max is None else min(size_bytes, bytes_max - at), at)
         at += len(data)
         return data

@@ -1,6 +1,6 @@
 """Finds the blocks of a download in the files that are already on disk.
 
-Only hashes decide: sizes merely rule files out, and nothing is remembered between runs. Files and small directories are built
+Only hashes decide: sizes merely rule files out, and locations only say where to look. Files and small directories are built
 again as a put would build them, so that not even their inner blocks are fetched. Symbolic links are never followed, and
 whatever cannot be read counts as absent. Source: docs/spec/transfers.md, "Resuming a get".
 """
@@ -12,7 +12,7 @@ import stat
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import closing, contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from dds import platforms
 from dds.content.block import Block, Built, Ref
@@ -45,6 +45,27 @@ class _NoMatchError(Exception):
     """A comparison is given up."""
 
 
+class BlockLocation(NamedTuple):
+    """A block is `head`, then `size_bytes` from `start` of the file at `path`, then `tail`."""
+
+    path: tuple[bytes, ...]
+    start: int
+    size_bytes: int
+    head: bytes
+    tail: bytes
+
+
+def location_of(request: Request, block: bytes) -> BlockLocation:
+    """Where a get of a whole tree writes the block's data. A block without any, such as a directory, is all `head`."""
+    with suppress(DDSError):  # the get itself reports a malformed block
+        node = parse_node(request.ref.cid, block)
+        if isinstance(node, FileNode) and node.inline:
+            head, _, tail = block.partition(node.inline)
+            start = request.role.offset if isinstance(request.role, Part) else 0
+            return BlockLocation(request.path, start, len(node.inline), head, tail)
+    return BlockLocation((), 0, 0, block, b"")
+
+
 class LocalBlocks:
     """One local tree, which is at `root` below `directory_fd`. Methods block on the disk; use one thread at a time."""
 
@@ -69,6 +90,20 @@ class LocalBlocks:
     def find(self, requests: Sequence[Request]) -> dict[Request, bytes | KeptFile]:
         """Return the verified blocks, and the files that are complete."""
         return self._each(requests, self._find, lambda request: self._nodes.get(request.ref.cid))
+
+    def at(self, locations: Mapping[CID, BlockLocation]) -> dict[CID, bytes]:
+        """Return the blocks that are at these locations, verified."""
+
+        def read(request: Request, name: bytes, directory_fd: int) -> bytes:
+            location = locations[request.ref.cid]
+            with _opened(name, _READ, directory_fd) as fd:
+                block = location.head + platforms.pread(fd, location.size_bytes, location.start) + location.tail
+            if not matches(request.ref.cid, block):
+                raise _NoMatchError
+            return block
+
+        requests = [Request(Ref(cid), each.size_bytes, Whole(path=each.path)) for cid, each in locations.items()]
+        return {request.ref.cid: block for request, block in self._each(requests, read).items()}
 
     def statuses(self, requests: Iterable[Request]) -> dict[Request, os.stat_result]:
         """What is at their paths, if anything."""

@@ -86,11 +86,12 @@ class _Source:
 class PatternUse:
     """Watches the entries of one walk."""
 
-    def __init__(self, patterns: Sequence[str], root: Path) -> None:
+    def __init__(self, patterns: Sequence[str], root: Path, *, reads_ignore_files: bool = True) -> None:
         self._root = root
+        self._reads_ignore_files = reads_ignore_files
         self._typed = _Source([_use(each, _rules(readings(each, root)), root) for each in patterns])
         self._files: dict[bytes, _Source] = {}  # by their directory's path from the root
-        self._above = [(*each, Tally()) for each in _files_above(root)]
+        self._above = [(*each, Tally()) for each in _files_above(root)] if reads_ignore_files else []
         self._misnamed = Tally()
 
     def add_file(self, directory: bytes, text: str) -> None:
@@ -137,7 +138,7 @@ class PatternUse:
             if missed.count or _leaves_out(rules, way, self._root.is_dir()):
                 what = f"{missed} in {root}" if missed.count else root
                 yield Miss(f"{printable(str(file))} does not leave out {what}: it applies only when its own directory is put")
-        if self._misnamed.count:
+        if self._misnamed.count and self._reads_ignore_files:
             yield Miss(f"no patterns are read from {self._misnamed} in {root}: name the file {IGNORE_NAME}")
 
     def _typed_misses(self, root: str) -> Iterator[Miss]:
@@ -154,6 +155,11 @@ class PatternUse:
                 yield Miss(f"{what} matches {root} itself, but applies only inside a directory", "omit the path or the pattern")
             else:
                 yield Miss(f"{what} matches nothing to store in {root}")
+
+
+def literal_pattern(path: str) -> str:
+    """A pattern that matches only this path. It has no backslash as an escape, which --exclude may take for a separator."""
+    return re.sub(r"[*?[\\]|\s$", lambda found: "[\\\\]" if found[0] == "\\" else f"[{found[0]}]", path)
 
 
 def _file_misses(file: str, uses: Sequence[_Use], root: str) -> Iterator[Miss]:

@@ -26,11 +26,15 @@ def safe_name(text: str, number: int = 1, *, for_windows: bool = False) -> str:
             check_windows_name(name.encode())
         except InputError:  # a device's
             name = re.sub(r"\A.", _encoded, name)
-    stem, dot, ending = name.rpartition(".")
-    if not stem or len(ending) > ENDING_CHARS_MAX:
-        stem, dot, ending = name, "", ""
-    tail = f"{'' if number == 1 else f'~{number}'}{dot}{ending}"
+    stem, ending = split_ending(name)
+    tail = f"{'' if number == 1 else f'~{number}'}{ending}"
     return stem.encode()[: NAME_BYTES_MAX - len(tail.encode())].decode(errors="ignore") + tail
+
+
+def split_ending(name: str) -> tuple[str, str]:
+    """`a` and `.txt`. The ending may be empty."""
+    stem, dot, ending = name.rpartition(".")
+    return (stem, dot + ending) if stem and len(ending) <= ENDING_CHARS_MAX else (name, "")
 
 
 def folded(name: str) -> str:

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import os
-import stat
+import re
 from bisect import insort
 from contextlib import suppress
 from pathlib import Path
+from typing import Final
 
 from dds import platforms
-from dds.protocol.probes import PROBE_FILES, probe_of, rank
-from dds.protocol.samples import HEAD_BYTES
+from dds.protocol.probes import BLOCK_BYTES, PROBE_FILES, Row, rank, row_of
 from dds.storage.trees.pattern_check import PatternUse
 from dds.storage.trees.source import list_tree
 from dds.storage.trees.source_types import SourceOptions
+
+# Every commit replaces these. A repository's objects are probed, so damage to it shows.
+_GIT_STATE: Final = re.compile(rb"\.git/(?:(?:modules|worktrees)/.+/)?(?:refs/|logs/|(?:index|packed-refs|\w*HEAD|\w*MSG)$)")
 
 
 class _Choice(PatternUse):
@@ -24,29 +27,32 @@ class _Choice(PatternUse):
         self.chosen = list[tuple[int, bytes]]()
 
     def see(self, entry: bytes, is_directory: bool, is_stored: bool) -> None:
-        if is_stored and not is_directory:
+        if is_stored and not is_directory and not _GIT_STATE.search(entry):
             row = rank(entry.rpartition(b"/")[2]), entry
             if len(self.chosen) < PROBE_FILES or row < self.chosen[-1]:
                 insort(self.chosen, row)
                 del self.chosen[PROBE_FILES:]
 
 
-def take_probe(path: Path, options: SourceOptions) -> bytes:
+def take_probe(path: Path, options: SourceOptions) -> list[Row]:
     """Raises as `build_dag`."""
-    if not path.is_dir():
-        return probe_of([(0, _head(os.fsencode(path)))])
-    choice = _Choice(path)
-    list_tree(path, options, choice)
-    return probe_of((at, _head(os.path.join(os.fsencode(path), entry))) for at, entry in choice.chosen)
+    root = os.fsencode(path)
+    chosen = [(0, root)]
+    if path.is_dir():
+        list_tree(path, options, choice := _Choice(path))
+        chosen = [(at, os.path.join(root, entry)) for at, entry in choice.chosen]
+    return [row for each in chosen if (row := _row(*each))]
 
 
-def _head(path: bytes) -> bytes:
-    """Empty for what is not a readable file. A device is never opened."""
-    with suppress(OSError):
-        if stat.S_ISREG(os.stat(path).st_mode):
-            descriptor = platforms.open(path, os.O_RDONLY | platforms.O_NOWAIT)
-            try:
-                return os.read(descriptor, HEAD_BYTES)
-            finally:
-                os.close(descriptor)
-    return b""
+def _row(file_rank: int, path: bytes) -> Row | None:
+    """None if it cannot be read. A link to no file counts as an empty one, so a device is never opened."""
+    if not os.path.isfile(path):
+        return row_of(file_rank, 0, lambda _: b"")
+    with suppress(OSError), open(platforms.open(path, os.O_RDONLY | platforms.O_NOWAIT), "rb", buffering=0) as file:
+
+        def read(offset: int) -> bytes:
+            file.seek(offset)
+            return file.read(BLOCK_BYTES)
+
+        return row_of(file_rank, os.fstat(file.fileno()).st_size, read)
+    return None

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from dds import platforms
-from dds.protocol.samples import HEAD_BYTES, Likeness, chosen_paths, head_digest, likeness, path_digest, split_digests
+from dds.protocol.samples import DIGEST_BYTES, HEAD_BYTES, chosen_paths, head_digest, is_match, path_digest, sampled_heads
 from dds.storage.trees.ignoring import IGNORE_FILE
 
 CHOSEN_FROM_FILES: Final = 256  # a sample is drawn from the first of the walk
@@ -33,7 +33,8 @@ class SampledSource:
 
     def recall(self, sample: bytes, stamps: bytes) -> None:
         """Do not read the files again that have the same stamp as in an earlier sample."""
-        self._known = dict(zip(split_digests(stamps), split_digests(sample)[1::2], strict=False))
+        heads = sampled_heads(sample).values()
+        self._known = {stamps[at * DIGEST_BYTES : (at + 1) * DIGEST_BYTES]: head for at, head in enumerate(heads)}
 
     @cached_property
     def heads(self) -> dict[bytes, bytes]:
@@ -59,10 +60,9 @@ class SampledSource:
     def sample(self) -> bytes:
         return b"".join(path_digest(path) + head for path, head in self.heads.items())
 
-    def likeness(self, sample: bytes) -> Likeness:
-        if not sample:
-            return Likeness.NONE
-        return likeness(sample, lambda digest: None if (path := self._paths.get(digest)) is None else self._head(path))
+    def matches(self, sample: bytes) -> bool:
+        heads = sampled_heads(sample).items()
+        return is_match([(head, self._head(self._paths[at]) if at in self._paths else None) for at, head in heads])
 
     @cached_property
     def _paths(self) -> dict[bytes, bytes]:
@@ -129,4 +129,4 @@ def is_elsewhere(sample: bytes, former: str, path: str) -> bool:
     except OSError:
         return False
     there = SampledSource(former)
-    return there.likeness(sample) != Likeness.NONE if sample else bool(there.sample)
+    return there.matches(sample) if sample else bool(there.sample)

@@ -1,7 +1,8 @@
 """Builds a content DAG from a local path.
 
 Regular files, directories (even empty ones) and symbolic links become content. Hidden entries (names that start with a dot) are
-included only on request, and patterns may exclude entries (ignoring.py). Any other kind of file is an error that names it.
+included only on request, and patterns may exclude entries (selecting.py). Any other kind of file, and an unreadable entry,
+is an error that names it; a backup leaves it out.
 Names are the file system's bytes. The given path is followed (named_path.py); links below it are followed only on request. A
 change that reading again (file_reader.py) does not resolve is an error, or with `may_change` a caveat. content/builder.py
 defines the DAG's shape, and walk.py visits the entries.
@@ -103,6 +104,6 @@ def measure_dag(
     )
 
 
-def list_tree(path: Path, options: SourceOptions, use: PatternUse) -> Caveats:
+def list_tree(path: Path, options: SourceOptions, use: PatternUse | None) -> Caveats:
     """Show `use` the entries and patterns of a source, without opening the files in it. Raises what `build_dag` raises."""
     return Listing(path, replace(options, chunker=FIXED), SizeOnly(), use=use).run().not_kept.caveats

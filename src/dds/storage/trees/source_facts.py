@@ -12,10 +12,11 @@ from dataclasses import replace
 from pathlib import Path
 
 from dds.content.chunking import FIXED
+from dds.content.names import name_text
 from dds.placement.content_type import UNKNOWN, content_type, dominant_type
 from dds.placement.policy import Facts
 from dds.primitives.errors import InputError
-from dds.primitives.text import counted
+from dds.primitives.text import and_more, counted, printable
 from dds.storage.trees.caveats import EXAMPLES_MAX
 from dds.storage.trees.named_path import is_stream
 from dds.storage.trees.pattern_check import IGNORE_NAME, PatternUse
@@ -62,7 +63,7 @@ def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> li
     """
     if not may_have_patterns(path, options) or is_stream(path):
         return []
-    use = PatternUse(options.exclude, path)
+    use = PatternUse(options.exclude, path, reads_ignore_files=options.reads_ignore_files)
     problems = list_tree(path, options, use).problems
     lines = [f"{file}: {problem}" for file in problems if file.endswith(IGNORE_NAME) for problem in problems[file]]
     misses = list(use.misses())
@@ -71,8 +72,15 @@ def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> li
     return [*lines, *(miss.message for miss in misses)]
 
 
+def unapplied_ignore_files(path: Path, options: SourceOptions) -> list[bytes]:
+    """The .ddsignore files that a backup meets, as paths from its root. Raises as `facts_of`."""
+    return sorted(list_tree(path, options, None).ignore_files) if os.path.isdir(path) else []
+
+
 def may_have_patterns(path: Path, options: SourceOptions) -> bool:
     """Whether `check_patterns` has work. A file beside a .ddsignore counts, because a shell expands `site/*` to such files."""
+    if not options.reads_ignore_files:
+        return bool(options.exclude)
     return bool(options.exclude) or os.path.isdir(path) or os.path.lexists(path.parent / IGNORE_NAME)
 
 
@@ -89,7 +97,22 @@ def notes_on(tree: BuiltTree) -> list[str]:
         lines.append(".well-known was left out; to include only that, add: --hidden --exclude '.*' --exclude '!.well-known'")
     if ignored:
         what = "1 entry was" if ignored == 1 else f"{ignored:,} entries were"
-        lines.append(f"{what} left out by --exclude or {IGNORE_NAME}")
+        lines.append(f"{what} left out by --exclude or {IGNORE_NAME if caveats.reads_ignore_files else '--exclude-file'}")
+    for skipped, noun, why in (
+        (caveats.homes, "DDS home", ""),
+        (caveats.stores, "fragment store", "; the network repairs what a node loses"),
+        (caveats.caches, "cache", ""),
+        (caveats.mounts, "other file system", ""),
+    ):
+        if skipped.count:
+            lines.append(f"skipped {counted(skipped.count, noun)} ({skipped}){why}")
+    if caveats.only_keys.count:
+        lines.append(
+            f"the key in {caveats.only_keys} has no backup; with that folder as DIR, run: dds key backup FILE --home DIR"
+        )
+    if unreadable := len(caveats.unreadable):
+        first = printable(name_text(min(caveats.unreadable)))
+        lines.append(f"cannot read {and_more(first, unreadable)}, so the version is partial")
     if special := caveats.special.count:
         lines.append(f"{counted(special, 'special file')} (sockets, pipes, devices) cannot be stored: {caveats.special}")
     if executables:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import stat
 from dataclasses import dataclass, field
-from typing import Protocol
+from typing import Final, Protocol
 
 from dds.content.block import Built
 from dds.content.chunking import FIXED
 from dds.content.unixfs import Metadata
 from dds.storage.trees.caveats import Caveats
+
+_OF_BACKUPS: Final = ("reads_ignore_files", "file_patterns", "exclude_caches", "one_file_system", "failed")
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,7 +28,14 @@ class SourceOptions:
     may_change: bool = False  # changes inside a directory become caveats, which the caller must report
     file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
     well_known: bool = False  # the root's .well-known does not count as hidden
-    may_leave_out: bool = False  # unreadable entries, sockets, pipes and devices become caveats, which the caller must report
+    # Unreadable entries, special files and DDS's own directories become caveats, which the caller must report. Keys are stored.
+    is_backup: bool = False
+    reads_ignore_files: bool = True
+    file_patterns: tuple[str, ...] = ()  # from exclude_files.py; `exclude` overrides them
+    exclude_caches: bool = False
+    one_file_system: bool = False
+    # Entries that a walk found unreadable too late to leave them out, and why. The backup's next walk omits them.
+    failed: dict[bytes, str] = field(default_factory=dict, compare=False)
 
     @classmethod
     def of(cls, chosen: Chosen) -> SourceOptions:
@@ -38,7 +47,8 @@ class SourceOptions:
             chosen.preserve_mode,
             chosen.preserve_mtime,
             well_known=getattr(chosen, "well_known", False),  # only a publication has it
-            may_leave_out=getattr(chosen, "retention", None) is not None,  # one file must not stop a nightly backup
+            is_backup=getattr(chosen, "retention", None) is not None,
+            **{name: getattr(chosen, name) for name in _OF_BACKUPS if hasattr(chosen, name)},
         )
 
     def metadata_of(self, status: os.stat_result) -> Metadata | None:

@@ -99,6 +99,13 @@ def open_staging(directory: Path, key: bytes) -> Staging | None:
     return staging
 
 
+def staged_trees(directory: Path) -> list[Path]:
+    """The paths of unfinished output in this directory."""
+    with suppress(OSError):
+        return [directory / name / os.fsdecode(DATA) for name in filter(_NAME.fullmatch, os.listdir(directory))]
+    return []
+
+
 def remove_abandoned(directory: Path) -> None:
     with suppress(OSError):
         for name in filter(_NAME.fullmatch, os.listdir(directory)):

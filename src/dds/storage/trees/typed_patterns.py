@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import re
 import unicodedata
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -27,20 +27,21 @@ def as_meant(patterns: Sequence[str], root: Path) -> tuple[str, ...]:
     return tuple(reading for pattern in patterns for reading in readings(pattern, root))
 
 
-def readings(pattern: str, root: Path) -> list[str]:
+def readings(pattern: str, root: Path, aliases: Sequence[Path] = (), stored: Collection[str] = ()) -> list[str]:
+    """For a get, `root` is the destination, `aliases` are that folder's other paths, and `stored` its coming entries."""
     text = pattern.strip()
     if len(text) > 2 and text[0] in _QUOTES and text[-1] in _QUOTES:
         text = text[1:-1]
     elif re.fullmatch(r'[^"]*[^"*]"', text):  # Windows passes "my files\" on as: my files"
         text = text[:-1] + "/"
     sign = "!" if text.startswith("!") else ""
-    paths = list(_from_root(_SEPARATOR.sub("/", text.removeprefix(sign)), root))
+    paths = list(_from_root(_SEPARATOR.sub("/", text.removeprefix(sign)), root, aliases, stored))
     paths += [re.sub(r"(?<!\\)\[(?!\[])(?=.*])", "[[]", path) for path in paths]  # a name such as "photos [2024]"
     found = dict.fromkeys([pattern, *(sign + path for path in paths)])
     return [each for each in found if typed_rule(each)] or [pattern]  # `Ignoring` refuses an invalid one
 
 
-def _from_root(path: str, root: Path) -> Iterator[str]:
+def _from_root(path: str, root: Path, aliases: Sequence[Path], stored: Collection[str]) -> Iterator[str]:
     """Read `path` as starting at the root; and as leading to the root first, unless it starts with one of its entries."""
     if path.startswith("~/"):
         path = Path(os.path.expanduser("~")).as_posix() + path[1:]
@@ -48,11 +49,12 @@ def _from_root(path: str, root: Path) -> Iterator[str]:
     if not names:
         return
     yield ("/" if path.startswith(("/", "./")) else "") + "/".join(names) + end
-    if names[0] != ".." and not names[0].endswith(":") and not path.startswith("/") and os.path.lexists(root / names[0]):
+    is_relative = names[0] != ".." and not names[0].endswith(":") and not path.startswith("/")
+    if is_relative and (names[0] in stored or os.path.lexists(root / names[0])):
         return
     while names[:1] == [".."]:
         del names[0]
-    for whole in (os.path.abspath(root), os.path.realpath(root)):
+    for whole in (os.path.abspath(root), os.path.realpath(root), *map(str, aliases)):
         way = [folded(name) for name in Path(whole).as_posix().split("/") if name]
         for count in [len(way)] if path.startswith("/") else range(len(way), 0, -1):
             if count < len(names) and [*map(folded, names[:count])] == way[-count:]:

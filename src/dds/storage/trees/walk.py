@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import errno
 import os
+import shlex
 import stat
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
@@ -29,18 +29,24 @@ from dds.content.builder import (
 )
 from dds.content.chunking import FIXED, make_chunker
 from dds.content.expand import DIRECTORY_DEPTH_MAX
+from dds.content.names import name_text
 from dds.content.redirect_rules import RULES_BYTES_MAX, RULES_NAME
-from dds.content.unixfs import NO_METADATA, Metadata
+from dds.content.unixfs import NO_METADATA, SYMLINK_TARGET_BYTES_MAX, Metadata
+from dds.platforms.mounts import is_mount_point
 from dds.primitives.errors import DDSError, InputError, LimitError, SourceChangedError
+from dds.primitives.text import printable
 from dds.storage.homes.keyfile import KEY_SUFFIX, is_key
-from dds.storage.trees.caveats import HEADERS_FILE, WELL_KNOWN, Caveats, leaves_content
+from dds.storage.trees.caveats import HEADERS_FILE, Caveats, leaves_content
 from dds.storage.trees.file_cache import PATH_BYTES_MAX, FileCache
 from dds.storage.trees.file_reader import FileReader
 from dds.storage.trees.file_runs import RUN_FILES_MIN, Run, singles
-from dds.storage.trees.ignoring import IGNORE_FILE, IGNORE_FILE_BYTES_MAX, Ignoring, Judge, patterns_text, unusable_lines
+from dds.storage.trees.ignoring import Ignoring
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN
+from dds.storage.trees.markers import is_home, lacks_key_backup
 from dds.storage.trees.named_path import kind_text, status_of
+from dds.storage.trees.selecting import Selector, is_entrys_fault, reason_of, unreadable
 from dds.storage.trees.source_types import BuiltTree, NotKept, SourceOptions
+from dds.storage.trees.stopping import check_stopped
 from dds.storage.trees.typed_patterns import as_meant
 from dds.storage.trees.walk_frame import Frame
 
@@ -51,9 +57,6 @@ FOLLOWED_DEPTH_MAX: Final = 40  # symbolic links to directories on the way to on
 _KEY_SUFFIX: Final = KEY_SUFFIX.encode()
 _ALL_MAY_READ: Final = stat.S_IRUSR | stat.S_IRGRP | stat.S_IROTH
 _ANY_MAY_RUN: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
-_ENCODING: Final = sys.getfilesystemencoding()  # as in os.fsencode, which takes three times as long
-_ENCODE_ERRORS: Final = sys.getfilesystemencodeerrors()
-_KINDS: Final = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK)
 _OPEN = os.O_RDONLY | platforms.O_NOWAIT  # not blocking: a pipe must not hang us before we can refuse it
 _OPEN_DIRECTORY = _OPEN | platforms.O_DIRECTORY
 
@@ -63,7 +66,11 @@ class _Gone(Exception):
 
 
 class _Unreadable(_Gone):
-    """A listed entry is left out, because its permissions forbid reading it."""
+    """A backup leaves out a listed entry. The argument says why."""
+
+
+class _Skipped(_Gone):
+    """A backup leaves out a listed entry on purpose, and has noted that."""
 
 
 class Walk:
@@ -78,21 +85,26 @@ class Walk:
         use: PatternUse | None = None,
         cache: FileCache | None = None,
     ) -> None:
-        self._reader = FileReader(out, options.chunker, cache or FileCache(None), options.metadata_of, LARGE_FILE_BYTES_MIN)
+        self._reader = FileReader(
+            out, options.chunker, cache or FileCache(None), options.metadata_of, LARGE_FILE_BYTES_MIN, bool(options.failed)
+        )
         self._real_path = b"" if cache is None else os.fsencode(os.path.realpath(path))
         self._path = path
         self._options = options
         self._out = out
         self._on_file = on_file
-        self._ignoring = Ignoring(as_meant(options.exclude, path))
-        self._use = use
+        self._caveats = Caveats(reads_ignore_files=options.reads_ignore_files)
+        self._selector = Selector(
+            options, Ignoring((*options.file_patterns, *as_meant(options.exclude, path))), self._caveats, use
+        )
         self._measuring = isinstance(out, SizeOnly)
         self._may_change = options.may_change or self._measuring
-        self._cwd = -1  # descriptor of the innermost frame's directory
+        self._cwd = -1  # descriptor of the innermost frame's directory; -1 also if a backup can no longer open that
+        self._above = b""  # the path from the root to the first frame
+        self._is_emitting = False  # the current entry can no longer be left out
         self._frames: list[Frame] = []
         self._files = self._directories = self._symlinks = self._content_bytes = 0
-        self._ignored = self._executables = 0
-        self._caveats = Caveats()
+        self._executables = 0
         self._looked_at: dict[bytes, os.stat_result] = {}  # the next files, until a run or `_read` takes them
 
     def run(self) -> BuiltTree:
@@ -103,12 +115,12 @@ class Walk:
             raise self._changed() from None
         finally:
             self._close_all()
-        not_kept = NotKept(self._caveats.hidden.count, self._ignored, self._executables, self._caveats)
+        not_kept = NotKept(self._caveats.hidden.count, self._selector.ignored, self._executables, self._caveats)
         return BuiltTree(root, self._files, self._directories, self._symlinks, self._content_bytes, not_kept)
 
-    def tsizes_here(self, directory_fd: int, frame: Frame, ignoring: Ignoring) -> list[tuple[bytes, int]]:
+    def tsizes_here(self, directory_fd: int, frame: Frame, above: bytes, ignoring: Ignoring) -> list[tuple[bytes, int]]:
         """Measure the entries of a directory that another walk is about to read."""
-        self._ignoring = ignoring
+        self._selector.ignoring, self._above = ignoring, above
         self._cwd = os.dup(directory_fd)
         self._frames = [frame]
         try:
@@ -140,15 +152,18 @@ class Walk:
             if (leaf := self._entry(self._cwd, name, frame.entries[name])) is not None:
                 self._add(frame, name, leaf)
         except _Gone as why:
-            is_unreadable = isinstance(why, _Unreadable)
-            if not (is_unreadable or self._may_change):
-                raise self._changed(name) from None
-            (self._caveats.unreadable if is_unreadable else self._caveats.vanished).append(self._inside(name))
+            if isinstance(why, _Unreadable):
+                self._caveats.unreadable[self._inside(name)] = str(why)
+            elif not isinstance(why, _Skipped):
+                if not self._may_change:
+                    raise self._changed(name) from None
+                self._caveats.vanished.append(self._inside(name))
             if frame.builder is not None:
                 frame.builder.drop(name)
 
     def _exists(self) -> None:
         """The current entry will be stored."""
+        self._is_emitting = True
         if self._frames:
             self._frames[-1].add_last()
 
@@ -160,6 +175,10 @@ class Walk:
 
     def _entry(self, directory_fd: int | None, name: bytes, mode: int) -> Built | None:
         """Build a file or link; enter a directory and return None."""
+        check_stopped()
+        self._is_emitting = False
+        if directory_fd == -1:
+            raise _Unreadable("its directory was moved or became unreadable during the backup")
         if stat.S_ISREG(mode):
             return self._file(directory_fd, name)
         if stat.S_ISLNK(mode):
@@ -177,6 +196,8 @@ class Walk:
             status = platforms.lstat(name, dir_fd=directory_fd)
         except OSError as error:
             raise _Gone if error.errno in (errno.ENOENT, errno.EINVAL) else self._refused(name, error) from error
+        if self._options.is_backup and not 0 < len(target) <= SYMLINK_TARGET_BYTES_MAX:
+            raise _Unreadable(f"the link's target has {len(target):,} bytes")
         self._exists()
         self._symlinks += 1
         is_outside = leaves_content(self._inside(b""), target, has_hidden=self._options.hidden)
@@ -198,7 +219,7 @@ class Walk:
         return built
 
     def _read(self, directory_fd: int | None, name: bytes, path: bytes) -> tuple[Built, os.stat_result]:
-        is_special = _is_special(name)
+        is_special = self._is_special(name)
         may_skip = self._measuring or not self._frames or self._frames[-1].is_cached
         known = self._looked_at.pop(name, None)
         status = (known or _readable_status(directory_fd, name)) if may_skip and not is_special else None
@@ -209,16 +230,18 @@ class Walk:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
                 raise _Gone
-            self._exists()
             if is_special:
                 self._inspect(fd, name, status.st_size)
             if may_skip and (built := self._reader.without_reading(path, status, self._exists, fd)):
                 return built, status
             if (limit := self._options.file_bytes_max) is not None and status.st_size > limit:
                 raise LimitError(f"{self._where(name)} has more than {limit} bytes")
-            built, is_intact = self._reader.read(fd, status, path, lambda: self._where(name), waits=bool(self._frames))
+            built, is_intact = self._reader.read(
+                fd, status, path, lambda: self._where(name), self._exists, waits=bool(self._frames)
+            )
         finally:
-            os.close(fd)
+            with suppress(OSError):  # a network file system reports its failure here too
+                os.close(fd)
         if not is_intact:
             if not (self._may_change and self._frames):  # a lone torn file is not worth storing
                 raise self._changed(name)
@@ -227,13 +250,14 @@ class Walk:
 
     def _file_status(self, name: bytes) -> os.stat_result | None:
         is_file = self._frames[-1].entries[name] == stat.S_IFREG
-        status = _readable_status(self._cwd, name) if is_file and not _is_special(name) else None
+        status = _readable_status(self._cwd, name) if is_file and not self._is_special(name) else None
         if status is not None:
             self._looked_at[name] = status
         return status
 
     def _take_run(self, run: Run) -> bool:
         """Add these files to the innermost directory, unless one of them must be read."""
+        check_stopped()
         frame, out, options = self._frames[-1], self._out, self._options
         sizes = [each.st_size for each in run.statuses]
         if not isinstance(out, PostOrder):
@@ -252,11 +276,21 @@ class Walk:
                 self._on_file(name, size_bytes)
         return True
 
+    def _is_special(self, name: bytes) -> bool:
+        """Whether such a file is inspected in every walk. A backup is never published."""
+        if self._options.is_backup:
+            return False
+        return name in (RULES_NAME, HEADERS_FILE) or name.lower().find(_KEY_SUFFIX) >= 0  # `in` is slow for bytes
+
     def _inspect(self, fd: int, name: bytes, size_bytes: int) -> None:
         if is_key(os.path.basename(os.fsdecode(name)), size_bytes, fd):
+            from dds.storage.trees.pattern_check import literal_pattern
+
+            pattern = printable(shlex.quote(literal_pattern("/" + os.fsdecode(self._inside(name)))))
+            leave_out = f"leave it out with --exclude {pattern}, or " if self._frames else ""
             raise InputError(
                 f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
-                hint="exclude it with --exclude '*.key*', or put a directory that does not contain a dds home",
+                hint=f"{leave_out}store it privately with: dds backup",
             )
         if name in (RULES_NAME, HEADERS_FILE) and len(self._frames) == 1:
             self._caveats.check_site_rules(name, platforms.pread(fd, RULES_BYTES_MAX + 1, 0))
@@ -265,15 +299,16 @@ class Walk:
 
     def _enter(self, directory_fd: int | None, name: bytes) -> None:
         if len(self._frames) > DIRECTORY_DEPTH_MAX:
-            raise InputError(f"{self._where(name)} is nested deeper than {DIRECTORY_DEPTH_MAX} directories")
-        fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
+            raise self._unstorable(name, f"is nested deeper than {DIRECTORY_DEPTH_MAX} directories")
         try:
-            before = os.fstat(fd)
-            if self._may_leave_out(directory_fd) and not platforms.access(name, os.X_OK, dir_fd=directory_fd):
-                raise _Unreadable  # its names can be listed, but nothing in it can be opened
+            fd, before, entries, return_fd = self._open_directory(directory_fd, name)
+        except _Unreadable:
+            if self._options.one_file_system and is_mount_point(os.fsdecode(self._whole(name))):  # such as a dead one
+                self._caveats.mounts.add(self._inside(name + b"/"))
+                raise _Skipped from None
+            raise
+        try:
             self._exists()
-            entries = self._list(fd, name)
-            return_fd = self._way_back(directory_fd, name, before)
         except BaseException:
             os.close(fd)
             raise
@@ -296,57 +331,35 @@ class Walk:
                 list(frame.todo), self._options.chunker, self._file_status, self._take_run, is_sharded=is_sharded
             )
 
-    def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
-        entries: dict[bytes, int] = {}
-        entry_name = b""
-        options, use, prefix = self._options, self._use, os.path.join(name, b"")
-        follow = options.follow_symlinks
-        mode_of = _followed_mode if follow else platforms.entry_mode
-        shown = WELL_KNOWN if options.well_known and not self._frames else b""
-        inside = b"" if use is None else self._inside(name + b"/")
+    def _open_directory(
+        self, directory_fd: int | None, name: bytes
+    ) -> tuple[int, os.stat_result, dict[bytes, int], int | None]:
+        """Return its descriptor, status and entries, and the way back. Nothing is emitted, so it can still be left out."""
+        fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
         try:
-            is_ignored = self._judge(fd, name)
-            with platforms.scandir(fd) as listing:
-                for entry in listing:  # it may be excluded, so `is_dir` suits: a dangling link is no error for that
-                    entry_name = entry.name.encode(_ENCODING, _ENCODE_ERRORS)
-                    if not options.hidden and entry_name.startswith(b".") and entry_name != shown:
-                        self._caveats.has_well_known |= entry_name == WELL_KNOWN and not self._frames
-                        if entry_name != IGNORE_FILE:
-                            self._caveats.hidden.add(self._inside(prefix + entry_name))
-                    elif is_ignored is not None and is_ignored(entry.name, entry.is_dir(follow_symlinks=follow)):
-                        self._ignored += 1
-                    elif (mode := mode_of(entry)) in _KINDS or not options.may_leave_out:
-                        entries[entry_name] = mode
-                    else:
-                        self._caveats.special.add(self._inside(prefix + entry_name) if self._frames else entry_name)
-                    if use is not None:
-                        use.see(inside + entry_name, entry.is_dir(follow_symlinks=follow), entry_name in entries)
-        except OSError as error:
-            raise self._refused(prefix + entry_name if entry_name else name, error) from error
-        return entries
+            before = os.fstat(fd)
+            if self._may_leave_out():
+                if not platforms.access(name, os.X_OK, dir_fd=directory_fd):
+                    raise _Unreadable("permission denied")  # its names can be listed, but nothing in it can be opened
+                if is_home(fd):
+                    self._caveats.homes.add(self._inside(name + b"/"))
+                    if lacks_key_backup(fd):
+                        self._caveats.only_keys.add(self._inside(name + b"/"))
+                    raise _Skipped
+            return_fd = self._way_back(directory_fd, name, before)
+            return fd, before, self._list(fd, name, before), return_fd
+        except BaseException as error:
+            os.close(fd)
+            if isinstance(error, OSError):
+                raise self._refused(name, error) from error
+            raise
 
-    def _judge(self, directory_fd: int, name: bytes) -> Judge | None:
-        """Apply the patterns in force, including the directory's own .ddsignore unless that is a link."""
-        raw, path = b"", os.path.join(name, IGNORE_FILE)
-        try:
-            fd = platforms.open(IGNORE_FILE, _OPEN | platforms.O_NOFOLLOW, dir_fd=directory_fd)
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.ELOOP):
-                raise self._refused(path, error) from error
-            if error.errno == errno.ELOOP:
-                self._caveats.add_problems(self._inside(path), ["it is a symbolic link, so its patterns do not apply"])
-        else:
-            try:
-                if stat.S_ISREG(os.fstat(fd).st_mode):
-                    raw = os.read(fd, IGNORE_FILE_BYTES_MAX + 1)
-            finally:
-                os.close(fd)
-        text = patterns_text(raw, os.path.join(self._where(name), IGNORE_FILE.decode())) if raw else ""
-        if text:
-            self._caveats.add_problems(self._inside(path), unusable_lines(text))
-            if self._use is not None:
-                self._use.add_file(self._inside(name) if self._frames else b"", text)
-        return self._ignoring.enter(os.fsdecode(name), text)
+    def _list(self, fd: int, name: bytes, status: os.stat_result) -> dict[bytes, int]:
+        inside = self._inside(name + b"/")
+        is_mount = self._options.one_file_system and bool(self._frames) and status.st_dev != self._frames[-1].before.st_dev
+        if is_mount:
+            self._caveats.mounts.add(inside)
+        return self._selector.enter(fd, name, inside, self._whole(name), is_skipped=is_mount)
 
     def _way_back(self, directory_fd: int | None, name: bytes, entered: os.stat_result) -> int | None:
         """The parent's descriptor when the entry is a symbolic link that is being followed, None when ".." will do."""
@@ -356,9 +369,9 @@ class Walk:
             return None
         here = (entered.st_dev, entered.st_ino)
         if any((frame.before.st_dev, frame.before.st_ino) == here for frame in self._frames):
-            raise InputError(f"{self._where(name)} is a symbolic link to one of its parent directories and cannot be followed")
+            raise self._unstorable(name, "is a symbolic link to one of its parent directories and cannot be followed")
         if sum(frame.return_fd is not None for frame in self._frames) >= FOLLOWED_DEPTH_MAX:
-            raise InputError(f"{self._where(name)}: more than {FOLLOWED_DEPTH_MAX} levels of symbolic links")
+            raise self._unstorable(name, f"is behind more than {FOLLOWED_DEPTH_MAX} levels of symbolic links")
         return self._cwd
 
     def _is_sharded(self, frame: Frame) -> bool:
@@ -370,11 +383,12 @@ class Walk:
             return decided
         ahead = Walk(self._path, self._options, SizeOnly())
         here = Frame(frame.name, frame.before, frame.entries, None)
-        return needs_shards(ahead.tsizes_here(self._cwd, here, self._ignoring.copy()), self._metadata(frame.before))
+        sizes = ahead.tsizes_here(self._cwd, here, self._inside(b""), self._selector.ignoring.copy())
+        return needs_shards(sizes, self._metadata(frame.before))
 
     def _leave(self) -> Built:
         frame = self._frames[-1]
-        if _state(frame.before) != _state(os.fstat(self._cwd)):
+        if self._has_changed(frame):
             if not self._may_change:
                 raise SourceChangedError(f"the directory {self._where()} changed while it was read", path=self._where())
             self._caveats.outdated.add(self._inside(b"") or b"./")
@@ -382,21 +396,40 @@ class Walk:
         if frame.builder is None:
             built = measure_directory(self._out, frame.built, self._metadata(frame.before))
         else:
-            built = frame.builder.finish()
+            try:
+                built = frame.builder.finish()
+            except SourceChangedError as error:  # the next walk decides on sharding without the unreadable entries
+                self._options.failed.update(self._caveats.unreadable)
+                raise SourceChangedError(f"{self._where()}: {error.message}", path=self._where()) from None
         self._frames.pop()
-        self._ignoring.leave()
+        self._selector.leave()
         self._go_back(frame)
         return built
+
+    def _has_changed(self, frame: Frame) -> bool:
+        try:
+            return _state(frame.before) != _state(os.fstat(self._cwd))
+        except OSError:  # its file system has failed
+            return True
 
     def _go_back(self, frame: Frame) -> None:
         if not self._frames:
             return
-        here, parent = self._cwd, self._frames[-1]
-        with suppress(FileNotFoundError):  # a deleted directory may have no parent, which the check below reports
-            self._cwd = platforms.open("..", _OPEN_DIRECTORY, dir_fd=here) if frame.return_fd is None else frame.return_fd
+        here = self._cwd
+        if frame.return_fd is None:
+            self._cwd = _open_same("..", here, self._frames[-1].before)
+        else:
+            self._cwd = frame.return_fd
+        if here >= 0:
             os.close(here)
-        if not os.path.samestat(os.fstat(self._cwd), parent.before):
+        if self._cwd < 0 and not self._options.is_backup:
             raise SourceChangedError(f"the directory {self._where(frame.name)} was moved while it was read")
+        if self._cwd < 0:  # come down from the root again
+            self._cwd = _open_same(os.fsencode(self._path) + b"/" + self._above, None, self._frames[0].before)
+            for each in self._frames[1:]:
+                if (above := self._cwd) >= 0:
+                    self._cwd = _open_same(each.name, above, each.before)
+                    os.close(above)
 
     # --- shared -----------------------------------------------------------------------------------------------------------
 
@@ -407,26 +440,27 @@ class Walk:
         except OSError as error:
             if error.errno in (errno.ELOOP, errno.ENOENT, errno.ENOTDIR) and directory_fd is not None:
                 raise _Gone from error
-            if isinstance(error, PermissionError) and self._may_leave_out(directory_fd):
-                raise _Unreadable from error
             raise self._refused(name, error) from error
 
-    def _may_leave_out(self, directory_fd: int | None) -> bool:
+    def _may_leave_out(self) -> bool:
         """Never the root."""
-        return self._options.may_leave_out and directory_fd is not None
+        return self._options.is_backup and bool(self._frames)
 
     def _inside(self, name: bytes) -> bytes:
         """The path from the root to `name` in the innermost directory. Before the root is entered, `name` starts with it."""
         if not self._frames:
             return os.path.basename(name)
-        return b"/".join([*(frame.name for frame in self._frames[1:]), name])
+        return self._above + b"/".join([*(frame.name for frame in self._frames[1:]), name])
 
     def _where(self, name: bytes | None = None) -> str:
-        """The path of an entry of the innermost directory, for messages."""
+        return name_text(self._whole(name))
+
+    def _whole(self, name: bytes | None = None) -> bytes:
+        """The path of an entry of the innermost directory, as the user would write it."""
         parts = [os.fsencode(self._path), *(frame.name for frame in self._frames[1:])]
         if name is not None and self._frames:
             parts.append(name)
-        return os.path.join(*parts).decode("utf-8", "backslashreplace")
+        return os.path.join(*parts)
 
     def _metadata(self, status: os.stat_result) -> Metadata:
         return self._options.metadata_of(status) or NO_METADATA
@@ -434,8 +468,16 @@ class Walk:
     def _changed(self, name: bytes | None = None) -> DDSError:
         return SourceChangedError(f"{self._where(name)} changed while it was read", path=self._where(name))
 
-    def _refused(self, name: bytes, error: OSError) -> DDSError:
-        return InputError(f"cannot read {self._where(name)}: {error.strerror}", path=self._where(name))
+    def _refused(self, name: bytes, error: OSError) -> Exception:
+        if not (self._may_leave_out() and is_entrys_fault(error)):
+            return unreadable(self._whole(name), error)
+        if self._measuring or not self._is_emitting:
+            return _Unreadable(reason_of(error))
+        self._options.failed[self._inside(name)] = reason_of(error)  # blocks that were passed on cannot be taken back
+        return SourceChangedError(unreadable(self._whole(name), error).message, path=self._where(name))
+
+    def _unstorable(self, name: bytes, what: str) -> Exception:
+        return _Unreadable(f"it {what}") if self._may_leave_out() else InputError(f"{self._where(name)} {what}")
 
     def _close_all(self) -> None:
         for frame in self._frames:
@@ -449,19 +491,20 @@ class Walk:
 class Listing(Walk):
     """Visits directories only."""
 
-    def _list(self, fd: int, name: bytes) -> dict[bytes, int]:
-        return {each: mode for each, mode in super()._list(fd, name).items() if stat.S_ISDIR(mode)}
+    def _list(self, fd: int, name: bytes, status: os.stat_result) -> dict[bytes, int]:
+        return {each: mode for each, mode in super()._list(fd, name, status).items() if stat.S_ISDIR(mode)}
 
 
-def _followed_mode(entry: os.DirEntry[str]) -> int:
-    """The type bits of an entry, or of what it links to."""
-    mode = platforms.entry_mode(entry)
-    return stat.S_IFMT(entry.stat().st_mode) if stat.S_ISLNK(mode) else mode
-
-
-def _is_special(name: bytes) -> bool:
-    """Whether such a file is inspected in every walk."""
-    return name in (RULES_NAME, HEADERS_FILE) or name.lower().find(_KEY_SUFFIX) >= 0  # `in` is slow for bytes
+def _open_same(name: str | bytes, directory_fd: int | None, status: os.stat_result) -> int:
+    """Open the directory that had this status. Returns -1 if it has moved, or cannot be opened."""
+    fd = -1
+    with suppress(OSError):
+        fd = platforms.open(name, _OPEN_DIRECTORY, dir_fd=directory_fd)
+        if os.path.samestat(os.fstat(fd), status):
+            return fd
+    if fd >= 0:
+        os.close(fd)
+    return -1
 
 
 def _readable_status(directory_fd: int | None, name: bytes) -> os.stat_result | None:

@@ -14,12 +14,13 @@ from dds.apps.cli.admin import working_keys
 from dds.apps.cli.common.further_keys import sync_further_keys
 from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.link_scope import tell_scope
-from dds.apps.cli.common.links import AT_HELP, refresh_catalog
+from dds.apps.cli.common.links import AT_HELP, refresh_catalog, typed_name
 from dds.apps.cli.common.passphrases import is_weak, new_passphrase
 from dds.apps.cli.common.root_key import PassphraseOption, read_backup
 from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore
 from dds.apps.cli.content.own_contents import newest_private, private_contents, version_at
+from dds.client import name_uses
 from dds.primitives.errors import ConfigError, DDSError, UnavailableError
 from dds.primitives.ids import id_text
 
@@ -81,6 +82,7 @@ def link(
     """
     with suppress(DDSError):  # a ContentID needs no catalog
         refresh_catalog(session)
+    content = typed_name(session, content, name_uses.ONE_OBJECT, at)
     cid = newest_private(session, content) if at is None else version_at(session, content, at)
     text = with_client(session, lambda client: client.link(cid))
     session.result({"content": cid, "link": text}, text)

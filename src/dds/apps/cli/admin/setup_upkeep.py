@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shlex
 import shutil
-import subprocess
 import time
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
@@ -25,7 +24,6 @@ if TYPE_CHECKING:
     from dds.runtime.services import Service
 
 MAIL_ADDRESS: Final = re.compile(r"\w[^\s@/:]*@[^\s@/:]+")
-SYSTEMD_TIMEOUT_S: Final = 120.0  # for one command, which may ask for a password
 UNIT_POLL_S: Final = 0.2
 UNIT_POLLS_MAX: Final = 150
 
@@ -76,11 +74,9 @@ class Alerts:
     def examine(self) -> Standing | None:
         from dds.client.alerts.channels import channels_of, home_settings
 
-        if not platforms.IS_LINUX:  # no daemon can send them
-            return None
         if channels := channels_of(home_settings(self._home)):
             return Standing("done", f"by {' and '.join(channels)}")
-        return Standing("missing", "none", f"run: {command_hint('node alerts --url URL', self.session)}")
+        return Standing("missing", "none", f"run: {command_hint('alerts --url URL', self.session)}")
 
     def make(self) -> None:
         from dds.apps.cli.admin import daemon
@@ -89,7 +85,10 @@ class Alerts:
 
         has_sender = node_service(self._home).exists or bool(servers_of(self._home))
         sender = "This machine" if has_sender else "A daemon on this machine"
-        self.session.say(f"{sender} can tell you when content, money or space runs out, or a node fails.")
+        if platforms.IS_LINUX:
+            self.session.say(f"{sender} can tell you when content, money or space runs out, or a node or a backup fails.")
+        else:
+            self.session.say("Each backup can tell you when it fails, when it looks wrong, or when content is running out.")
         can_mail = shutil.which("mail") is not None
         question = "A webhook URL for alerts (ntfy, Slack, Discord, ...)" + ", or a mail address" * can_mail
         while typed := ask_text(question, "none"):
@@ -106,7 +105,7 @@ class Alerts:
                 self.session.say("the test alert was not delivered, so this setting is not kept")
                 alerts(self.session, url="", command="")
             else:
-                if not has_sender:
+                if platforms.IS_LINUX and not has_sender:
                     daemon.start(self.session)
                 return
 
@@ -123,7 +122,7 @@ class StartAtBoot:
         return services_of(self.session.open_home())
 
     def examine(self) -> Standing | None:
-        from dds.runtime.boot import starts_at_boot
+        from dds.runtime.boot import run_manager, starts_at_boot
         from dds.runtime.service_control import has_systemd, is_in_container, is_root
 
         if not platforms.IS_LINUX or is_in_container() or not (services := self._services()):
@@ -135,13 +134,14 @@ class StartAtBoot:
             return Standing("done", "yes")
         todo = f"run '{command_hint('service install', self.session)}' and the commands that it prints"
         try:
-            _run(["systemctl", *["--user"] * (not is_root()), "show-environment"])
+            run_manager(["systemctl", *["--user"] * (not is_root()), "show-environment"])
         except UnavailableError:
             return Standing("later", "no: systemd does not answer in this session", todo)
         return Standing("missing", "no", todo)
 
     def make(self) -> None:
         from dds.apps.cli.admin.systemd_units import check_files, plan_units, write_files
+        from dds.runtime.boot import run_manager
         from dds.runtime.service_control import is_root
 
         services = self._services()
@@ -161,23 +161,13 @@ class StartAtBoot:
                     service.stop()
             for step in (each for each in steps if each.startswith(("systemctl ", "loginctl "))):
                 self.session.say(f"running: {step}")
-                _run(shlex.split(step))
+                run_manager(shlex.split(step))
             _await_units(services)
         except BaseException:
             for service in services:  # as they ran before
                 with suppress(UnavailableError):
                     service.start()
             raise
-
-
-def _run(words: list[str]) -> None:
-    """Raises UnavailableError."""
-    try:
-        done = subprocess.run(words, capture_output=True, text=True, errors="replace", timeout=SYSTEMD_TIMEOUT_S, check=False)
-    except (OSError, subprocess.TimeoutExpired) as error:
-        raise UnavailableError(f"cannot run {words[0]}: {error}") from None
-    if done.returncode:
-        raise UnavailableError(f"'{shlex.join(words)}' failed: {done.stderr.strip() or f'status {done.returncode}'}")
 
 
 def _await_units(services: list[Service]) -> None:

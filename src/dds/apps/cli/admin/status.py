@@ -34,6 +34,7 @@ JOINING: Final = (
     "  dds devnet up                 try DDS on this machine alone",
 )
 _LAST_COMMAND: Final = re.compile(r"(.*?:) (dds [^;]*)")
+_FIRST_COMMAND: Final = re.compile(r"([^;]*run: dds [^;]*); (.*: dds [^;]*)")
 
 
 def register(app: typer.Typer) -> None:
@@ -80,7 +81,8 @@ def _columns() -> int:
 
 
 def screen(found: Status, session: Session, columns: int) -> list[str]:
-    """The answers, and as many steps as fit; the first one always."""
+    """The answers, and as many steps as fit; always the first one, and every backup that has gone wrong."""
+    from dds.client.alerts.backups import FAILED, INCOMPLETE, STOPPED, SUSPICIOUS
     from dds.client.checks.summary import LABELS
 
     lines_max = None if session.verbose else TEXT_LINES_MAX
@@ -92,22 +94,26 @@ def screen(found: Status, session: Session, columns: int) -> list[str]:
     lines += [""] * bool(lines) + ["What to do next" + (" (add your --home to each command):" if session.home else ":")]
     is_offered = any(each.name == "safeguard" and each.grade == "warn" for each in found.steps)
     last = ["To be led through the missing safeguards: dds setup"] * is_offered
+    hidden = 0
     for number, step in enumerate(found.steps, 1):
-        block = _wrapped(f"{number:>2}. ", step.found, columns, lines_max) + _todo_lines(step.todo, columns)
+        block = _wrapped(f"{number - hidden:>2}. ", step.found, columns, lines_max) + _todo_lines(step.todo, columns)
         needed = sum(-(-len(line) // columns) or 1 for line in (*lines, *block, *last)) + (number < len(found.steps))
-        if number > 1 and needed > SCREEN_LINES and not session.verbose:
-            lines.append(f"{INDENT}... and {len(found.steps) - number + 1:,} more: dds status --verbose")
-            break
-        lines += block
-    return lines + last
+        is_due = number == 1 or session.verbose or step.fact("code") in (SUSPICIOUS, INCOMPLETE, FAILED, STOPPED)
+        if is_due or (needed <= SCREEN_LINES and not hidden):
+            lines += block
+        else:
+            hidden += 1
+    return lines + [f"{INDENT}... and {hidden:,} more: dds status --verbose"] * bool(hidden) + last
 
 
 def _todo_lines(todo: str, columns: int) -> list[str]:
-    """A command at the end stays on one line, so that it can be copied."""
+    """A command that ends a step stays on one line, so that it can be copied."""
     if not todo:
         return []
     lead = f"{INDENT}-> "
     todo = printable(todo)
+    if len(lead + todo) > columns and (steps := _FIRST_COMMAND.fullmatch(todo)):
+        return _todo_lines(steps[1], columns) + _todo_lines(steps[2], columns)
     if len(lead + todo) <= columns or not (parts := _LAST_COMMAND.fullmatch(todo)):
         return _wrapped(lead, todo, columns, None)
     return [*_wrapped(lead, parts[1], columns, None), " " * len(lead) + parts[2]]

@@ -286,6 +286,8 @@ def add(
     home = None if out is None else str(secret.make_home(out).root)
     text = None if home else secret.text()
     data = {"name": secret.info.name, "account": secret.info.account, "home": home, "key": text, "cost": sum(costs)}
+    if text:
+        session.protect_output()
     session.result(data, home or text or "")
     if sum(costs):
         session.say(f"storing the list of your keys cost {short_tokens(sum(costs), up=True)}")

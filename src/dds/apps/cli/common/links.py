@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.session import Session, command_hint, run_async, with_client
 from dds.client.links import Link, parse_link
+from dds.client.name_uses import Use
 from dds.client.named_links import find_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NoEntryError
-from dds.primitives.text import printable, valid_name
+from dds.primitives.text import valid_name
 
 if TYPE_CHECKING:
     from dds.client.own_names import Named, NamedVersion
@@ -41,7 +42,9 @@ def find_link(
         except InputError as error:
             not_a_link = error
     if link is None:
-        named, path = find_named(session, text, not_a_link)
+        from dds.client.typed_names import is_word
+
+        named, path = find_named(session, text, not_a_link, is_refreshed=is_word(text))  # by `typed_name`
         link = Link(chosen_version(session, named, when).content, path, filename=named.file_name(path))
     paths = [join_path(path, below) for path in link.paths]
     path = paths[0] if len(paths) == 1 else run_async(_first_path(session, link, paths), verbose=session.verbose)
@@ -77,19 +80,22 @@ def span_of(text: str | None) -> Span | None:
     return parse_span(text, wall_clock_ms())
 
 
-def find_named(session: Session, text: str, unknown: InputError | None = None) -> tuple[Named, str]:
+def find_named(
+    session: Session, text: str, unknown: InputError | None = None, *, is_refreshed: bool = False
+) -> tuple[Named, str]:
     """Resolve NAME/PATH to the versions of a history or a site, and the path. Only a site needs the network.
 
     Raises:
         InputError: it is a ContentID, or the name is ambiguous. If it is unknown, that is `unknown`.
     """
-    from dds.client.own_names import look_up_path, site_in, split_name, without_versions
+    from dds.client.own_names import look_up_path, require_not_removed, site_in, split_name, without_versions
     from dds.storage.homes.home import Home, home_path
 
     is_site = find_name(text) is not None
     if not (is_site or is_link(text)) and split_name(text)[0]:
-        with suppress(DDSError):
-            refresh_catalog(session)
+        if not is_refreshed:
+            with suppress(DDSError):
+                refresh_catalog(session)
         with _local_catalog(session) as catalog:
             if catalog is not None and (own := look_up_path(catalog, text)):
                 return own
@@ -99,9 +105,9 @@ def find_named(session: Session, text: str, unknown: InputError | None = None) -
 
         if found := with_client(replace(session, quiet=True), lambda client: find_version(client, text)):
             return found.named, found.path
-    _require_not_removed(session, text)
-    if (name := as_name(session, text)) != text:
-        return find_named(session, name, unknown)
+    with _local_catalog(session) as catalog:
+        if catalog is not None:
+            require_not_removed(catalog, text, lambda words: command_hint(words, session))
     error = unknown or without_versions(text)
     if not (is_link(text) or Home(home_path(session.home)).config_file.exists()):  # as on a new machine
         error.hint = (
@@ -111,14 +117,22 @@ def find_named(session: Session, text: str, unknown: InputError | None = None) -
     raise error
 
 
-def as_name(session: Session, text: str) -> str:
-    """Replace the local path of something that was put with its NAME/PATH. Names and other texts stay as they are."""
-    from dds.client.own_names import name_of_source, site_in, split_name
+def typed_names(session: Session, texts: Sequence[str] | None, use: Use, at: str | None = None) -> list[str]:
+    """Turn local paths into names. A command calls this once, before any other lookup. Raises as `stored_name`."""
+    from dds.client.typed_names import exists_locally, is_local_path, is_word, stored_name
 
+    if any(is_local_path(each) or (is_word(each) and exists_locally(each)) for each in texts or ()) or (
+        (use.is_final or use.is_for_one_version) and any(map(is_word, texts or ()))
+    ):
+        with suppress(DDSError):
+            refresh_catalog(session)  # another home may have added a namesake or a source
     with _local_catalog(session) as catalog:
-        if catalog is None or is_link(text) or catalog.called(split_name(text)[0]) or site_in(catalog, text):
-            return text
-        return name_of_source(catalog, text) or text
+        return [each if catalog is None else stored_name(catalog, each, use, span_of(at)) for each in texts or ()]
+
+
+def typed_name(session: Session, text: str, use: Use, at: str | None = None) -> str:
+    """As `typed_names`. A link needs no catalog."""
+    return text if is_link(text) and not text.startswith(".") else typed_names(session, [text], use, at)[0]
 
 
 def is_link(text: str) -> bool:
@@ -142,6 +156,11 @@ def chosen_version(session: Session, named: Named, when: Span | None) -> NamedVe
     if when is not None or (len(named.versions) > 1 and not named.is_site):
         which = "newest" if version is named.versions[0] else "earlier"
         session.say(f"using the {which} version of {named.label}, from {named.time_text(version)}: {cid_text(version.content)}")
+    if (label := named.source_label(version)) and (source := named.source_of(version)):
+        from dds.protocol.histories import source_text
+
+        others = command_hint(named.command("versions").removeprefix("dds "), session)
+        replace(session, quiet=False).say(f"note: this version is from {source_text(source)} ({label}); for others: {others}")
     if warning := named.warning(version):
         replace(session, quiet=False).say(f"warning: {warning}")
     return version
@@ -173,25 +192,6 @@ def _local_catalog(session: Session) -> Iterator[Catalog | None]:
             if (path := session.open_home().catalog_file).exists():
                 catalog = stack.enter_context(Catalog(path))
         yield catalog
-
-
-def _require_not_removed(session: Session, text: str) -> None:
-    """Raise an InputError that names the way back, if NAME or NAME/PATH has a tombstone."""
-    import shlex
-
-    from dds.client.own_names import split_name
-    from dds.protocol.restoring import site_of
-    from dds.runtime.dates import date_text
-
-    name = split_name(text)[0]
-    with _local_catalog(session) as catalog:
-        tombstones = catalog.deleted.since() if catalog is not None and name else []
-    last = next((each for each in tombstones if name in (each.entry.name, site_of(each))), None)
-    if last is not None:
-        word = name if name == printable(name) and not name.startswith("-") else cid_text(CID(last.content))
-        undo = command_hint(shlex.join(["restore", word, *["--erased"] * last.is_erased]), session)
-        message = f"{printable(name[:80])} was {'erased' if last.is_erased else 'removed'} on {date_text(last.removed_ms)}"
-        raise InputError(message, hint=f"while nodes still have it, this brings it back: {undo}") from None
 
 
 def objects_named(session: Session, text: str) -> list[CID]:

@@ -21,6 +21,7 @@ NEEDS: Final = {
     "ledgers.ledger_members.": "a ledger host",
     "ledgers.ledger_past.restore": "a ledger host",
     "nodes.": "a node",
+    "nodes.alerts.": "",
     "nodes.node_refuse.": "",  # also `dds gateway refuse`
 }
 

@@ -10,11 +10,14 @@ from __future__ import annotations
 import dataclasses
 import inspect
 import json
+import os
 import shlex
+import stat
 import sys
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, TypeVar
 
@@ -77,6 +80,12 @@ class Session:
             sys.stdout.flush()
             sys.stdout.buffer.write(platforms.fsencode(exact) + b"\n")
             sys.stdout.flush()
+
+    def protect_output(self) -> None:
+        """Call it before printing a key: with `> FILE`, the shell has made a file that others may read."""
+        with suppress(OSError):  # it is no file, or has no modes
+            if stat.S_ISREG(os.fstat(descriptor := sys.stdout.fileno()).st_mode):
+                platforms.set_mode(descriptor, stat.S_IRUSR | stat.S_IWUSR)
 
     def line(self, text: str) -> None:
         """Print one line of a text result that is produced incrementally."""
@@ -289,18 +298,23 @@ def with_client(
     region: str | None = None,
     grant: bytes = b"",
     is_put: bool = False,
+    wait_ms: int = 0,
 ) -> T:
     """Open the home's client for one command. `region` overrides the configured one, and `grant` lets a sponsor pay for
-    reads. `is_put`: it may run every night, and so waits longer before it takes on the daily check.
+    reads. `is_put`: it may run every night, and so waits longer before it takes on the daily check. `wait_ms`: how long
+    to wait for the network.
     """
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
         from dds.client.session import open_client
         from dds.client.undo.schedule import is_overdue
+        from dds.client.waiting import when_online
 
     async def work() -> T:
-        async with open_client(home, region=region, grant=grant, via_daemon=Session.is_warm) as client:
+        connect = partial(open_client, home, region=region, grant=grant, via_daemon=Session.is_warm)
+        teller = dataclasses.replace(session, quiet=session.quiet and not sys.stderr.isatty())
+        async with when_online(connect, wait_ms, teller.say) as client:
             client.network.client.limit_rate(session.bytes_per_s_max)
             result = await use(client)
             with suppress(DDSError):
@@ -337,4 +351,6 @@ def progress_on(session: Session) -> Iterator[Callable[[Progress], None]]:
 
 def command_hint(words: str, session: Session) -> str:
     """Format a command for this home, for use in a hint."""
-    return f"dds {words}" + (f" --home {shlex.quote(str(session.home))}" if session.home is not None else "")
+    home = "" if session.home is None else f" --home {shlex.quote(str(session.home))}"
+    options, mark, operands = words.partition(" -- -")  # no option may follow a name that begins with a dash
+    return f"dds {options}{home}{mark}{operands}"

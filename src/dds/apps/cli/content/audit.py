@@ -7,10 +7,11 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.links import AT_HELP
+from dds.apps.cli.common.links import AT_HELP, typed_name
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents, version_at
+from dds.client import name_uses
 from dds.primitives.cid import cid_text
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
@@ -41,6 +42,7 @@ def audit(
 
     A name stands for all its versions. Exits with status 4 if a share is not proven, or with status 5 if a share is corrupt.
     """
+    content = typed_name(session, content, name_uses.ALL_OBJECTS if at is None else name_uses.ONE_OBJECT, at)
     chosen = any_contents(session, [content], sites=True) if at is None else [version_at(session, content, at)]
 
     async def work(client: ClientSession) -> list[AuditResult]:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import sys
 from contextlib import contextmanager, nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.apps.cli.common.session import Session, command, fields, progress_on, run_async, with_client
+from dds.apps.cli.content.backup_answers import settle
 from dds.apps.cli.content.cid import STDIN, Chunker, QuietOption
 from dds.apps.cli.content.put import (
     ClassName,
@@ -25,15 +28,18 @@ from dds.apps.cli.content.put import (
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import parse_tokens, short_tokens
-from dds.primitives.text import counted
+from dds.primitives.text import counted, printable
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from dds.client.histories.backing_up import Backup, Preview, Request
     from dds.client.session import ClientSession
     from dds.ledger_client.spending import Priced
     from dds.protocol.histories import Version
+    from dds.storage.homes.schedules import Schedule
+
+WAIT: Final = "5min"  # for the Wi-Fi after waking, or a router after a power cut
 
 
 def register(app: typer.Typer) -> None:
@@ -42,7 +48,26 @@ def register(app: typer.Typer) -> None:
 
 def backup(
     session: Session,
-    paths: Annotated[list[str], typer.Argument(metavar="PATH", help="Folders or files. Each has a history of its own.")],
+    paths: Annotated[
+        list[str] | None, typer.Argument(metavar="PATH", help="Folders or files. Each has a history of its own.")
+    ] = None,
+    every: Annotated[
+        str,
+        typer.Option(
+            metavar="INTERVAL", help="Back up now, and have the system repeat it every hour, day or week; off ends that."
+        ),
+    ] = "",
+    at: Annotated[
+        str,
+        typer.Option(
+            metavar="TIME",
+            help="With --every: the local time, as HH:MM. [default: between 04:00 and 05:00] With --accept: "
+            "the suspicious version, as its alert names it.",
+        ),
+    ] = "",
+    schedules: Annotated[
+        bool, typer.Option("--schedules", help="Store nothing, but list the scheduled backups. PATH is optional.")
+    ] = False,
     name: Annotated[
         str, typer.Option("--name", metavar="NAME", help="The history to continue or begin. [default: found by PATH]")
     ] = "",
@@ -66,8 +91,26 @@ def backup(
             "--exclude",
             metavar="PATTERN",
             help="Skip entries that match this .gitignore-style pattern. Repeatable. Replaces the stored patterns; '' clears "
-            "them. Patterns are also read from .ddsignore files.",
+            "them. A backup does not read .ddsignore files.",
         ),
+    ] = None,
+    exclude_file: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--exclude-file",
+            metavar="FILE",
+            help="Read patterns from FILE in this and later runs. Repeatable. Replaces the stored files; '' clears them.",
+        ),
+    ] = None,
+    exclude_caches: Annotated[
+        bool | None,
+        typer.Option(
+            "--exclude-caches/--no-exclude-caches", help="Skip the contents of folders with a CACHEDIR.TAG. [default: no]"
+        ),
+    ] = None,
+    one_file_system: Annotated[
+        bool | None,
+        typer.Option("--one-file-system/--no-one-file-system", "-x", help="Skip other file systems below PATH. [default: no]"),
     ] = None,
     hidden: Annotated[bool | None, typer.Option("--hidden/--no-hidden", help="Include hidden files. [default: yes]")] = None,
     follow_symlinks: Annotated[
@@ -103,40 +146,64 @@ def backup(
     ] = False,
     accept: Annotated[
         bool,
-        typer.Option("--accept", help="Store nothing, but accept the suspicious versions so far. PATH may be a backup's name."),
+        typer.Option(
+            "--accept",
+            help="Store nothing, but accept a suspicious version. PATH may be a backup's name. Without --at, it asks about "
+            "each; a script accepts the only one, or all with --yes.",
+        ),
     ] = False,
     ended: Annotated[
         bool, typer.Option("--ended", help="Store nothing, but stop expecting regular runs. PATH may be a backup's name.")
     ] = False,
+    wait: Annotated[str, typer.Option(metavar="SPAN", help="How long to wait for the network; 0 fails at once.")] = WAIT,
     quiet: QuietOption = False,
 ) -> None:
     """Back up folders privately, with versions and retention.
 
     Hidden files, modes and dates are included. Each run that finds a change stores a version, and prints its ContentID.
-    Then it removes the versions that the --keep options do not keep, as restic does; the default is --keep-last 3
-    --keep-daily 7 --keep-weekly 5 --keep-monthly 12.
+    Then it removes the versions that the --keep options do not keep, as restic does; the default is --keep-within 60d
+    --keep-last 3 --keep-daily 7 --keep-weekly 5 --keep-monthly 12. The last version from each machine and path always stays.
     Later runs, in any home, repeat the options. Any --keep option replaces all the earlier ones.
 
     If a version is partial, much smaller or largely rewritten, the one before it stays until you pass --accept.
     """
     own = locals()
     from dds.client.histories.backing_up import Request
+    from dds.client.waiting import parse_wait_ms
     from dds.protocol.retention import COUNTS, DURATIONS, parse_policy
     from dds.storage.trees.named_path import as_stored
 
     session = replace(session, quiet=quiet)
-    if "" in paths or STDIN in paths:
+    paths = paths or []
+    if "" in paths or STDIN in paths or not (paths or schedules):
         raise InputError("a backup needs the path of a folder or file", hint="in a script, check for an unset variable")
     if name and len(paths) > 1:
         raise InputError("--name needs a single PATH", hint="run one backup for each name")
+    cost_max = parse_tokens(max_cost) if "max_cost" in session.given else None
+    planned: dict[Path, Schedule] = {}
+    if session.given & {"every", "schedules"} or ("at" in session.given and not accept):
+        from dds.apps.cli.content import backup_schedule
+
+        backup_schedule.check_options(session)
+        if schedules:
+            backup_schedule.show(session, paths)
+            return
+        if (wish := backup_schedule.wish_of(session, every, at, cost_max, name)) is None:
+            backup_schedule.remove(session, paths)
+            return
+        planned = backup_schedule.plan(session, [Path(as_stored(path)) for path in paths], wish)
     if accept or ended:
         if dry_run:
             raise InputError("--dry-run cannot be combined with --accept or --ended", hint="remove one of the options")
-        _settle(session, [name] if name else paths, accept=accept, ended=ended)
+        settle(session, [name] if name else paths, at if "at" in session.given else None, accept=accept, ended=ended, yes=yes)
         return
     rules = {each: own[f"keep_{each}"] for each in (*COUNTS, *DURATIONS) if f"keep_{each}" in session.given}
     plain = ("hidden", "follow_symlinks", "preserve_mode", "preserve_mtime", "term", "chunker", "sealed")
-    settings: dict[str, Any] = {each: own[each] for each in plain if each in session.given}
+    settings: dict[str, Any] = {
+        each: own[each] for each in (*plain, "exclude_caches", "one_file_system") if each in session.given
+    }
+    if exclude_file:
+        settings["exclude_files"] = tuple(map(as_stored, exclude_file))
     if exclude:
         settings["exclude"] = tuple(filter(None, exclude))
     if "max_price" in session.given:
@@ -150,7 +217,7 @@ def backup(
         _preview(session, requests)
         return
     with exits.resumable(True), _without_routine_notes() if quiet else nullcontext():
-        status = _run(session, requests, parse_tokens(max_cost) if "max_cost" in session.given else None, yes=yes)
+        status = _run(session, requests, planned, cost_max, parse_wait_ms(wait), yes=yes)
     if status:
         raise typer.Exit(status)
 
@@ -173,33 +240,59 @@ def _without_routine_notes() -> Iterator[None]:
         logging.getLogger(TOLD).removeFilter(is_news)
 
 
-def _run(session: Session, requests: Sequence[Request], cost_max: int | None, *, yes: bool) -> int:
-    """Return the exit status. A folder that fails does not keep the others from being stored."""
+def _run(
+    session: Session,
+    requests: Sequence[Request],
+    planned: Mapping[Path, Schedule],
+    cost_max: int | None,
+    wait_ms: int,
+    *,
+    yes: bool,
+) -> int:
+    """Return the exit status. A folder that fails does not keep the others from being stored, and is not scheduled."""
     from dds.client.histories.backing_up import back_up
+    from dds.client.histories.reporting import report_unconnected
     from dds.ledger_client.spending import spending_limit
 
-    confirm = _prompt(session, cost_max, yes=yes)
+    confirm, is_connected = _prompt(session, cost_max, yes=yes), False
+    is_unattended = session.quiet and not (planned or sys.stderr.isatty())
 
     async def work(client: ClientSession) -> int:
-        status, last = exits.OK, None
+        nonlocal is_connected
+        is_connected = True
+        status, last, notes = exits.OK, None, dict[str, None]()
         with nullcontext() if cost_max is None else spending_limit(cost_max, "--max-cost"):
             for request in requests:
                 try:
                     with progress_on(session) as report:
-                        last = await back_up(client, request, report, confirm=confirm)
+                        last = await back_up(client, replace(request, is_unattended=is_unattended), report, confirm=confirm)
                 except DDSError as error:
                     if len(requests) == 1:
                         raise
                     error.message = f"{request.source} was not backed up: {error.message}"
                     status = exits.tell_error(error, as_json=session.json)
                     continue
-                _show(session, request, last, await puts_until(session, client, [last.stored]))
+                until = await puts_until(session, client, [last.stored])
+                if planned:
+                    from dds.apps.cli.content.backup_schedule import install
+
+                    show = partial(_show, session, request, last, until)
+                    status = await install(session, client, planned[request.source], last, show) or status
+                else:
+                    _show(session, request, last, until, {})
+                notes |= dict.fromkeys(last.notes)
                 status = status or (exits.FAILED if last.problems or last.stored.warnings else exits.OK)
-        for line in [*last.notes, *(f"{each.found}; {each.todo}" for each in last.alerts)] if last else ():
+        for line in [*notes, *(f"{each.found}; {each.todo}" for each in last.alerts)] if last else ():
             _warn(session, line)
         return status
 
-    return with_client(session, work, is_put=True)
+    try:
+        return with_client(session, work, is_put=True, wait_ms=wait_ms)
+    except DDSError as error:
+        if not is_connected:
+            sources = [each.source for each in requests]
+            run_async(report_unconnected(session.open_home(), sources, error, is_unattended=is_unattended))
+        raise
 
 
 def _prompt(session: Session, cost_max: int | None, *, yes: bool) -> Callable[[Priced], bool]:
@@ -223,8 +316,9 @@ def _prompt(session: Session, cost_max: int | None, *, yes: bool) -> Callable[[P
     return confirm
 
 
-def _show(session: Session, request: Request, done: Backup, until: str) -> None:
+def _show(session: Session, request: Request, done: Backup, until: str, more: Mapping[str, object]) -> None:
     """The link is not shown: its key opens every version, and a nightly job's output goes to logs and mail."""
+    from dds.protocol.held_versions import partial_text
     from dds.protocol.retention import policy_text
 
     history, stored = done.history, done.stored
@@ -233,22 +327,26 @@ def _show(session: Session, request: Request, done: Backup, until: str) -> None:
         "path": str(request.source),
         **fields(stored),
         "name": history.label,
+        "source_label": done.source_label,
         "is_new": done.is_new,
         "versions": len(history.versions),
         "retention": history.retention,
         "doubt": history.newest.note.doubt or None,
+        "partial": partial_text(history.newest.note) or None,
         "removed": _rows(done.removed),
         "extended": done.extended,
         "extension_cost": done.extension_cost,
         "problems": done.problems,
         "alerts": [{"code": each.code, "found": each.found, "todo": each.todo} for each in done.alerts],
         "notes": [*stored.notes, *done.notes],
+        **more,
     }
     session.result(data, cid_text(stored.content))
     first, *others = summary(stored, verbose=session.verbose, until=until)
-    lines = [f"{history.label}: {first}{'' if done.is_new else '; nothing has changed'}", *others]
+    lines = [f"{done.source_label or history.label}: {first}{'' if done.is_new else '; nothing has changed'}", *others]
     removed = f", removed {len(done.removed):,}" if done.removed else ""
-    lines.append(f"keeps {counted(len(history.versions), 'version')}{removed} ({policy_text(history.retention)})")
+    sources = f" from {len(history.by_source):,} sources" * bool(done.source_label)
+    lines.append(f"keeps {counted(len(history.versions), 'version')}{sources}{removed} ({policy_text(history.retention)})")
     if done.extended:
         lines.append(f"extended {counted(done.extended, 'earlier version')} for {short_tokens(done.extension_cost)}")
     for line in lines:
@@ -268,6 +366,7 @@ def _rows(versions: Sequence[Version]) -> list[dict[str, object]]:
 def _preview(session: Session, requests: Sequence[Request]) -> None:
     from dds.apps.cli.content.policy import describe
     from dds.client.histories.backing_up import preview
+    from dds.content.names import name_text
     from dds.protocol.retention import policy_text
 
     async def work(client: ClientSession) -> None:
@@ -275,12 +374,26 @@ def _preview(session: Session, requests: Sequence[Request]) -> None:
             found = await preview(client, request)
             options, label = found.options, found.history and found.history.label
             assert options.retention is not None
-            data = {"name": label, "retention": options.retention, "exclude": options.exclude, "removed": _rows(found.removed)}
+            data: dict[str, object] = {
+                "name": label,
+                "retention": options.retention,
+                "exclude": options.exclude,
+                "removed": _rows(found.removed),
+            }
+            files = [name_text(each.path) for each in options.exclude_files]
+            data |= {
+                "exclude_files": files,
+                "exclude_caches": options.exclude_caches,
+                "one_file_system": options.one_file_system,
+            }
             lines = [
                 *describe(found.put if session.verbose else replace(found.put, passed_over=())),
                 f"history      {f'continues {label}' if label else 'begins a new one'}",
                 f"retention    {policy_text(options.retention)}",
                 *(f"excludes     {each}" for each in options.exclude),
+                *(f"excludes     the patterns in {printable(each)}" for each in files),
+                *["excludes     caches"] * options.exclude_caches,
+                *["excludes     other file systems"] * options.one_file_system,
                 *_removal_lines(found),
             ]
             session.result({"path": str(request.source), **fields(found.put), **data, "dry_run": True}, lines)
@@ -296,22 +409,3 @@ def _removal_lines(found: Preview) -> Iterator[str]:
         is_newest = found.history is not None and version.content == found.history.newest.content
         condition = ", but only if the source has changed since" if is_newest else ""
         yield f"would remove {dates[version.note.put_ms]}  {cid_text(version.content)}{condition}"
-
-
-def _settle(session: Session, names: Sequence[str], *, accept: bool, ended: bool) -> None:
-    from dds.client.histories.backing_up import accept_changes, end_backups
-
-    async def work(client: ClientSession) -> None:
-        for name in names:
-            if accept:
-                history, count = await accept_changes(client, name)
-                text = f"accepted; the next backup applies retention to {counted(count, 'held version')}"
-                session.result(
-                    {"name": history.label, "released": count}, f"{history.label}: {text if count else 'nothing is held'}"
-                )
-            if ended:
-                label = (await end_backups(client, name)).label
-                text = "no more runs are expected. Its versions stay while they are paid: see 'dds list'"
-                session.result({"name": label, "ended": True}, f"{label}: {text}")
-
-    with_client(session, work)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.links import AT_HELP, find_link
+from dds.apps.cli.common.links import AT_HELP, find_link, typed_name
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
@@ -26,6 +26,7 @@ from dds.apps.cli.content.put import (
     quote_prompt,
     summary,
 )
+from dds.client import name_uses
 from dds.primitives.errors import StorageError
 from dds.primitives.units import human_bytes
 
@@ -113,6 +114,7 @@ def export(
 
     Every block is verified. Read the file with 'dds import' or 'ipfs dag import'.
     """
+    content = typed_name(session, content, name_uses.READ, at)
     link = find_link(session, content, at=at)
     target = None
     if out != STDOUT:

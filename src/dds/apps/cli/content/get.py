@@ -13,9 +13,10 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
+from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions, typed_name
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
+from dds.client import name_uses
 from dds.content.names import default_name
 from dds.primitives.errors import DDSError, InputError, StorageError
 from dds.primitives.money import short_tokens
@@ -101,8 +102,11 @@ def get(
     everything: Annotated[
         bool,
         typer.Option(
-            "--all", help="Write everything that this identity has as plain files: objects, sites, buckets and uploads."
+            "--all", help="Write the newest version of everything that this identity has: objects, sites, buckets and uploads."
         ),
+    ] = False,
+    all_versions: Annotated[
+        bool, typer.Option("--all-versions", help="With --all: also write the older versions of objects and sites.")
     ] = False,
     backup: Annotated[
         Path | None,
@@ -131,8 +135,14 @@ def get(
     exclude: Annotated[
         list[str] | None,
         typer.Option(
-            "--exclude", metavar="PATTERN", help="Do not download entries that match, in the syntax of .gitignore. Repeatable."
+            "--exclude",
+            metavar="PATTERN",
+            help="Do not download entries that match this pattern or path, as for 'dds put'. "
+            "With --force, nothing is written if it matches nothing. Repeatable.",
         ),
+    ] = None,
+    exclude_file: Annotated[
+        list[Path] | None, typer.Option("--exclude-file", metavar="FILE", help="Take each line as an --exclude. Repeatable.")
     ] = None,
     at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
 ) -> None:
@@ -145,6 +155,10 @@ def get(
     rest and exits with status 4.
     """
     session = replace(session, quiet=quiet)
+    if exclude_file:
+        from dds.storage.trees.exclude_files import pattern_lines
+
+        exclude = [*(line for file in exclude_file for line in pattern_lines(file.expanduser())), *(exclude or ())]
     if not (content or (everything and out)):
         from typer import Exit
 
@@ -161,10 +175,13 @@ def get(
             raise InputError("--passphrase-file needs --backup")
         from dds.apps.cli.content.get_all import get_everything
 
-        get_everything(session, Path(out or content), backup, passphrase_file, store or (), key or (), yes=yes)
+        get_everything(
+            session, Path(out or content), backup, passphrase_file, store or (), key or (), all_versions=all_versions, yes=yes
+        )
         return
-    if backup or passphrase_file or store or key:
-        raise InputError("--backup, --passphrase-file, --store and --key need --all", hint="dds get --all DIR")
+    if all_versions or backup or passphrase_file or store or key:
+        raise InputError("--all-versions, --backup, --passphrase-file, --store and --key need --all", hint="dds get --all DIR")
+    content = typed_name(session, content, name_uses.READ, at)
     link = find_link(session, content, path, at=at, consent=partial(read_prompt, session, yes=yes))
     root, inner = link.cid, link.path
     window = parse_range(byte_range) if byte_range is not None else None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -13,7 +14,8 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.root_key import read_backup
 from dds.apps.cli.common.session import Session, fields, progress_on, run_async
-from dds.client.get_all.run import GetAllResult, Problem, get_all
+from dds.client.get_all.run import get_all
+from dds.client.get_all.writer import GetAllResult, Problem
 from dds.primitives.errors import UnavailableError
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
@@ -31,6 +33,7 @@ def get_everything(
     stores: Sequence[Path],
     key_names: Sequence[str],
     *,
+    all_versions: bool,
     yes: bool,
 ) -> None:
     home = session.open_home() if home_path(session.home).exists() else None
@@ -44,6 +47,7 @@ def get_everything(
                 backup,
                 stores,
                 key_names=key_names,
+                all_versions=all_versions,
                 consent=read_prompt(session, yes=yes),
                 progress=report,
                 bytes_per_s_max=session.bytes_per_s_max,
@@ -62,6 +66,11 @@ def get_everything(
     present = f"; {result.present} had been written before" if result.present else ""
     session.say(f"{counted(result.items, 'item')}, {human_bytes(result.size_bytes)}, every byte verified{present}")
     session.say(f"names, dates, links and owners are in {result.index}, which has the keys of private objects")
+    for path, what in islice(result.other_versions.items(), PROBLEMS_SHOWN_MAX):
+        session.say(f"{path} is {what}")
+    if result.older_versions:
+        left = f"{counted(result.older_versions, 'older version')}, {human_bytes(result.older_bytes)}"
+        session.say(f"not written: {left}; to add them, run this again with --all-versions")
     lines = [f"warning: {each}" for each in result.warnings]
     if result.superseded:
         lines.append(
@@ -80,7 +89,7 @@ def get_everything(
         more = "add the directories of more nodes with --store" if stores else "wait until more nodes are online"
         lines.append(f"hint: {more}, and run this again; it keeps what it has written")
     if result.unwritable:
-        lines.append(f"hint: use a disk with another file system, or {RENAMING_HINT}")
+        lines.append(f"hint: use a larger disk or another file system, or {RENAMING_HINT}")
     for line in lines:
         replace(session, quiet=False).say(line)
     if result.missing:

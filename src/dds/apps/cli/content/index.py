@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.links import typed_name
 from dds.apps.cli.common.session import Session, command, with_client
 from dds.apps.cli.content.own_contents import own_contents
+from dds.client import name_uses
 from dds.primitives.text import counted
 
 if TYPE_CHECKING:
@@ -27,6 +29,7 @@ def index(
     Without this, other homes reach a file in a directory only as CONTENTID/PATH. It lasts as long as the content is stored,
     and cannot be undone. Safe to interrupt and repeat.
     """
+    content = typed_name(session, content, name_uses.ONE_OBJECT)
     cid = own_contents(session, [content])[0]  # of a history, the newest
 
     async def work(client: ClientSession) -> int:

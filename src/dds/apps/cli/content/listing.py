@@ -11,11 +11,12 @@ import typer
 
 from dds.apps.cli.common.ends_notice import contents_text
 from dds.apps.cli.common.link_scope import tell_scope
-from dds.apps.cli.common.links import objects_named
+from dds.apps.cli.common.links import objects_named, typed_name
 from dds.apps.cli.common.session import Session, command, command_hint, fields, plain, with_client
 from dds.apps.cli.content.held import held_lines, held_rows
 from dds.apps.cli.content.own_contents import BUCKETS_NAME
 from dds.apps.cli.content.restore_bucket import BucketOption, list_removed_keys
+from dds.client import name_uses
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import largest, short_tokens
@@ -85,6 +86,7 @@ def list_contents(
             raise InputError("--bucket needs --removed, and no name, pattern or limit", hint="'dds s3 list' shows buckets")
         list_removed_keys(session, bucket)
         return
+    name = name and typed_name(session, name, name_uses.RESTORE if removed else name_uses.ALL_OBJECTS)
     if removed:
         from dds.apps.cli.content.restore import list_removed
 
@@ -172,9 +174,11 @@ def _point_to_versions(session: Session, found: HomeList, *, is_opened: bool) ->
 
     for history in found.histories:
         see = command_hint(f"versions {shlex.quote(history.label)}", session)
-        if history.is_suspicious:
-            why = next(each.doubt or each.held for each in history.versions if each.doubt or each.held)
-            session.say(f"warning: a version of {history.label} is suspicious: {why}; see: {see}")
+        if history.suspicions:
+            count = len(history.suspicions)
+            which = f"a version of {history.label} is" if count == 1 else f"{count:,} versions of {history.label} are"
+            why = f": {history.suspicions[0].why}" * (count == 1)
+            session.say(f"warning: {which} suspicious{why}; see: {see}")
         elif is_opened and len(found.histories) == 1:
             session.say(f"to see what each version changed, run: {see}")
 
@@ -437,7 +441,8 @@ def _site_mark(part: SitePart) -> str:
 def _history_mark(history: HistoryRow | None) -> str:
     if history is None:
         return ""
-    marks = [counted(len(history.versions), "version")] * (len(history.versions) > 1) + [SUSPICIOUS] * history.is_suspicious
+    marks = [counted(len(history.versions), "version")] * (len(history.versions) > 1) + [SUSPICIOUS] * bool(history.suspicions)
+    marks += ["PARTIAL"] * bool(history.versions[0].partial)
     return f" ({', '.join(marks)})" if marks else ""
 
 

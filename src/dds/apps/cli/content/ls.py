@@ -11,8 +11,9 @@ import typer
 
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.link_scope import tell_scope
-from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
+from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions, typed_name
 from dds.apps.cli.common.session import Session, command, command_hint, with_client
+from dds.client import name_uses
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import printable
 from dds.primitives.units import human_bytes
@@ -40,6 +41,7 @@ def ls(
     Each line shows kind, size, ContentID and name. Download an entry by its path: dds get CONTENTID/NAME. Control characters in
     names are escaped on a terminal; in a pipe, only line breaks are.
     """
+    content = typed_name(session, content, name_uses.READ, at)
     link = find_link(session, content, at=at)
     root, path = link.cid, link.path
 

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common.links import (
-    as_name,
     chosen_version,
     find_link,
     followed,
@@ -192,7 +191,7 @@ def private_contents(session: Session) -> list[tuple[ContentNote, bytes]]:
 
 
 def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> CID:
-    """Resolve a name, or a path that was put, to its newest private version; or fall back to `any_contents`. `updated`: the
+    """Resolve a name or a label to its newest private version; or fall back to `any_contents`. `updated`: the
     paths that are to get its key.
 
     Raises:
@@ -200,7 +199,7 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
     """
     from dds.client.write.continuing import find_history
     from dds.storage.client_state.catalog import Catalog
-    from dds.storage.client_state.sources import Keyed, newest_version, source_of
+    from dds.storage.client_state.sources import Keyed, newest_version
 
     salts = dict(sorted(private_contents(session), key=lambda each: -each[0].put_ms))
     named = [note for note in salts if note.name == valid_name(text).rstrip("/")]
@@ -208,16 +207,19 @@ def newest_private(session: Session, text: str, updated: Sequence[str] = ()) -> 
         ids = catalog.histories.of(note.cid for note in salts)
         continued = [find_history(catalog, Path(path)).history for path in updated if path != STDIN]
         own = continued[0] if len(continued) == 1 else None
-        if is_path := bool(text and not named):
-            own = next(iter(catalog.histories.named(text) or catalog.histories.from_path(source_of(text))), None)
-            named = [note for note in salts if own is not None and note.name == own.name]
+        if is_label := bool(text and not named):
+            own = next(iter(catalog.histories.named(text)), None)
+            versions = {(content, note.name) for content, note in own.versions} if own is not None else set()
+            named = [note for note in salts if (note.cid, note.name) in versions]
     if not named:
         return any_contents(session, [text])[0]
     chosen = newest_version([Keyed(note.cid, salts[note], ids[note.cid]) for note in named], b"" if own is None else own.id)
     if chosen is None:
         raise _ambiguous(session, named)
     is_own = all(each is not None and each.id in chosen.histories for each in continued)
-    if not (is_path or is_own) and (paths := _sources(session, [note for note in named if note.cid == chosen.cid])[chosen.cid]):
+    if not (is_label or is_own) and (
+        paths := _sources(session, [note for note in named if note.cid == chosen.cid])[chosen.cid]
+    ):
         session.say(f"note: using the key of {printable(min(paths))}; whoever has its link can read this too")
     return chosen.cid
 
@@ -309,8 +311,6 @@ def contents_and_path(session: Session, text: str) -> tuple[list[CID], str]:
     try:
         content, path = split_content(followed(session, text))
     except InputError:
-        if "/" not in (name := as_name(session, text)):
-            text = name
         if "/" in text.rstrip("/") and local_named(session, text) is None:  # it was meant as a link
             raise
         return any_contents(session, with_sites(session, [text])[:1]), ""
@@ -381,7 +381,7 @@ def _find_all(session: Session, notes: Sequence[ContentNote], texts: Sequence[st
 
 
 def _find(catalog: Catalog, notes: Sequence[ContentNote], text: str, session: Session) -> list[CID]:
-    from dds.client.own_names import look_up
+    from dds.client.own_names import look_up, require_not_removed
 
     wanted, not_a_link = None, None
     try:
@@ -400,6 +400,7 @@ def _find(catalog: Catalog, notes: Sequence[ContentNote], text: str, session: Se
             f"{text} is a site, and this command takes one object",
             hint=f"its versions and their ContentIDs: {command_hint(f'site history {text}', session)}",
         )
+    require_not_removed(catalog, name, lambda words: command_hint(words, session))
     raise InputError(
         f"{printable(text[:80])} was not stored from this home", hint=f"list your objects with: {command_hint('list', session)}"
     )

@@ -148,7 +148,7 @@ def _fact_lines(facts: Facts) -> list[str]:
     reads = "unknown until it is stored" if facts.reads_per_day is None else f"{facts.reads_per_day:g} reads per day"
     lines = [
         f"name         {printable(facts.name)}, a {facts.kind}",
-        f"type         {facts.content_type}",
+        f"type         {'mostly ' * (facts.kind == 'directory')}{facts.content_type}",
         f"size         {size}",
         f"popularity   {reads}",
     ]

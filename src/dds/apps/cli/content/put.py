@@ -13,6 +13,7 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.link_scope import tell_scope
+from dds.apps.cli.common.links import typed_name
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
 from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import (
@@ -28,6 +29,7 @@ from dds.apps.cli.content.cid import (
     check_paths,
 )
 from dds.apps.cli.content.own_contents import has_private_version, newest_private, older_versions
+from dds.client import name_uses
 from dds.primitives.errors import InputError
 from dds.primitives.ids import id_text
 from dds.primitives.money import short_tokens
@@ -184,7 +186,7 @@ def put(
     if key_of is not None:
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
-        options = replace(options, key_of=newest_private(session, key_of, paths))
+        options = replace(options, key_of=newest_private(session, typed_name(session, key_of, name_uses.ONE_OBJECT), paths))
     if private is None and keep_key is not None:
         private = True
     options = replace(options, private=key_of is not None or private, keep_key=keep_key)

@@ -7,10 +7,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.links import typed_names
 from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.apps.cli.content import put
 from dds.apps.cli.content.own_contents import ContentsArgument, own_and_foreign
 from dds.apps.cli.content.renew import quote_prompt, result_line
+from dds.client import name_uses
 from dds.primitives.errors import InputError
 from dds.primitives.money import short_tokens
 
@@ -44,6 +46,7 @@ def recover(
     failed, use 'dds repair'.
     """
 
+    contents = typed_names(session, contents, name_uses.ALL_OBJECTS)
     own, others = own_and_foreign(session, contents or [])
     if upload and others:
         raise InputError("--upload takes only this home's objects", hint="for others, use 'dds export' and 'dds import'")

@@ -9,6 +9,7 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
+from dds.apps.cli.common.links import typed_names
 from dds.apps.cli.common.node_home import daemon_start_hint
 from dds.apps.cli.common.session import Session, command, command_hint, fields, with_client
 from dds.apps.cli.content.auto_renew import keep_by_budget, set_auto_renewal
@@ -20,6 +21,7 @@ from dds.apps.cli.content.own_contents import (
     with_buckets,
     with_sites,
 )
+from dds.client import name_uses
 from dds.client.named_links import find_address, find_name
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
@@ -80,6 +82,7 @@ def renew(
         raise InputError("give either the objects to renew or --all", hint="list your objects with: dds list")
     if keep is not None and any(map(find_name, contents or ())):
         raise InputError("--keep marks single objects, and a site has several", hint="keep sites with: dds renew --auto AMOUNT")
+    contents = typed_names(session, contents, name_uses.ALL_OBJECTS)
     if contents and keep is None:
         contents = with_sites(session, with_buckets(session, contents))
     addresses = [address for text in contents or () if (address := find_address(text))]

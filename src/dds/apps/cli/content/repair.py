@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common import exits
+from dds.apps.cli.common.links import typed_names
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, progress_on, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
 from dds.apps.cli.content.repair_views import show_reasons, show_status
+from dds.client import name_uses
 from dds.primitives.errors import InputError
 from dds.primitives.text import and_more, counted, printable
 from dds.primitives.units import human_bytes
@@ -63,6 +65,7 @@ def repair(
         contents = rest
     if everything == bool(contents):
         raise InputError("give either the objects to repair or --all", hint="list your objects with: dds list")
+    contents = typed_names(session, contents, name_uses.ALL_OBJECTS)
     chosen = (
         own_contents(session, [], everything=True, with_catalog=True)
         if everything

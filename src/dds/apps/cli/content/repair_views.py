@@ -6,8 +6,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.health_words import HEALTH_WORDS
+from dds.apps.cli.common.links import typed_names
 from dds.apps.cli.common.session import Session, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, own_contents
+from dds.client import name_uses
 from dds.primitives.errors import ConfigError, InputError
 from dds.primitives.ids import SegmentID, id_text, parse_id
 from dds.primitives.node_names import node_label
@@ -90,7 +92,7 @@ def _sorted_out(session: Session, named: Sequence[str]) -> tuple[list[SegmentID]
             segments.append(SegmentID(parse_id(text)))
         except InputError:
             others.append(text)
-    return segments, any_contents(session, others, sites=True)
+    return segments, any_contents(session, typed_names(session, others, name_uses.ALL_OBJECTS), sites=True)
 
 
 def _reason_lines(each: ExplainedSegment) -> list[str]:

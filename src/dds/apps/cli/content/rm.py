@@ -11,7 +11,7 @@ import typer
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.ends_notice import contents_text
-from dds.apps.cli.common.links import refresh_catalog, span_of
+from dds.apps.cli.common.links import refresh_catalog, span_of, typed_names
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.compact import compaction_json, show_quote, summary
 from dds.apps.cli.content.own_contents import (
@@ -22,6 +22,7 @@ from dds.apps.cli.content.own_contents import (
     own_contents,
     with_sites,
 )
+from dds.client import name_uses
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.text import counted, printable, valid_name
@@ -74,6 +75,7 @@ def rm(
         raise InputError("--at selects one version", hint="give either --at or --all-versions")
     from dds.client.own_names import Which
 
+    contents = typed_names(session, contents, name_uses.REMOVE, at)
     is_asking = not (yes or session.json) and sys.stdin.isatty()
     which = Which(span_of(at), all_versions or is_asking, "pass --all-versions, or --at TIME for one")
     try:

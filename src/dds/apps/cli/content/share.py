@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions
+from dds.apps.cli.common.asking import ask_yes
+from dds.apps.cli.common.links import AT_HELP, find_link, pointing_to_versions, span_of, typed_name
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
 from dds.apps.cli.content.put import (
@@ -19,6 +21,7 @@ from dds.apps.cli.content.put import (
     quote_prompt,
     summary,
 )
+from dds.client import name_uses
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.units import human_bytes
@@ -36,7 +39,9 @@ def share(
     session: Session,
     content: Annotated[
         str | None,
-        typer.Argument(metavar="NAME[/PATH]", help="A file or folder, below a name from 'dds list', a ContentID or a link."),
+        typer.Argument(
+            metavar="NAME[/PATH]", help="A stored file or folder: its ./path, or below a name, a ContentID or a link."
+        ),
     ] = None,
     at: Annotated[str | None, typer.Option("--at", metavar="TIME", help=AT_HELP)] = None,
     term: TermOption = "",
@@ -51,6 +56,8 @@ def share(
 
     It reads that part from the network and stores a copy under a new key, with its own term and cost. Each run makes another
     copy, which 'dds rm --erase' takes offline. Changing or erasing the original does not affect it.
+
+    If the local copy differs from the newest version, it asks. --yes does not answer that; --at states the version.
     """
     session = replace(session, quiet=quiet)
     if listing:
@@ -61,11 +68,16 @@ def share(
     if not content:
         raise InputError("nothing to share was given", hint="dds share NAME/PATH; to see your shares: dds share --list")
     price_max = parse_price_max(max_price)
+    typed, content = content, typed_name(session, content, name_uses.SHARE, at)
     link = find_link(session, content, at=at)
     confirm = quote_prompt(session, accept=yes, question="Share it?")
 
+    def confirm_difference(text: str) -> bool:
+        return not session.json and sys.stdin.isatty() and ask_yes(f"{text}. Share the stored version?")
+
     async def work(client: ClientSession) -> None:
         from dds.client import sharing
+        from dds.client.shared_version import Asked
 
         with progress_on(session) as report:
             made = await sharing.share(
@@ -73,7 +85,7 @@ def share(
                 link.cid,
                 link.path,
                 key=link.key,
-                given=content,
+                asked=Asked(typed, content, span_of(at), confirm_difference),
                 term=term,
                 price_max=price_max,
                 confirm=confirm,
@@ -82,6 +94,8 @@ def share(
             )
         stable = await _stable_link(client, content, link.path) if made.stored is None else None
         session.result({**_json(session, made), "address": stable}, [made.link], exact=made.link)
+        if made.version is not None:
+            session.say(f"the link opens {made.version.text}")
         if made.stored is None:
             session.say(sharing.PUBLIC_NOTE)
             if stable is not None:

@@ -158,6 +158,8 @@ def key(
     made = with_client(session, lambda client: create_build_key(client, name, units, config, out, root=root))
     home, secret = (None, made.secret.text()) if out is None else (str(out), None)
     data = {**site_fields(made.site), "home": home, "key": secret, "account": made.account, "budget": units}
+    if secret:
+        session.protect_output()
     session.result(data, home or secret or "")
     spending = f" and spend {format_tokens(units)} from the account {account_text(made.account)}" if units else ""
     session.say(f"{home or 'this key'} can publish {name}{spending}; keep it secret")

@@ -8,10 +8,11 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, with_ledger
 from dds.apps.cli.common.ledger_text import epoch_date, facts
-from dds.apps.cli.common.links import resolved
+from dds.apps.cli.common.links import resolved, typed_name
 from dds.apps.cli.common.session import Session, command, fields, with_client
 from dds.apps.cli.content.own_contents import any_contents, with_sites
 from dds.apps.cli.money.wallet import positive_tokens
+from dds.client import name_uses
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.money import format_tokens, short_tokens
@@ -54,6 +55,7 @@ def sponsor(
         raise InputError("give AMOUNT and its options, or --stop, or neither", hint="dds sponsor CONTENTID 5")
     ledger_home(session)
     units = None if amount is None else positive_tokens(amount)
+    content = typed_name(session, content, name_uses.ONE_OBJECT)
     named = with_sites(session, [resolved(session, content)])[0]
     cid, *older = any_contents(session, [named])
     if older:

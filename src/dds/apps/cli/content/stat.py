@@ -7,9 +7,10 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from dds.apps.cli.common.link_scope import tell_scope
-from dds.apps.cli.common.links import AT_HELP
+from dds.apps.cli.common.links import AT_HELP, typed_name
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
 from dds.apps.cli.content.own_contents import content_and_path
+from dds.client import name_uses
 from dds.client.named_links import find_name
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
@@ -47,6 +48,7 @@ def stat(
     if not content:
         _home(session)
         return
+    content = typed_name(session, content, name_uses.ONE_OBJECT, at)
     root, path = content_and_path(session, content, at)
     if path:
         raise InputError("stat takes a ContentID without a path", hint=f"to list its entries, run: dds ls {cid_text(root)}")

@@ -9,11 +9,13 @@ from typing import TYPE_CHECKING, Annotated, Literal
 import typer
 
 from dds.apps.cli.common import ledger_session
+from dds.apps.cli.common.links import typed_name
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, group, progress_on, with_client
 from dds.apps.cli.content.own_contents import contents_and_path
 from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt
 from dds.apps.cli.content.tier_auto import auto, log
+from dds.client import name_uses
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.money import short_tokens
@@ -76,6 +78,7 @@ def move(
     The new copy is verified before the old one is removed. The ContentID does not change. A name stands for all its
     versions; data that they share moves once.
     """
+    content = typed_name(session, content, name_uses.ALL_OBJECTS)
     roots, path = contents_and_path(session, content)
     if path:
         raise InputError(

@@ -8,7 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common import ledger_session
+from dds.apps.cli.common.links import typed_names
 from dds.apps.cli.common.session import Session, command_hint, fields, progress_on, with_client
+from dds.client import name_uses
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import id_text
@@ -72,6 +74,7 @@ def auto(
     from dds.storage.homes.policy_file import load_policy
 
     home = ledger_session.ledger_home(session)
+    contents = typed_names(session, contents, name_uses.ALL_OBJECTS)
     named = [contents_and_path(session, text) for text in contents or ()]
     if any(path for _, path in named):
         raise InputError("only whole objects can be moved, not a path inside one", hint="remove the path")

@@ -7,8 +7,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from dds.apps.cli.common import exits
-from dds.apps.cli.common.links import find_named, join_path, span_of
+from dds.apps.cli.common.links import find_named, join_path, span_of, typed_name
 from dds.apps.cli.common.session import Session, command, command_hint, progress_on, with_client
+from dds.client import name_uses
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import counted, printable
@@ -54,6 +55,7 @@ def versions(
     if wants_paths and limit is not None:
         raise InputError("--limit applies to the list of versions", hint="leave out --limit, or --changes, --at and --since")
     spans = span_of(at), span_of(since)
+    name = typed_name(session, name, name_uses.BROWSE)
     named, path = find_named(session, name)
     path = join_path(path, "")
     if wants_paths:
@@ -70,7 +72,8 @@ def versions(
     session.result(found, describe(found))
     for row in found.versions:
         held = row.held and f"held, because a later version is suspicious: {row.held}"
-        for text in filter(None, (row.doubt and f"suspicious: {row.doubt}", held, row.problem)):
+        partial = f"partial: {row.partial}" * (row.partial not in row.doubt)
+        for text in filter(None, (row.doubt and f"suspicious: {row.doubt}", partial, held, row.problem)):
             session.say(f"{row.time}: {text}")
     if found.restore is not None:
         what = "to bring it back" if found.versions[0].change == "removed" else "to get the version before"
@@ -107,13 +110,16 @@ def _change_line(change: Change, name: str) -> str:
 
 def describe(found: VersionList) -> str:
     from dds.apps.cli.common.ledger_text import aligned
+    from dds.protocol.histories import HERE_MARK
 
     has_files = any(row.files is not None and row.kind != "file" for row in found.versions)
-    rows: list[list[object]] = [["date", "size", *["files"] * has_files, "changes", "ContentID"]]
+    has_sources = any(row.source_label for row in found.versions)
+    rows: list[list[object]] = [["date", "size", *["files"] * has_files, "changes", "ContentID", *["source"] * has_sources]]
     for row in found.versions:
         size = "" if row.size_bytes is None else human_bytes(row.size_bytes)
         files = "" if row.files is None else f"{row.files:,}"
         rows.append([row.time, size, *[files] * has_files, printable(_changes_text(row)), cid_text(row.content)])
+        rows[-1] += [f"{printable(row.source_label)} {row.source}{HERE_MARK * row.is_from_here}"] * has_sources
     return aligned(rows, [0] * len(rows[0]), (1, 2) if has_files else (1,), 0)
 
 
@@ -122,4 +128,4 @@ def _changes_text(row: VersionRow) -> str:
     if (found := row.changes) is not None and row.change != "metadata":
         counts = {"added": found.added, "changed": found.changed, "removed": found.removed, "touched": found.metadata}
         text = "about " * (not found.is_exact) + ", ".join(f"{count:,} {word}" for word, count in counts.items() if count)
-    return text + " (SUSPICIOUS)" * bool(row.doubt) + " (held)" * bool(row.held)
+    return text + " (SUSPICIOUS)" * bool(row.doubt) + " (PARTIAL)" * bool(row.partial) + " (held)" * bool(row.held)

@@ -14,8 +14,9 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.ledger_text import facts, table
-from dds.apps.cli.common.links import find_link
+from dds.apps.cli.common.links import find_link, typed_name
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
+from dds.client import name_uses
 from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, IntegrityError, NotFoundError
 from dds.primitives.ids import ID_TEXT_CHARS, id_text, parse_id
@@ -83,7 +84,7 @@ def _segments(session: Session, what: str) -> list[bytes]:
 
 
 def _content(session: Session, what: str) -> CID:
-    link = find_link(session, what)
+    link = find_link(session, typed_name(session, what, name_uses.ONE_OBJECT))
     if link.path.strip("/"):
         raise InputError("only a whole object has a placement, not a path inside it", hint="remove the path")
     return link.cid

@@ -15,8 +15,10 @@ import typer
 
 from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesOption, confirm, ledger_home, told, with_ledger
 from dds.apps.cli.common.ledger_text import about_span, facts
+from dds.apps.cli.common.links import typed_name
 from dds.apps.cli.common.session import Session, command, command_hint, with_client
 from dds.apps.cli.money.wallet import positive_tokens
+from dds.client import name_uses
 from dds.primitives.amounts import duration_text
 from dds.primitives.cid import CID, cid_text, parse_cid
 from dds.primitives.errors import DDSError, InputError, NotFoundError
@@ -119,6 +121,7 @@ def _contents_named(session: Session, text: str) -> list[CID]:
     is_class = re.sub(r"-\d+-\d+$", "", text) in (*CLASSES, CUSTOM_CLASS, *SIZED_CLASSES)
     if is_class or (len(text) == ID_TEXT_CHARS and text.isalnum()):
         return []
+    text = typed_name(session, text, name_uses.ONE_OBJECT)
     if (named := local_named(session, text)) is None:
         return _site_named(session, text)
     content = chosen_version(session, named, None).content

@@ -27,7 +27,7 @@ from dds.apps.cli.common.session import Session, command, fields, group
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.ledger_client.node_standing import price_now
 from dds.ledger_client.standing_text import HAND_OVER, vetting_text
-from dds.placement.roles import SSN, usual_ask
+from dds.placement.roles import SSN, TERM_OFFERED, usual_ask
 from dds.primitives.errors import InputError, NotFoundError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import format_tokens, parse_tokens, short_tokens
@@ -58,7 +58,6 @@ TermOption = Annotated[
 CapacityOption = Annotated[
     str | None, typer.Option("--capacity", metavar="SIZE", help="Disk space to offer, for example 500GiB.")
 ]
-TERM_DEFAULT: Final = "365d"
 _STATUS: Final = ("active", "retiring", "faulted")  # by ledger.records.NodeStatus
 
 
@@ -221,7 +220,7 @@ def register(
         params, chain = await desk.params(), await desk.chain()
         usual = min(price_now(chain, roles), usual_ask(chain.lane(SSN).price, roles))
         price = await asked_price(desk, ask, roles) if ask is not None else usual
-        epochs = parse_span(term or TERM_DEFAULT, params)
+        epochs = parse_span(term or TERM_OFFERED, params)
         pays = await desk.payout(payout)
         terms = f"{human_bytes(size)} at {ask_text(price, params)}, for terms up to {span_text(epochs, params)}"
         called = config.public_name or config.name

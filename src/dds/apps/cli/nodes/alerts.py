@@ -1,4 +1,4 @@
-"""`dds node alerts`: choose how the node tells its operator, and try it."""
+"""`dds alerts`: choose how this home and its node tell their owner, and try it. It is also `dds node alerts`."""
 
 from __future__ import annotations
 
@@ -11,12 +11,16 @@ import typer
 from dds.apps.cli.common import exits
 from dds.apps.cli.common.ledger_text import facts
 from dds.apps.cli.common.node_home import load
-from dds.apps.cli.common.session import Session, command_hint, run_async
+from dds.apps.cli.common.session import Session, command, command_hint, run_async
 from dds.primitives.errors import InputError
 
 if TYPE_CHECKING:
     from dds.client.alerts.trial import Trial
     from dds.storage.homes.home import NodeConfig, NodeHome
+
+
+def register(app: typer.Typer) -> None:
+    command(app)(alerts)
 
 
 def alerts(
@@ -30,24 +34,22 @@ def alerts(
     ] = None,
     heartbeat: Annotated[
         str | None,
-        typer.Option(metavar="URL", help="URL to fetch every four minutes, for a service that notices silence; '' for none."),
+        typer.Option(metavar="URL", help="URL that the node fetches every four minutes, for a silence alarm; '' for none."),
     ] = None,
-    test: Annotated[
-        bool, typer.Option("--test", help="Have the node send a test alert and a heartbeat, and show the answers.")
-    ] = False,
+    test: Annotated[bool, typer.Option("--test", help="Send a test alert and a heartbeat, and show the answers.")] = False,
     off: Annotated[bool, typer.Option("--off", help="Remove the webhook, the command and the heartbeat.")] = False,
 ) -> None:
-    """Have the node tell you when something is wrong, and when it is over.
+    """Choose how you are told when something is wrong.
 
-    It also tells you when your content or its money runs out, when much is removed, and when a vote is open. In a home without
-    a node, its S3 server or gateway sends the alerts about content. Without an option, shows the settings.
-    A running node applies changes within a minute.
+    Alerts tell of a failed or suspicious backup, of content or money that runs out, of large removals, of a node's problems
+    and of open votes. Each backup sends them, and so does the home's node, daemon, S3 server or gateway. Without an option,
+    shows the settings. A running node applies changes within a minute.
     """
     given = {"alert_url": _checked(url), "alert_command": command, "heartbeat_url": _checked(heartbeat)}
     files, config = _change(session, {name: value or "" for name, value in given.items() if value is not None or off})
     shown = {  # the rest of each may be a secret
         "webhook": urlsplit(config.alert_url).hostname or "",
-        "command": "set in node.toml" * bool(config.alert_command),
+        "command": ("set in node.toml" if files else "set") * bool(config.alert_command),
         "heartbeat": urlsplit(config.heartbeat_url).hostname or "",
     }
     if test and not any(shown.values()):
@@ -59,7 +61,7 @@ def alerts(
         return
     session.result({**shown, "failures": {}}, facts([(name, text or "none") for name, text in shown.items()]))
     if any(given.values()):
-        session.say(f"try it with: {command_hint('node alerts --test', session)}")
+        session.say(f"try it with: {command_hint('alerts --test', session)}")
 
 
 def _report(session: Session, shown: dict[str, str], trial: Trial, is_from_node: bool) -> None:
@@ -71,7 +73,7 @@ def _report(session: Session, shown: dict[str, str], trial: Trial, is_from_node:
     rows.append(("sent by", "the running node" if is_from_node else "this command"))
     session.result({**shown, "failures": trial.failures, "answers": trial.answers, "from_node": is_from_node}, facts(rows))
     if not is_from_node:
-        session.say("no node runs here; a service may have other rights and variables than this terminal")
+        session.say("no node runs here; a service or a scheduled backup may have other rights and variables than this terminal")
     elif shown["command"] and trial.is_confined:
         session.say(f"warning: the node runs with {_confinement(session)}")
     if trial.failures:
@@ -99,7 +101,9 @@ def _change(session: Session, changes: dict[str, Any]) -> tuple[NodeHome | None,
     if channels_of(own := home_settings(home)):
         changes = {"alert_url": own.alert_url, "alert_command": own.alert_command} | changes
     has_node = home.node.config_file.exists() or NodeHome(home.root).config_file.exists()
-    if has_node or changes.get("heartbeat_url") or not home.config_file.exists():
+    if changes.get("heartbeat_url") and not has_node:
+        raise InputError(f"only a node sends a heartbeat, and there is no node in {home.root}", hint="use --url or --command")
+    if has_node:
         files, config = load(session)
         write_node_config(files.config_file, config := replace(config, **changes))
         save_home_settings(home, "", "")

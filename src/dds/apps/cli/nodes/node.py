@@ -42,7 +42,7 @@ def app() -> typer.Typer:
     command(made, "earnings")(node_earnings.earnings)
     command(made, "set")(node_set.set_node)
     command(made, "page")(page.page)
-    command(made, "alerts")(alerts.alerts)
+    command(made, "alerts", hidden=True)(alerts.alerts)
     command(made, "away")(away.away)
     command(made, "move")(disks.move)
     command(made, "add-disk")(disks.add_disk)

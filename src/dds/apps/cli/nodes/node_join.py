@@ -17,13 +17,14 @@ from dds.apps.cli.common.ledger_session import LedgerSession, WalletOption, YesO
 from dds.apps.cli.common.ledger_text import parse_span
 from dds.apps.cli.common.node_home import load
 from dds.apps.cli.common.session import Session
-from dds.apps.cli.money.stake import TERM_DEFAULT, AskOption, TermOption, asked_price
+from dds.apps.cli.money.stake import AskOption, TermOption, asked_price
 from dds.apps.cli.nodes.capacity import is_proposal, prospects_json, tell_prospects
 from dds.apps.cli.nodes.node_init import connect_home
 from dds.apps.cli.nodes.node_name import publish_own_name
 from dds.apps.cli.nodes.node_standing import tell_missing
+from dds.ledger.requirements import capacity_least
 from dds.ledger_client.node_standing import NodeStanding, offered_bytes, price_now, read_standing
-from dds.placement.roles import SSN, STORAGE_ROLES, only_archives, usual_ask
+from dds.placement.roles import SSN, STORAGE_ROLES, TERM_OFFERED, only_archives, usual_ask
 from dds.primitives.errors import ConfigError, DDSError, LedgerRefused
 from dds.primitives.ids import account_text, short_id
 from dds.primitives.money import format_tokens, parse_tokens
@@ -201,7 +202,12 @@ async def _register(desk: LedgerSession, config: NodeConfig, key: SigningKey, te
     if await desk.left(lambda body: isinstance(body, RegisterNode) and body.node_id == key.public):
         return  # the stake was paid before that was sent, so do not pay it again
     params, roles, price = await desk.params(), sorted(set(config.roles)), await _asked(desk, config, terms)
-    epochs = parse_span(terms.term or TERM_DEFAULT, params)
+    if config.capacity_bytes < (least := capacity_least(params, roles)):  # the ledger refuses only after the bond
+        raise ConfigError(
+            f"a storage node must offer at least {human_bytes(least)}, not {human_bytes(config.capacity_bytes)}",
+            hint="raise it with: dds node set --capacity SIZE",
+        )
+    epochs = parse_span(terms.term or TERM_OFFERED, params)
     payout = await desk.payout(terms.payout)
     operator, offered = await _operator(desk)
     stores = not STORAGE_ROLES.isdisjoint(roles)

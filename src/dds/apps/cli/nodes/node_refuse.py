@@ -11,8 +11,10 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
+from dds.apps.cli.common.links import typed_names
 from dds.apps.cli.common.node_home import node_home, start_hint
 from dds.apps.cli.common.session import Session, with_client
+from dds.client import name_uses
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.errors import DDSError, InputError
 
@@ -88,6 +90,8 @@ def _comment(target: str, why: str) -> str:
 
 
 def _look_up(session: Session, texts: Sequence[str]) -> list[list[CID]]:
+    texts = typed_names(session, texts, name_uses.RESTORE)
+
     async def work(client: ClientSession) -> list[list[CID]]:
         from dds.apps.cli.common.targets import targets_of
 

@@ -23,7 +23,7 @@ from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.payment.offers import Confirm
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_stat import Usage
-from dds.client.read.dag_check import DagCheck, blocks_of, incomplete
+from dds.client.read.dag_check import DagCheck, InnerBlocks, blocks_of, incomplete
 from dds.client.read.fetcher import Fetcher
 from dds.client.results import Progress, PutOptions
 from dds.client.transfer.restripe import restripe
@@ -212,13 +212,15 @@ class Repacking:
         check = DagCheck(self.network, self.catalog)
         partials = await asyncio.to_thread(self.catalog.care.partials)
 
-        async def missing(manifest: Manifest) -> set[CID]:
+        shared = InnerBlocks()  # versions have most inner blocks in common
+
+        async def missing(manifest: Manifest, inner: InnerBlocks = shared) -> set[CID]:
             with blocks_of(self.network, manifest) as blocks:
-                return {block async for block in check.missing(blocks)}
+                return {block async for block in check.missing(blocks, inner.links, inner.update)}
 
         async def is_readable(manifest: Manifest) -> bool:
             try:
-                await missing(manifest)
+                await missing(manifest, InnerBlocks())
             except DDSError:
                 return False
             return True

@@ -2,10 +2,11 @@
 
 const VERSIONS_SHOWN = 24; // at first, and more with each press of the button
 
-function historyFacts({ id, versions }) {
+function historyFacts({ id, versions, suspicions }) {
   return [
     el("div", null, el("a", { href: `#/history/${id}` }, count(versions.length, "version"))),
-    versions.some((each) => each.doubt) && el("div", { class: "bad" }, "has a suspicious version"),
+    suspicions.length > 0 && el("div", { class: "bad" }, `has ${suspicions.length > 1 ? count(suspicions.length, "suspicious version") : "a suspicious version"}`),
+    !!versions[0].partial && el("div", { class: "bad" }, "the newest version is partial"),
   ];
 }
 
@@ -32,7 +33,8 @@ function historyVersionRow(history, version, row, compared, said) {
   return [
     [version.time, version === history.versions[0] && marked("good", " newest"),
       compared?.size_bytes != null && el("div", { class: "q" }, bytesText(compared.size_bytes), compared.kind === "directory" && compared.files > 0 && `, ${count(compared.files, "file")}`)],
-    [changeText(compared), version.doubt && el("div", { class: "bad" }, `Suspicious: ${shown(version.doubt)}`)],
+    [changeText(compared), version.doubt && el("div", { class: "bad" }, `Suspicious: ${shown(version.doubt)}`),
+      !version.doubt.includes(version.partial) && el("div", { class: "bad" }, `Partial: ${shown(version.partial)}`)],
     row ? el("a", { href: `#/content/${row.content}` }, healthText(row)) : "",
     row ? termText(row) : "",
     el("div", { class: "actions" },
@@ -42,13 +44,13 @@ function historyVersionRow(history, version, row, compared, said) {
   ];
 }
 
-function doubtCard({ id, label, versions }) {
-  const at = versions.findLastIndex((each) => each.doubt), good = versions[at + 1];
-  return at >= 0 && el("div", { class: "card", role: "alert" },
-    el("p", { class: "bad" }, `The version of ${versions[at].time} is suspicious: ${shown(versions[at].doubt)}.`),
-    good && el("p", null, `The last version before it is that of ${good.time}.`),
-    el("div", { class: "row" }, changeButton("Accept", `the changes of ${shown(label)}`, `histories/${id}/accept`),
-      marked("q", "Until you accept the change, retention keeps the version before it.")));
+function doubtCards({ id, label, suspicions }) {
+  const card = ({ put_ms, time, why, good_time }) => el("div", { class: "card", role: "alert" },
+    el("p", { class: "bad" }, `The version of ${time} is suspicious: ${shown(why)}.`),
+    el("div", { class: "row" }, changeButton("Accept", `the changes of ${shown(label)} of ${time}`, `histories/${id}/${put_ms}/accept`),
+      good_time && marked("q", `Until you accept the change, retention keeps the version of ${good_time}.`)));
+  return [...suspicions.map(card),
+    suspicions.length > 1 && el("div", { class: "row" }, changeButton("Accept all", `suspicious versions of ${shown(label)}`, `histories/${id}/accept`))];
 }
 
 async function drawHistory(place, id) {
@@ -62,7 +64,7 @@ async function drawHistory(place, id) {
     const { label, path, versions } = history(), rows = new Map(listing.contents.map((row) => [row.content, row]));
     const cells = (version, at) => historyVersionRow(history(), version, rows.get(version.content), comparisons.get(keyOf(versions, at)), said);
     return [
-      el("h1", { class: "n" }, shown(label)), quiet(count(versions.length, "version"), path && `, last stored from ${shown(path)}`), doubtCard(history()),
+      el("h1", { class: "n" }, shown(label)), quiet(count(versions.length, "version"), path && `, last stored from ${shown(path)}`), ...doubtCards(history()),
       table(["Version", "Changes", "Health", "Stored until", "Actions"], versions.slice(0, limit).map(cells)),
       versions.length > limit && el("div", { class: "row" }, button("Show older versions", () => ((limit += VERSIONS_SHOWN), show(draw()), compare()))),
     ];

@@ -84,7 +84,7 @@ function termText({ term, stored_text, in_grace, todo }) {
 }
 
 const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace
-  || !!row.history?.versions.some((each) => each.doubt);
+  || row.history?.suspicions.length > 0 || !!row.history?.versions[0].partial;
 const healthText = ({ health, live, fragments }) => {
   const [level, text] = HEALTH[health];
   return marked(level, text + (live == null ? "" : ` ${live}/${fragments}`));

@@ -39,7 +39,7 @@ function verdictCard({ verdict, aspects, problems, warnings, has_alerts, is_paid
   return el("section", { class: "card", "aria-label": "Health", "data-verdict": verdict }, el("strong", { class: kind }, words),
     el("div", { class: "facts" }, shownAspects.map(([name, state]) => marked(VERDICTS[state][0], `${VERDICTS[state][1]} ${ASPECTS[name]}`))),
     [...problems, ...warnings].map(finding),
-    !has_alerts && quiet("To be told when this changes: ", el("code", null, "dds node alerts --url URL")));
+    !has_alerts && quiet("To be told when this changes: ", el("code", null, "dds alerts --url URL")));
 }
 
 function spaceCard({ capacity_bytes, used_bytes, trash_bytes, free_bytes, disks }) {
