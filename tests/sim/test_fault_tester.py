@@ -18,8 +18,18 @@ from harness.sim.tester.lines import LINE_FAULTS, drawn_lines
 from harness.sim.tester.oracle import Object, Promises, Register, instant
 from harness.sim.tester.outcomes import check_refusal, rarely_successful
 from harness.sim.tester.preludes.table import PRELUDES
-from harness.sim.tester.retention import certainly_kept
-from harness.sim.tester.seeds import ERRAND_SEEDS, THEMES, Options, has_backups, is_protected, plan_of, prelude_of
+from harness.sim.tester.retention import BY_OPTION, DAY_MS, LAST_STATE, RECENT, Attempt, promised_runs
+from harness.sim.tester.seeds import (
+    BACKUP_STORIES,
+    ERRAND_SEEDS,
+    THEMES,
+    Options,
+    backup_story_of,
+    has_backups,
+    is_protected,
+    plan_of,
+    prelude_of,
+)
 
 ROOT = Path(__file__).parents[2]
 READ_ONLY = """
@@ -35,7 +45,7 @@ LEFT_OUT = {
         daemon start, daemon stop, ledger run, node run, service install, service start, service stop, devnet down, devnet kill,
         devnet outage, devnet pause, devnet resume, devnet start, devnet up""",
     "it writes settings and keys on its own machine only": """
-        cache clear, gateway reader, gateway token, ledger init, ledger invite, node alerts, node init,
+        cache clear, gateway reader, gateway token, ledger init, ledger invite, alerts, node init,
         gateway setup, s3 setup, network gateways, policy init, wallet grant, wallet new""",
     "it needs real sockets; the tester founds its network from a genesis, and nodes stake with `node join`": """
         network create""",
@@ -80,10 +90,10 @@ def test_every_command_is_in_the_tester_or_changes_nothing_or_has_a_reason():
 def test_a_seed_keeps_every_promise_and_replays_exactly():
     """`make sim RUNS=10` plays more."""
     features = [f"--feature={each}" for each in ("objects", "bucket", "posts", "sites", "backups")]
-    done, again = (sim("--seed", "1", "--nodes", "5", "--log", "info", *features, hash_seed=each) for each in "01")
+    done, again = (sim("--seed", "3", "--nodes", "5", "--log", "info", *features, hash_seed=each) for each in "01")
     assert done.returncode == exits.OK and "1 of 1 seeds kept every" in done.stdout, done.stdout + done.stderr
-    assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets"))
-    first, second = (re.sub(r"dds-sim-\w+", "", each.stdout.partition("seed 1: ")[0]) for each in (done, again))
+    assert all(f"{what} read back" in done.stdout for what in ("objects", "sites", "buckets", "backups"))
+    first, second = (re.sub(r"dds-sim-\w+", "", each.stdout.partition("seed 3: ")[0]) for each in (done, again))
     assert first.count("\n") > 50 and first == second
 
 
@@ -168,17 +178,29 @@ def test_backups_and_shares_outlast_their_homes():
     assert done.returncode == exits.OK and "versions removed by retention" in done.stdout, done.stdout + done.stderr
 
 
-def test_200_seeds_have_backups_with_and_without_a_working_key():
-    drawn = Counter(is_protected(seed, Options()) for seed in range(200) if has_backups(seed, Options()))
+def test_200_seeds_have_each_story_of_backups_with_and_without_a_working_key():
+    seeds = [seed for seed in range(200) if has_backups(seed, Options())]
+    drawn = Counter(is_protected(seed, Options()) for seed in seeds)
     assert min(drawn[True], drawn[False]) >= 20
+    assert len({(backup_story_of(seed), is_protected(seed, Options())) for seed in seeds}) == 2 * len(BACKUP_STORIES)
 
 
-def test_a_run_is_certainly_kept_only_if_no_later_attempt_may_have_replaced_it():
-    day_ms = 86_400_000
-    noons = [(at, at + 1000) for at in (day_ms * days + day_ms // 2 for days in (10, 11, 11, 13))]
-    assert certainly_kept(noons, {"--keep-last": 1, "--keep-daily": 2}) == {2, 3}
-    assert certainly_kept(noons, {"--keep-within": 3}) == {1, 2, 3}
-    assert certainly_kept([*noons[:3], (noons[2][1], noons[3][1])], {"--keep-daily": 2}) == {3}
+def noons(source, policy, *days):
+    return [Attempt(source, (at, at + 1000), policy) for at in (DAY_MS * each + DAY_MS // 2 for each in days)]
+
+
+def test_a_run_is_promised_only_if_no_later_attempt_may_have_replaced_it():
+    assert promised_runs(noons("laptop", {"--keep-within": 3}, 10, 11, 11, 13)).keys() == {1, 2, 3}
+    *runs, last = noons("laptop", {"--keep-last": 1, "--keep-daily": 2}, 10, 11, 11, 13)
+    assert promised_runs([*runs, last]) == {2: BY_OPTION, 3: LAST_STATE}
+    assert promised_runs([*runs, last._replace(span=(runs[-1].span[1], last.span[1]))]).keys() == {3}
+
+
+def test_the_default_promises_60_days_and_every_policy_the_last_state_of_each_source():
+    runs = [*noons("desktop", {}, 1, 2), *noons("laptop", {}, 39, 41, 42), *noons("server", {"--keep-last": 2}, 98, 99, 100)]
+    last_states = dict.fromkeys((1, 4, 7), LAST_STATE)
+    assert promised_runs(runs) == {3: RECENT, 6: BY_OPTION, **last_states}
+    assert promised_runs(runs, clock_error_ms=DAY_MS) == last_states
 
 
 def test_uploads_outlast_their_gateways():

@@ -18,6 +18,8 @@ ANYWHERE = {
     "it answers a question": "--yes",
 }
 LEFT_OUT = {
+    "it decides only when a run starts; test_scheduled_backups.py runs it": {"backup": "--every --at --schedules --wait"},
+    "it reads patterns that the tester gives with --exclude": {"backup": "--exclude-file"},
     "it chooses who signs; test_stolen_account.py runs it": {"wallet notice": "--backup --passphrase-file"},
     "it selects versions, which the tester names by their ContentIDs; test_versions.py runs it": {"rm": "--at --all-versions"},
     "the tester draws it for a backup, which is a put; test_histories.py runs it": {"put": "--name"},

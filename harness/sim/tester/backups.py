@@ -1,6 +1,6 @@
-"""Backups of folders that change, move, empty or are encrypted, from any home; and shares of their files.
+"""Backups of folders that change, move or empty, from any home; and shares of their files.
 
-Each acknowledged run is an ordinary promise, until retention may remove it. The runs of one folder never overlap each other.
+The files of an acknowledged run are promised for as long as retention.py says. The runs of one folder never overlap each other.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from harness.sim.tester.erasure import Erasures
 from harness.sim.tester.history import Violation
 from harness.sim.tester.objects import Objects
 from harness.sim.tester.oracle import Files, Object
-from harness.sim.tester.retention import Policy, Span, certainly_kept, policy_words
+from harness.sim.tester.retention import Attempt, Policy, Span, policy_words, promised_runs
 from harness.sim.tester.undoing import MOMENT_S
 from harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, UNSYNCHRONIZED, User, Users
-from harness.sim.tester.world import DAY_S, HOUR_S, Answer, Host
+from harness.sim.tester.world import Answer, Host
 
 POLICIES: Final[tuple[Policy, ...]] = (
     {"--keep-last": 1},
@@ -35,12 +35,15 @@ POLICIES: Final[tuple[Policy, ...]] = (
     {"--keep-within-hourly": 1, "--keep-within-daily": 3},
     {"--keep-within-weekly": 9, "--keep-within-monthly": 40, "--keep-within-yearly": 400},
 )
-FOLDERS_MAX: Final = 2  # of a user
+DEFAULT_CHANCE: Final = 0.5  # that a folder begins without any option
+DEFAULT_TERM: Final = "450d"
+HELD: Final = "the state before a suspicious change"
+FOLDERS_MAX: Final = 2  # of a user; only stories add more
 FILE_BYTES: Final = (*SMALL_BYTES[2:], *LARGE_BYTES[:2])
 FILES: Final = 6  # at first; enough that losing or rewriting all of them is suspicious
-PAUSES_S: Final = (2 * HOUR_S, DAY_S, DAY_S, 3 * DAY_S, 8 * DAY_S)
 PAID_PART: Final = 7 / 8  # of the term, for which a backup leaves every kept version paid
 CHANGE_CHANCE: Final = 0.25  # each, that a run has another home, policy or term
+LEAVING_DEFAULT_CHANCE: Final = 0.03  # instead, for a folder with the default policy
 
 
 @dataclass(eq=False)
@@ -49,19 +52,27 @@ class Run:
     span: Span
     home: Host
     disk: object
+    path: Path
+    policy: Policy
     result: Any = None  # if it was acknowledged
+
+    @property
+    def source(self) -> tuple[Host, Path]:
+        return self.home, self.path
 
 
 @dataclass(eq=False)
 class Folder:
+    """Its sources may share a history, and so they share their options. `path` and `files` are those of the next run."""
+
     user: User
     path: Path
     policy: Policy
-    term: str
+    term: str  # empty: the default
+    name: str = ""  # for --name
     files: Files = field(default_factory=dict)
     runs: list[Run] = field(default_factory=list)
     held: list[Run] = field(default_factory=list)
-    was_spoiled: bool = False  # only the first such change is certain to be unusual
     lock: asyncio.Lock = field(default_factory=asyncio.Lock)
 
 
@@ -79,21 +90,10 @@ class Backups(Objects):
             for _ in range(self._random.choice((1, 2))):
                 await self._night(folder)
 
-    async def back_up_for_days(self) -> None:
-        """Runs alone."""
-        folder = self._folder()
-        for _ in range(self._random.choice((3, 4, 5))):
-            await self._night(folder)
-            await self._world.leap(self._random.choice(PAUSES_S))
-
     async def back_up_elsewhere(self) -> None:
         async with (folder := self._folder()).lock:
             last = await self._night(folder)
-            moved = self._users.write({}, "disk") / self._random.choice((folder.path.name, "renamed"))
-            shutil.copytree(folder.path, moved)
-            shutil.rmtree(folder.path)
-            self._world.history.note(f"{folder.path.name} moves to {moved.parent.name}/{moved.name}")
-            folder.path = moved
+            self._move(folder, self._random.choice((self._namesake(folder), self._new_path())))
             self._counts["folders moved"] += bool(last.result and (await self._night(folder)).result)
 
     async def back_up_nothing(self) -> None:
@@ -108,34 +108,12 @@ class Backups(Objects):
                 folder.held.append(last)
                 await self._run(folder, last.home)
             else:
-                answer = await self._users.dds(last.home, "backup", folder.path, "--yes", is_valid=False)
+                answer = await self._users.dds(last.home, "backup", folder.path, *_name_words(folder), "--yes", is_valid=False)
                 if answer.ok and self._is_known(folder, last):
                     raise Violation(f"the backup of {folder.path.name} has stored an empty folder")
                 self._counts["empty folders refused"] += "--allow-empty" in answer.stderr
             self._write(folder, files)
             await self._night(folder)
-
-    async def back_up_ruins(self) -> None:
-        """All files are encrypted, or most are lost. Backups go on, and the owner may accept that in the end."""
-        async with (folder := self._folder()).lock:
-            last = await self._night(folder)
-            if folder.was_spoiled or not self._is_known(folder, last):
-                return
-            folder.was_spoiled = True
-            folder.held.append(last)
-            encrypted = {name: self._random.randbytes(len(data)) for name, data in folder.files.items()}
-            self._world.history.note(f"{folder.path.name} is ruined")
-            self._write(folder, self._random.choice((encrypted, dict([*folder.files.items()][:2]))))
-            run = await self._run(folder, last.home)
-            if run.result and not run.result["doubt"] and self._is_known(folder, last):
-                raise Violation(f"the backup of the ruins of {folder.path.name} raises no alert")
-            self._counts["suspicious versions"] += bool(run.result)
-            for _ in range(2):
-                run = await self._night(folder)
-            if run.result and self._random.random() < CHANGE_CHANCE:
-                folder.held.clear()
-                words = run.result["name"], "--accept", *["--ended"] * self._users.varies()
-                await self._users.dds(run.home, "backup", *words, is_valid=self._is_known(folder, run))
 
     async def share(self) -> None:
         """A file or a folder, of any version."""
@@ -168,7 +146,7 @@ class Backups(Objects):
     async def _share(self, folder: Folder, run: Run, path: str) -> Answer:
         is_known = self._is_known(folder, run)
         words: tuple[str, ...] = (f"{run.stored.content}/{path}",)
-        if is_known and self._random.random() < 1 / 2:
+        if is_known and all(each.source == run.source for each in folder.runs) and self._random.random() < 1 / 2:
             words = f"{run.result['name']}/{path}", "--at", iso_text(run.span[1] + 1000)
         answer = await self._users.dds(run.home, "share", *words, "--term", self._users.term(), "--yes", is_valid=is_known)
         if answer.ok and answer.results[0]["link"].partition("#")[2] == run.stored.link.partition("#")[2]:
@@ -178,23 +156,49 @@ class Backups(Objects):
     # -- folders ------------------------------------------------------------------------------------------------------------
 
     def _folder(self) -> Folder:
-        """A backup turns the shared catalog on, which the oracle does not expect of a user without a key backup."""
-        user = self._random.choice([each for each in self._users.all if each.is_backed_up] or self._users.all[:1])
+        user = self._user()
         own = [each for each in self._folders if each.user is user]
-        if own and (len(own) == FOLDERS_MAX or self._random.random() >= CHANGE_CHANCE):
+        if own and (len(own) >= FOLDERS_MAX or self._random.random() >= CHANGE_CHANCE):
             return self._random.choice(own)
-        folder = Folder(user, self._users.write({}, "album"), self._random.choice(POLICIES), self._users.term())
-        self._write(folder, {f"{'ab'[at % 2]}/{at}": self._data() for at in range(FILES)})
+        return self._new_folder(user)
+
+    def _user(self) -> User:
+        """A backup turns the shared catalog on, which the oracle does not expect of a user without a key backup."""
+        return self._random.choice([each for each in self._users.all if each.is_backed_up] or self._users.all[:1])
+
+    def _new_folder(self, user: User) -> Folder:
+        folder = Folder(user, self._new_path(), {}, "")
+        if self._random.random() >= DEFAULT_CHANCE:
+            folder.policy, folder.term = self._random.choice(POLICIES), self._users.term()
+        self._write(folder, self._files())
         self._folders.append(folder)
         return folder
+
+    def _new_path(self) -> Path:
+        return self._users.write({}, "disk") / self._users.write({}, "album").name
+
+    def _namesake(self, folder: Folder) -> Path:
+        return self._users.write({}, "disk") / folder.path.name
+
+    def _files(self) -> Files:
+        return {f"{'ab'[at % 2]}/{at}": self._data() for at in range(FILES)}
 
     def _data(self) -> bytes:
         return self._random.randbytes(self._random.choice(FILE_BYTES))
 
+    def _move(self, folder: Folder, path: Path) -> None:
+        if path != (old := folder.path):
+            self._world.history.note(f"{self._shown(old)} moves to {self._shown(path)}")
+            folder.path = shutil.copytree(old, path)
+            old.unlink() if old.is_symlink() else shutil.rmtree(old)
+
+    def _shown(self, path: Path) -> str:
+        return path.relative_to(self._world.root).as_posix()
+
     def _write(self, folder: Folder, files: Files) -> None:
         """Dates are a part of the ContentID, so they come from the simulated clock."""
         root = folder.path
-        root.mkdir(exist_ok=True)
+        root.mkdir(parents=True, exist_ok=True)
         now_s = self._world.now_ms() // 1000
         for name in sorted(folder.files.keys() - files.keys()):
             (root / name).unlink()
@@ -210,19 +214,14 @@ class Backups(Objects):
 
     # -- runs ---------------------------------------------------------------------------------------------------------------
 
-    async def _night(self, folder: Folder) -> Run:
+    async def _night(self, folder: Folder, home: Host | None = None) -> Run:
         """Add a file, rewrite one or change nothing; then back up."""
         random = self._random
         for name in random.choice(([f"a/new-{len(folder.runs)}"], [random.choice([*folder.files])], [f"b/{FILES}"], [])):
             self._write(folder, {**folder.files, name: self._data()})
         last = folder.runs[-1] if folder.runs else None
         stays = last and last.home in folder.user.homes and random.random() >= CHANGE_CHANCE
-        calm = self._users.calm()
-        is_known = last is not None and self._is_known(folder, last)
-        run = await self._run(folder, last.home if last and stays else random.choice(folder.user.homes))
-        if last and is_known and run.result and self._users.stayed(calm) and run.result["history"] != last.result["history"]:
-            raise Violation(f"the backup of {folder.path.name} does not continue its history")
-        return run
+        return await self._run(folder, home or (last.home if last and stays else random.choice(folder.user.homes)))
 
     def _is_known(self, folder: Folder, run: Run) -> bool:
         """Whether every home must find this run's version, and in the same history as the folder's other versions."""
@@ -235,16 +234,24 @@ class Backups(Objects):
         users = self._users
         user = folder.user
         calm = users.calm()
-        is_known = bool(folder.runs) and self._is_known(folder, folder.runs[-1])
-        words = self._options(folder, may_repeat=bool(calm) and is_known and user.is_tidy)
-        if is_known and users.varies():
-            words = [*words, "--name", folder.runs[-1].result["name"].partition("@")[0]]
+        steps = self._steps()
+        last = folder.runs[-1] if folder.runs else None
+        is_known = last is not None and self._is_known(folder, last)
+        is_same_source = last is not None and last.source == (home, folder.path)
+        if last and is_known and not folder.name and users.varies():
+            folder.name = last.result["name"].partition("@")[0]
+        continued = last if last and is_known and (is_same_source or (calm and _is_namesake(folder, last))) else None
+        words = (
+            *self._options(folder, may_repeat=bool(calm) and is_known and is_same_source and user.is_tidy),
+            *_name_words(folder),
+        )
         stored, write = self._begin(user, users.write({}, "version"), folder.files)
+        stored.backup = f"{self._shown(folder.path)} on {home.name} at {self._world.history.time()}"
         allowing = () if folder.files else ("--allow-empty",)
         if not folder.files:
             del user.promises.objects[stored.name]  # other steps could not put it
         began_ms = self._world.now_ms()
-        folder.runs.append(run := Run(stored, (began_ms, began_ms), home, home.disk))
+        folder.runs.append(run := Run(stored, (began_ms, began_ms), home, home.disk, folder.path, folder.policy))
         is_valid = (is_known or len(folder.runs) == 1) and not user.promises.has_lapsed(began_ms)
         self._doubt(folder)
         answer = await users.dds(home, "backup", folder.path, *words, *allowing, "--yes", is_valid=is_valid)
@@ -253,32 +260,40 @@ class Backups(Objects):
         if answer.results and answer.status is not None:  # also if its retention has failed
             run.result = answer.results[0]
             self._stored(user, stored, write, home, answer)
+            if continued and steps == self._steps() and run.result["history"] != continued.result["history"]:
+                raise Violation(f"the backup of {self._shown(folder.path)} does not continue its history")
             if answer.ok and users.stayed(calm) and user.is_tidy and UNSYNCHRONIZED not in answer.stderr:
                 self._settle(folder, run)
         await asyncio.sleep(MOMENT_S)  # so that `--at` tells runs apart
         return run
 
+    def _steps(self) -> object:
+        """Return an equal value for as long as no other step runs, which could remove a history."""
+        return self._world.steps_begun if self._world.steps_running == 1 else object()
+
     def _options(self, folder: Folder, *, may_repeat: bool) -> list[str]:
-        """Without options, a backup repeats those of the last one."""
-        if self._random.random() < CHANGE_CHANCE:
+        """Without options, a backup repeats those of the last one. So a folder cannot return to the defaults."""
+        is_default = not folder.policy
+        if self._random.random() < (LEAVING_DEFAULT_CHANCE if is_default else CHANGE_CHANCE):
             folder.policy = self._random.choice(POLICIES)
-        elif self._random.random() < CHANGE_CHANCE:
+        elif self._random.random() < (LEAVING_DEFAULT_CHANCE if is_default else CHANGE_CHANCE):
             folder.term = self._users.term()
         elif may_repeat:
             return []
-        return [*policy_words(folder.policy), "--term", folder.term, *map(str, self._users.any_class())]
+        return [*policy_words(folder.policy), *["--term", folder.term] * bool(folder.term), *map(str, self._users.any_class())]
 
     def _doubt(self, folder: Folder) -> None:
-        """Retention may now remove all but the runs that it certainly keeps, and what a revocation has brought back of them."""
+        """Retention may now remove all but the promised runs, and what a revocation has brought back of them."""
         promises = folder.user.promises
-        kept = {len(folder.runs) - 1}
-        if not promises.clock_error_ms:
-            kept |= certainly_kept([each.span for each in folder.runs], folder.policy)
-            kept.update(map(folder.runs.index, folder.held))
-        staying = [folder.runs[at].stored for at in kept]
+        reasons = {} if promises.clock_error_ms else {folder.runs.index(each): HELD for each in folder.held}
+        reasons |= promised_runs(
+            [Attempt(each.source, each.span, each.policy) for each in folder.runs], promises.clock_error_ms
+        )
+        for index, run in enumerate(folder.runs):
+            run.stored.reason = reasons.get(index, "")
         contents = {each.stored.content for each in folder.runs if each.result}
         for each in promises.objects.values():
-            if each.content in contents and each not in staying and each.is_certain:
+            if each.content in contents and not (each.backup and each.reason) and each.is_certain:
                 each.is_stored.begin(False)
 
     def _settle(self, folder: Folder, run: Run) -> None:
@@ -290,4 +305,20 @@ class Backups(Objects):
                 each.stored.is_stored.begin(False).acknowledge()
                 self._counts["versions removed by retention"] += 1
             elif self._is_known(folder, each) and each.result["history"] == run.result["history"]:
-                each.stored.extend(run.span[0] + int(PAID_PART * parse_duration_ms(folder.term)))
+                each.stored.extend(run.span[0] + int(PAID_PART * parse_duration_ms(folder.term or DEFAULT_TERM)))
+
+
+def _has_one_history(folder: Folder) -> bool:
+    """A run that failed may have begun another."""
+    return len({each.result and each.result["history"] for each in folder.runs}) == 1
+
+
+def _is_namesake(folder: Folder, last: Run) -> bool:
+    """Whether the next run has the name of the folder's only history, and all but one of the last run's several files."""
+    changed = [name for name, data in last.stored.files.items() if folder.files.get(name) != data]
+    is_alike = len(changed) <= 1 and len(last.stored.files) >= FILES
+    return is_alike and _has_one_history(folder) and last.result["name"] == (folder.name or folder.path.name)
+
+
+def _name_words(folder: Folder) -> tuple[str, ...]:
+    return ("--name", folder.name) if folder.name else ()

@@ -78,7 +78,8 @@ class Changes:
 
         if nodes := [each for each in world.nodes if each.is_up and each not in self._faults.out]:
             self._faults.has_changed = True
-            await world.dds(host := self._random.choice(nodes), "node leave", "--no-wait", "--yes")
+            if (await world.dds(host := self._random.choice(nodes), "node leave", "--no-wait", "--yes")).ok:
+                self._faults.leaving.add(host)
             self._faults.later(lambda: finish(host))
 
     async def prices(self) -> None:

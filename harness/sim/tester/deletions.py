@@ -59,7 +59,8 @@ class Deletions:
         for user in self._users.all:
             promises = user.promises
             now_ms = self._world.now_ms() + promises.clock_error_ms
-            due = {each.content: each.name for each in promises.due(now_ms, instant()) if not each.may_be_in_log}
+            objects = promises.due(now_ms, instant())  # a backup's files may be in another version: see payments.py
+            due = {each.content: each.name for each in objects if not (each.may_be_in_log or each.backup)}
             for site in promises.sites.values():
                 shown = [content for content, files in site.versions.items() if site.shows.allowed() == [files]]
                 if len(shown) == 1 and site.is_promised(now_ms):

@@ -42,6 +42,7 @@ class Faults:
         self.has_changed = False  # a node is exiting, or prices have moved
         self._market_settled_s = 0.0
         self.out: set[Host] = set()  # temporarily down
+        self.leaving: set[Host] = set()  # told to exit; they take no new data
         self.damaged: set[Host] = set()  # permanently damaged
         self.ever_struck: dict[Host, float] = {}  # since when
         self.rollbacks = 0  # restores of the ledger, and appointments of a host

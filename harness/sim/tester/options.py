@@ -17,6 +17,8 @@ OPTIONS: Final[Mapping[str, Sequence[tuple[str, ...]]]] = {
         ("--reread",),
         ("--max-cost", "100"),
         ("--exclude", "*.tmp"),
+        ("--exclude-caches",),
+        ("--one-file-system",),
         ("--chunker", "fastcdc"),
         ("--follow-symlinks",),
         ("--hidden",),

@@ -92,6 +92,8 @@ class Object(Dated):
     put_ms: int = 0  # when it was acknowledged
     may_be_in_log: bool = False
     is_adopted: bool = False  # perhaps from another user, who has its key
+    backup: str = ""  # if a backup has stored it: of what, where and when. Then its files are promised, in whichever version
+    reason: str = ""  # why retention must keep those
 
     @property
     def is_certain(self) -> bool:
@@ -179,7 +181,7 @@ class Promises:
                 continue
             name = f"returned-{len(self.objects)}"
             until_ms = min(row["paid_until_ms"], row["stored_until_ms"])
-            self.objects[name] = replace(each, name=name, until_ms=until_ms, renewed_ms=0, is_stored=Register(True))
+            self.objects[name] = replace(each, name=name, until_ms=until_ms, renewed_ms=0, is_stored=Register(True), backup="")
 
     def listed(self, rows: Iterable[Mapping[str, Any]], *, with_renewals: bool = False) -> None:
         """The rows of `dds list`."""

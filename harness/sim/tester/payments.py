@@ -144,6 +144,12 @@ class Payments:
         log_ms = max((books.until_ms(name, account) for name, room in rooms.items() if room.log_bytes), default=0)
         for each in promises.due(now_ms, instant()):
             paid_ms = self._paid_ms(each.content, books, account)
+            if each.backup and paid_ms + SLACK_MS < each.until_ms:
+                for path, data in each.files.items():
+                    holders = (other for other in promises.objects.values() if other.content and other.files.get(path) == data)
+                    paid_ms = max(self._paid_ms(other.content, books, account) for other in holders)
+                    yield from self._short(f"{path} of {each.backup}, which is {each.reason},", each, paid_ms, user)
+                continue
             is_in_log = each.may_be_in_log and not (user.is_tidy and self._is_packed(each, user))
             yield from self._short(f"{each.name} ({each.content})", each, max(paid_ms, log_ms * is_in_log), user)
         for site in promises.sites.values():

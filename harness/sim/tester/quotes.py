@@ -113,7 +113,7 @@ class Quotes:
         for name, _ in getmembers(Sending, iscoroutinefunction):
             setattr(Sending, name, _paid_by("daemon", getattr(Sending, name)))
         setattr(LedgerClient, "submit_many", self._billing(LedgerClient.submit_many))  # noqa: B010 - mypy refuses the assignment
-        patch(backing_up, keep_paid=self._extending(keeping.keep_paid))
+        patch(backing_up, keep_paid=self._extending(keeping.keep_paid), revive_expired=self._extending(keeping.revive_expired))
         patch(python, accepting=self._accepting)
         patch(Posting, _is_worth_paying=self._noting_anchor(Posting._is_worth_paying))
         patch(ReadQuoter, _decide=self._noting_read(ReadQuoter._decide))
@@ -140,9 +140,9 @@ class Quotes:
 
         return shown
 
-    def _extending(self, keep_paid: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
+    def _extending(self, pay: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         """A backup does not show a quote for its earlier versions that it accepts in advance."""
-        return lambda client, history, term, confirm: keep_paid(client, history, term, self._showing(confirm))
+        return lambda client, history, term, confirm: pay(client, history, term, self._showing(confirm))
 
     def _noting_read(self, decide: Callable[[ReadQuoter, ReadQuote], bool]) -> Callable[[ReadQuoter, ReadQuote], bool]:
         def decided(quoter: ReadQuoter, quote: ReadQuote) -> bool:

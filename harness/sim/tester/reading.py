@@ -13,6 +13,7 @@ from typing import Final
 from dds.api.client import Client
 from dds.primitives.errors import DDSError, InputError, NoEntryError
 from harness.sim.tester.buckets import Buckets
+from harness.sim.tester.file_search import FileSearch
 from harness.sim.tester.history import Violation
 from harness.sim.tester.oracle import Files, Object, Site, instant
 from harness.sim.tester.uploads import Uploads
@@ -56,9 +57,12 @@ class Reading:
         sites = [each for each in sites if each.is_promised(now_ms)]
         if not (objects or sites):
             return ""
+        runs = [each for each in objects if each.backup and each.only_listed_in is None]
+        if runs and (problem := await FileSearch(self._users, home, runs).problem()):
+            return problem
         reader = self._world.embed(home, f"{home.name}: reader")
         try:
-            problem = await reader.call(self._read(home, objects, sites, began))
+            problem = await reader.call(self._read(home, [each for each in objects if each not in runs], sites, began))
         except DDSError as error:
             return f"nothing of {user.name} can be read: {error.message}"
         finally:
@@ -70,7 +74,7 @@ class Reading:
     async def _private_keys(self, home: Host, due: Sequence[Object]) -> str:
         """The tester has kept the links, but their owner may have only the backup."""
         for each in due:
-            if each.link != each.content and not each.is_adopted:
+            if each.link != each.content and not (each.is_adopted or each.backup):
                 answer = await self._world.dds(home, "key link", each.content)
                 if not answer.ok or answer.results[0]["link"] != each.link:
                     return f"{each.name} ({each.content}) has lost its key: {answer.error}"
@@ -110,6 +114,8 @@ class Reading:
             self._world.history.counts["erasures that have lasted"] += 1
         for each in due:
             if (row := listed.get(each.content)) is None:
+                if each.backup:  # another version has its files
+                    continue
                 return f"{each.name} ({each.content}) is not listed"
             if self.is_all_sound and row["live"] != row["fragments"]:
                 return (

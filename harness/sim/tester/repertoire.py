@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
-from harness.sim.tester.backups import Backups
+from harness.sim.tester.backup_stories import BackupStories
 from harness.sim.tester.buckets import Buckets
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.crowds import Crowds
@@ -24,7 +24,7 @@ from harness.sim.tester.objects import Objects
 from harness.sim.tester.paid_reads import PAID_READ
 from harness.sim.tester.preludes.table import PRELUDES
 from harness.sim.tester.reading import Reading
-from harness.sim.tester.seeds import BACKUPS, MORE_FAULTS, SMALL_FRAMES, Options
+from harness.sim.tester.seeds import BACKUP_STORIES, BACKUPS, MORE_FAULTS, SMALL_FRAMES, Options
 from harness.sim.tester.sites import Sites
 from harness.sim.tester.stories import STORIES, Stories
 from harness.sim.tester.subnets import Subnets
@@ -38,6 +38,7 @@ Step = Callable[[], Coroutine[Any, Any, None]]
 STEPS: Final = (8, 16)
 ERASURES_CHANCE: Final = 0.25  # that a run has their stories; the month that follows costs as much as a run
 OVERLAP_S_MAX: Final = 1.0
+PAUSED_BACKUPS_CHANCE: Final = 0.3  # that months pass after the first story of backups
 
 
 class Repertoire:
@@ -57,9 +58,9 @@ class Repertoire:
         self._reading = reading
         self._buckets = buckets
         self._uploads = uploads
+        self._backups = BackupStories(users, erasures)
         self._kinds: Sequence[str] = ()
         self.opening: Step | None = None  # the theme's step
-        self.first_backups: Step | None = None  # so that later steps and changes of keys meet a history
         self.traffic: Step | None = None  # a server's, before every step
         self.serverless: list[Step] = []
         self.alone: tuple[Step, ...] = ()  # these overlap with no other step
@@ -79,16 +80,15 @@ class Repertoire:
         mishaps = self._mishaps
         undoing = Undoing(self._users, faults, sites, buckets)
         lifetimes = Lifetimes(self._users, faults, mishaps)
-        backups = Backups(self._users, self._erasures)
-        if BACKUPS in features:
-            self.first_backups = self._random.choice((backups.back_up_for_days, backups.back_up_ruins))
+        backups = self._backups
+        backup_stories: list[Step] = [getattr(backups, each) for each in BACKUP_STORIES]
         undos = (undoing.undo_removal, undoing.undo_publication, undoing.undo_in_bucket)
         themes: tuple[Step, ...] = (*undos, lifetimes.extend, lifetimes.repack, lifetimes.collect)
         self.opening = next((each for each in themes if each.__name__ == theme), None)
         by_feature: dict[str, Mapping[Step, int]] = {
             "undo": dict(zip((*undos, undoing.set_notice), (6, 2, 2, 3), strict=True)),
-            BACKUPS: {backups.back_up: 8, backups.share: 8, backups.back_up_for_days: 3, backups.back_up_ruins: 2}
-            | {backups.back_up_elsewhere: 4, backups.back_up_nothing: 4, backups.erase_share: 1},
+            BACKUPS: {backups.back_up: 16, backups.share: 14, backups.back_up_elsewhere: 8, backups.back_up_nothing: 8}
+            | {backups.erase_share: 2, **dict.fromkeys(backup_stories, 1)},
             "small-segments": {lifetimes.extend: 1, lifetimes.repack: 1},
             SMALL_FRAMES: {
                 step: 6
@@ -159,7 +159,7 @@ class Repertoire:
         uploads.is_renewed = {"money", "expiry", "daemon"}.isdisjoint([*kinds, *features])
         self.alone = (
             repair,
-            backups.back_up_for_days,
+            *backup_stories,
             backups.erase_share,
             objects.move,
             self._outage_and_reading,
@@ -200,6 +200,18 @@ class Repertoire:
             weights += [(step, 3) for step in erasing.values()]
         self._world.history.note(f"features: {', '.join(features)}; faults: {', '.join(kinds)}")
         return [step for step, weight in weights for _ in range(weight)], [step for kind in kinds for step in by_kind[kind]]
+
+    async def first_backups(self, story: str) -> None:
+        """Later steps and changes of keys then meet a history. It runs alone."""
+        await self._world.drain()
+        self._world.history.note(f"a story of backups: {story}")
+        with self._world.stepping():
+            await getattr(self._backups, story)()
+            if self._random.random() < PAUSED_BACKUPS_CHANCE:
+                await self._backups.resume_after(self._changes.absence)
+            for user in self._users.all:
+                if any(each.backup for each in user.promises.objects.values()):
+                    await self._reading.check(user, must_succeed=self._faults.is_survivable)
 
     async def _outage_and_reading(self) -> None:
         await self._faults.outage()

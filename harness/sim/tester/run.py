@@ -57,6 +57,7 @@ from harness.sim.tester.seeds import (
     THEME_NODES_MAX,
     Options,
     Report,
+    backup_story_of,
     has_backups,
     is_protected,
     plan_of,
@@ -153,6 +154,7 @@ class Run:
         self._plan = plan_of(seed, options)
         self._is_protected = is_protected(seed, options)
         self._has_backups = has_backups(seed, options)
+        self._backup_story = backup_story_of(seed)
         self._protection: Protection | None = None  # during the random steps
 
     async def play(self) -> None:
@@ -219,8 +221,8 @@ class Run:
             operations = [Objects(users).put, Objects(users).remove, Objects(users).renew]
         elif self._repertoire.opening is not None:
             await self._begin(self._repertoire.opening)
-        if self._repertoire.first_backups is not None and not world.archives:
-            await self._begin(self._repertoire.first_backups)
+        if BACKUPS in self._features and not world.archives:
+            await self._repertoire.first_backups(self._backup_story)
         world.history.counts["long runs"] += steps >= LONG_STEPS[0]
         if {"bucket", "growth", "ledger-restore"} <= {*self._features, *self._kinds} and random.random() < 2 / 3:
             events.remove(self._faults.ledger_restored)

@@ -22,6 +22,16 @@ MORE_FEATURES: Final = {"undo": 0.15, "small-segments": 0.35}  # -> the chance t
 BACKUPS: Final = "backups"
 BACKUP_SEEDS: Final = 11
 BACKUP_PLACES: Final = (0, 8, 9)  # among so many unguided seeds; these also have that feature, unless they fill disks
+# Runs with backups begin with these in turn.
+BACKUP_STORIES: Final = (
+    "many_nights",
+    "next_project",
+    "two_machines",
+    "copied_home",
+    "newest_dump",
+    "bad_nights",
+    "open_alert",
+)
 SMALL_FRAMES: Final = "small-frames"
 SMALL_FRAMES_CHANCE: Final = 0.3  # in an unguided run with a bucket or uploads
 MORE_FAULTS: Final = {"limits": 0.2, "lost-disks": 0.12, "ledger-host": 0.12, "chores": 0.05}
@@ -96,6 +106,10 @@ def has_backups(seed: int, options: Options) -> bool:
     return (
         plan.is_unguided and plan.disks is None and options.is_backed_up is not False and seed % BACKUP_SEEDS in BACKUP_PLACES
     )
+
+
+def backup_story_of(seed: int) -> str:
+    return BACKUP_STORIES[seed % len(BACKUP_STORIES)]
 
 
 def prelude_of(seed: int) -> Prelude | None:

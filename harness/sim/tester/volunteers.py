@@ -123,6 +123,7 @@ class Volunteers(Objects):
         async with self._story() as host:
             world = self._world
             await self._insist(lambda: world.dds(host, "node leave", "--no-wait", "--yes"))
+            self._faults.leaving.add(host)
             for step in self._meanwhile, self._faults.end, lambda: self._changes.grow(1):
                 await step()
                 await asyncio.sleep(EXIT_S)

@@ -97,7 +97,7 @@ class Hints(Objects):
     async def lacks_nodes(self) -> bool:
         """Whether too few are left, or the ledger has suspended them."""
         world = self._world
-        if sum(each.is_up or each in self._faults.out for each in world.nodes) < NODES_MIN:
+        if sum(each.is_up or each in self._faults.out for each in {*world.nodes} - self._faults.leaving) < NODES_MIN:
             return True
         if not self._faults.ever_struck or not world.skipped_epochs:
             return False
