@@ -58,7 +58,7 @@ async def nearly_full(world):
     shutil.copytree(folder, folder / "copy")
     assert (await v.dds(v.home, "backup", folder, "--yes"))["stored_bytes"] < MB
 
-    images = v.users.write({"notes.txt": Random(1).randbytes(200_000)}, "images")  # public: encrypted zeros may cost their size
+    images = v.users.write({"notes.txt": Random(1).randbytes(200_000)}, "images")  # public: a private version may reuse nothing
     await v.dds(v.home, "put", images, "--yes")
     make_sparse(images / "disk.img", 60 * MB)
     assert (await v.dds(v.home, "put", images, "--yes"))["content_bytes"] > 60 * MB

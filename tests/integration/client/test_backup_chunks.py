@@ -37,6 +37,14 @@ async def test_a_changed_small_file_costs_small_chunks_and_no_padding(tmp_path, 
     assert await (await opened(held, "0499")).read() == (folder / "0499").read_bytes()
 
 
+@pytest.mark.parametrize("key_number", range(8))
+async def test_a_run_of_zeros_is_stored_once_with_every_key(tmp_path, key_number):
+    (image := tmp_path / "disk.img").write_bytes(data := Random(1).randbytes(300_000) + bytes(24 * MIB) + b"end")
+    held, blocks, _ = await encrypt(image, tmp_path / "spool", salt=KEYS.backup_salt_for(bytes([key_number]), GIB))
+    assert sum(map(len, blocks.values())) < 6 * MIB
+    assert await (await opened(held)).read() == data
+
+
 async def test_chunks_do_not_show_where_large_files_end(tmp_path):
     _, blocks, _ = await encrypt(folder_of(tmp_path, 20, MIB + 10_000), tmp_path / "spool", salt=SMALL)
     sizes = [len(data) for cid, data in blocks.items() if codec_of(cid) == RAW]

@@ -89,12 +89,17 @@ class Ciphertext:
         names = b"".join(self._names[:count])
         offset = self._at - self._edges[0]
         limit = b"" if bytes_max == FASTCDC_BYTES_MAX else b" %d" % bytes_max
+        is_repeating = bool(self._limits) and count > 1 and names == self._names[0] * count
+        limit += b" repeating" * is_repeating
         row = tagged_hash(b"dds/ciphertext-chunk/v1", self._key, b"%d %d%s;" % (VERSION, offset, limit), names)
         row = self._family + row[len(self._family) :]
         if found := self._cache.find(row, b""):
             cid, size_bytes = CHUNK.unpack(found)
             return UnreadBlock(cid, size_bytes, partial(_load, window, offset, size_bytes, cid))
         data = first_chunk(_bytes_of(window, offset, bytes_max), bytes_max)
+        if is_repeating and len(data) == bytes_max:
+            # Equal pieces, as of a run of zeros, may have no cut point. Every chunk would then be new, as its offset drifts.
+            data = data[: self._edges[count - 1] - self._at]
         block = Block(cid_of(data), data)
         self._cache.note(row, b"", CHUNK.pack(block.cid, len(data)))
         return block
