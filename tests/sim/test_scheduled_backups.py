@@ -119,7 +119,9 @@ async def no_success_is_reported_without_the_scheduler(world):
     manager.answers = True
     await it.backup("--every", "week")
     manager.answers = False
-    assert (await world.dds(it.home, "backup", it.folder, "--every", "off")).status == 4 and read_schedules(it.home.home)
+    await say(it.village, "backup", it.folder, "--yes", "--every", "day", status=1)  # the weekly timer is still loaded
+    for _ in range(2):
+        assert (await world.dds(it.home, "backup", it.folder, "--every", "off")).status == 4 and read_schedules(it.home.home)
     manager.answers = True
     await it.dds(it.home, "backup", it.folder, "--every", "off")
     assert not manager.timers

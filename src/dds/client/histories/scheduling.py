@@ -32,6 +32,7 @@ from dds.storage.homes.schedules import (
     read_schedule,
     read_schedules,
     save_schedule,
+    schedule_file,
     schedules_dir,
 )
 
@@ -106,7 +107,7 @@ def default_limit(first_cost: int, source_bytes: int) -> int:
 
 def install_schedule(home: Home, schedule: Schedule) -> Installed:
     """The record comes first, so that no job runs which the home cannot list or remove. Raises LocalError."""
-    save_schedule(home, schedule := structs.replace(schedule, is_confirmed=False))
+    save_schedule(home, schedule)
     job = job_of(home, schedule)
     try:
         notes = install(system_scheduler(), job)
@@ -127,8 +128,8 @@ def remove_schedule(home: Home, schedule: Schedule) -> None:
     except UnavailableError as error:
         if schedule.is_confirmed:
             error.message = f"the schedule of {schedule.path} may still be active: {error.message}"
-            error.hint = "run this command again in a login session"
-            save_schedule(home, structs.replace(schedule, is_confirmed=False))
+            record = schedule_file(home, schedule.path)
+            error.hint = f"run this command again in a login session; if this machine has no scheduler, delete {record}"
             raise
     delete_schedule(home, schedule.path)
 

@@ -42,7 +42,7 @@ class Schedule(msgspec.Struct, frozen=True):
     name: str = ""  # --name, if it was given
     bytes_per_s_max: int = 0
     machine: str = ""  # $DDS_MACHINE
-    is_confirmed: bool = False  # by the scheduler
+    is_confirmed: bool = False  # the scheduler has accepted it, perhaps with earlier options
     has_run_unattended: bool = False  # as by a cron line
 
 
@@ -55,22 +55,22 @@ def read_schedules(home: Home) -> list[Schedule]:
 
 
 def read_schedule(home: Home, path: str) -> Schedule | None:
-    return _read(_file(home, path))
+    return _read(schedule_file(home, path))
 
 
 def save_schedule(home: Home, schedule: Schedule) -> None:
     """Raises ConfigError."""
     private_directory(schedules_dir(home))
-    write_atomic(_file(home, schedule.path), msgspec.json.encode(schedule))
+    write_atomic(schedule_file(home, schedule.path), msgspec.json.encode(schedule))
 
 
 def delete_schedule(home: Home, path: str) -> None:
     """Raises StorageError."""
     with disk_errors(f"deleting the schedule of {path}"):
-        _file(home, path).unlink(missing_ok=True)
+        schedule_file(home, path).unlink(missing_ok=True)
 
 
-def _file(home: Home, path: str) -> Path:
+def schedule_file(home: Home, path: str) -> Path:
     return schedules_dir(home) / f"{sha256(os.fsencode(path)).hex()[:NAME_CHARS]}.json"
 
 
