@@ -183,18 +183,18 @@ async def a_program_uses_names(world):
             out = await client.get("photos", it.users.write({}, "out"), at="now")
             assert (out / "new.jpg").read_bytes() == data(3)
             with pytest.raises(PrivateError, match="a name alone"):
-                await client.read("photos/captions.txt")
+                await client.resolve("photos/captions.txt")
             with pytest.raises(NoEntryError):
                 await client.versions("photos/never")
-            assert await client.read("open/a") == b"public"
+            assert await client.read("open/a", at="now") == await client.read(await client.resolve("open/a")) == b"public"
             await client.put(b"a user's post", name="post", max_cost="1")
             with pytest.raises(InputError):
-                await client.read("post")
+                await client.resolve("post")
             assert {each.content for each in await client.renew("photos", max_cost="1")} == set(contents)
             with pytest.raises(InputError, match="all_versions=True"):
                 await client.remove("photos")
             await client.remove("photos", at=found[0].at)
-            assert (await client.stat("photos")).content == contents[1]
+            assert (await client.stat("photos", at="now")).content == contents[1]
             await client.remove("photos", all_versions=True)
             assert await client.list("photos") == []
 

@@ -6,8 +6,8 @@
             print(await file.read())
 
 A `content` argument is a ContentID, CONTENTID/PATH (the path is exact), or a URL; to read, the address of a site, a domain
-or an upload's SHA-256 may replace the ContentID (client/link_lookup.py). So may a name of this home's, whose version `at`
-selects (names.py).
+or an upload's SHA-256 may replace the ContentID (client/link_lookup.py). So may a name of this home's, if `at` selects its
+version (names.py).
 `Client` builds on connection.py, reading.py and storing.py, and adds what keeps, removes and pays for stored content.
 All four are a thin layer over client/session.py; sync.py wraps them for programs without asyncio.
 """
@@ -42,6 +42,7 @@ from dds.api.storing import Storing
 from dds.api.undo import RemovedContent, Restored, removed_of, restored_of
 from dds.client.name_uses import ONE_OBJECT, REMOVE, RESTORE
 from dds.client.results import Progress
+from dds.primitives.cid import CID
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
@@ -224,6 +225,9 @@ class Client(Storing):
 
     # -- paying for anybody's content -------------------------------------------------------------------------------------
 
+    async def _content(self, text: str) -> CID:
+        return await names.one_content(self._opened()[0], self._links, text)
+
     async def sponsor(
         self,
         content: str,
@@ -280,7 +284,7 @@ class Client(Storing):
             RemoteError: the ledger is unreachable.
         """
         client, _ = self._opened()
-        cid = await self._content(content, at)
+        cid = await self._version(content, at)
         return audited_of(await client.audit(cid, read=read, progress=progress, consent=read_consent(max_cost)))
 
     async def repair(

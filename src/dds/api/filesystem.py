@@ -29,7 +29,7 @@ from fsspec.spec import AbstractBufferedFile
 from dds.api.checking import argument
 from dds.api.client import Client
 from dds.api.file import File
-from dds.api.names import is_name
+from dds.api.names import is_name, require_link
 from dds.api.shutdown import at_end
 from dds.client.links import link_text, parse_path
 from dds.client.named_links import find_name
@@ -89,6 +89,8 @@ class _Session:
             raise FileNotFoundError(errno.ENOENT, error.message, path) from error
 
     async def _resolve(self, path: str) -> str:
+        if path and self._at is None:
+            require_link(path)
         return await (await self._connect()).resolve(path, at=self._at) if _may_change(path) else path
 
     async def lookup(self, path: str) -> File:

@@ -1,7 +1,7 @@
 """Resolves the names that the Python clients take in place of a ContentID, and has the result of `Client.versions`.
 
-A program may pass on whatever its visitors ask for. So a name or a local path alone reaches only histories and sites, and
-never gets a key: that takes a time, which no visitor's text can give.
+A program may pass on whatever its visitors ask for, and names are easy to guess. So reading by a name or a local path takes a
+time, which no visitor's text can give. Without one, `Client.resolve` reaches only histories and sites, and never gets a key.
 """
 
 from __future__ import annotations
@@ -88,6 +88,17 @@ def is_name(text: str) -> bool:
     except InputError:
         return True
     return False
+
+
+def require_link(text: str) -> None:
+    """For a read without a time. It consults no catalog, so its InputError does not show which names exist."""
+    if find_name(text) or to_look_up(text):
+        return
+    try:
+        parse_path(text)
+    except InputError as error:
+        error.hint = "; ".join(filter(None, (error.hint, 'to read by a name or a local path, pass at="now"')))
+        raise
 
 
 async def typed(client: ClientSession, text: str, use: Use, at: When | None = None) -> str:

@@ -40,9 +40,9 @@ from dds.storage.client_state.selection import Selection
 class Reading(Connection):
     async def resolve(self, content: str, *, at: When | None = None) -> str:
         """The present ContentID of a site or a history, or that of the time `at`; CONTENTID/PATH if `content` has a path.
-        Use it to read several files of one version. It also takes a domain, and an upload's SHA-256 or URL.
-        A ContentID is returned as it is. The reading methods resolve
-        addresses by themselves, and cache the result for the site's TTL. Private content needs `at`, and gives a link.
+        Use it to read several files of one version. It also takes a domain, and an upload's SHA-256 or URL. A ContentID is
+        returned as it is. The reading methods resolve addresses by themselves, and cache the result for the site's TTL.
+        Private content needs `at`, and gives a link. It takes this home's names without `at`, so pass it no visitor's text.
 
         Raises:
             InputError: neither a site, a history nor a ContentID.
@@ -221,14 +221,14 @@ class Reading(Connection):
         """
         client, _ = self._opened()
         address = named.name if (named := find_name(content)) else ""
-        cid = await self._content(content, at)
+        cid = await self._version(content, at)
         return stat_of(await client.stat(cid, as_listed=True, address=address, measure=measure))
 
     async def link(self, content: str, *, at: When | None = None) -> str:
         """The link, including the key, of private content stored with this home's identity. It opens the whole object, and
         its key every version with the same key, later ones too. For one file or folder, use `share`."""
         client, _ = self._opened()
-        return await client.link(await self._content(content, at))
+        return await client.link(await self._version(content, at))
 
     async def list(self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None) -> list[HomeContent]:
         """Everything stored from this home, earliest expiry first.
@@ -240,8 +240,13 @@ class Reading(Connection):
         name = name and await names.typed(client, name, ALL_OBJECTS)
         return [home_content_of(row) for row in (await client.contents(Selection(name, pattern, limit))).contents]
 
-    async def _content(self, text: str, at: When | None = None) -> CID:
-        return await names.one_content(self._opened()[0], self._links, text, at)
+    async def _version(self, text: str, at: When | None) -> CID:
+        """A link's ContentID. A name needs `at`."""
+        client, _ = self._opened()
+        if at is not None:
+            return await names.one_content(client, self._links, text, at)
+        names.require_link(text)
+        return content_id(await self._links.follow(text))
 
     async def _open(self, content: str, at: When | None, *, follow_symlinks: bool) -> OpenedContent:
         client, _ = self._opened()
@@ -249,14 +254,20 @@ class Reading(Connection):
         return await client.open(link.cid, link.path, link.key, follow_symlinks=follow_symlinks)
 
     async def _find(self, text: str, at: When | None = None) -> Link:
-        """Resolve a link or a name to its ContentID, path and key. Only a name gives a file name."""
+        """Resolve a link, or a name with `at`, to its ContentID, path and key. Only a name gives a file name."""
+        return await self._named(text, at) or await self._exact(await self._links.follow(text))
+
+    async def _named(self, text: str, at: When | None) -> Link | None:
+        """None without `at`; `text` must then be a link."""
         client, _ = self._opened()
-        return await names.link_of(client, text, at) or await self._exact(await self._links.follow(text))
+        if at is not None:
+            return await names.link_of(client, text, at)
+        names.require_link(text)
+        return None
 
     async def _find_paying(self, text: str, at: When | None, consent: ReadConsent) -> tuple[Link, ReadConsent]:
         """As `_find`, for a read. Checking an upload's SHA-256 may use up a part of `consent`, so the rest is returned."""
-        client, _ = self._opened()
-        if own := await names.link_of(client, text, at):
+        if own := await self._named(text, at):
             return own, consent
         text, consent = await self._links.follow_paying(text, consent)
         return await self._exact(text), consent

@@ -17,7 +17,7 @@ from fsspec.caching import caches
 from fsspec.implementations.local import LocalFileSystem
 from fsspec.tests import abstract
 
-from dds import NoEntryError, PrivateError, UnavailableError
+from dds import InputError, NoEntryError, PrivateError, UnavailableError
 from dds.api.filesystem import DDSFileSystem
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.units import MIB
@@ -76,7 +76,9 @@ def test_a_name_follows_its_history_unless_a_time_is_given(world, tmp_path):
     for text in ("old", "new"):
         (folder / "a.csv").write_text(text)
         world.put(folder)
-        assert system().cat("tables/a.csv") == text.encode()
+        assert system(at="now").cat("tables/a.csv") == text.encode()
+    with pytest.raises(InputError, match='pass at="now"'):
+        system().cat("tables/a.csv")
     assert system(at=world.owner.versions("tables")[1].at).cat("tables/a.csv") == b"old"
 
 

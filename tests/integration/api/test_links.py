@@ -133,7 +133,9 @@ async def test_links_to_uploads(tmp_path):
         namesake.write_bytes(PAGE)
         async with Client((owner := member(paid, "owner", STRANGER)).root) as client:
             await client.put(namesake, max_cost="1")
-            await read_alike(client, owner, digest(PHOTO), PAGE)
+            assert await client.read(digest(PHOTO), at="now") == PAGE and await client.read(digest(PHOTO)) == PHOTO
+            await dds(owner, "get", digest(PHOTO), "-o", tmp_path / "by-name")
+            assert (tmp_path / "by-name").read_bytes() == PAGE
             await read_alike(client, owner, described[0]["url"], PHOTO)
 
         async with Client(member(paid, "late").root) as client:

@@ -65,9 +65,10 @@ def test_a_word_with_two_meanings_is_refused_everywhere(world, dds, tmp_path, mo
     for command in COMMANDS:
         said = dds(*command.format("pics").split(), status=2)[1]
         assert "is stored as club/pics" in said and "./pics for the local path" in said, command
+    options = {"remove": {"all_versions": True}} | {call: {"at": "now"} for call in ("get", "ls", "stat", "link")}
     for call in ("get", "ls", "share", "versions", "changes", "stat", "list", "removed", "remove", "restore", "renew", "link"):
         with pytest.raises(InputError, match="is a stored name, and also a local path"):
-            list(getattr(world.owner, call)("pics", **({"all_versions": True} if call == "remove" else {})))
+            list(getattr(world.owner, call)("pics", **options.get(call, {})))
 
     assert text_of(dds, labels(said)[0]) == text_of(dds, "pics@") == "passport"
     for spelling, text in {
@@ -83,6 +84,22 @@ def test_a_word_with_two_meanings_is_refused_everywhere(world, dds, tmp_path, mo
     assert "cannot be removed from a version" in dds("rm", "./pics", "--yes", status=2)[1]
     with pytest.raises(InputError):  # a visitor's text cannot leave the name that a program puts before it
         world.owner.read("pics/../../pics/file", at="now")
+
+
+def test_a_visitors_text_reaches_no_name_and_shows_none(world, dds):
+    def refusal(call, text):
+        with pytest.raises(InputError) as refused:
+            list(getattr(world.owner, call)(text))
+        return f"{refused.value.message}; {refused.value.hint}"
+
+    texts = "invoices", "invoices/file", "./invoices", f"{Path.cwd()}/invoices/file", "~/invoices", "invoices@", "draft/file"
+    calls = "read", "open", "get", "ls", "export_car", "stat", "audit", "link"
+    before = [refusal(call, text) for call in calls for text in texts]
+    dds("put", folder("invoices", "customer,amount"))
+    dds("publish", folder("site", "soon"), "--name", "draft", "--yes")
+    assert [refusal(call, text) for call in calls for text in texts] == before
+    assert [each for each in before if 'pass at="now"' not in each] == []
+    assert world.owner.read("draft/file", at="now") == world.owner.read(world.owner.resolve("draft") + "/file") == b"soon"
 
 
 def test_a_local_path_never_selects_a_namesake(world, dds, monkeypatch):
