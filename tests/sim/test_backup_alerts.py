@@ -33,7 +33,7 @@ async def a_harmless_alert_hides_no_ransomware(world):
 
     other, _ = await it.laptop()
     await it.dds(other, "catalog sync")
-    refused = await world.dds(other, "backup", "photos", "--accept")
+    refused = await world.dds(other, "backup", "photos", "--accept", "--yes")
     assert refused.status == 2 and "shrunk" in refused.stderr and "rewritten" in refused.stderr
     assert (await world.dds(other, "backup", "photos", "--accept", "--at", "2020-01-01")).status == 2
     done = await it.dds(other, *shlex.split(harmless["todo"].rpartition("run: dds ")[2]))
@@ -42,6 +42,27 @@ async def a_harmless_alert_hides_no_ransomware(world):
     assert [each["content"] for each in last["removed"]][-1] == first["content"]
     assert it.kept() == [good["content"], last["content"]] and last["alerts"] == [zeroed]
     assert "rewritten" in await say(it.village, "backup", "photos", "--accept") and await it.doctor() == []
+
+
+async def the_hint_to_accept_all_spares_later_damage(world):
+    it = await Owner().begin(world)
+    await it.backup()
+
+    async def bad_night():
+        for path in it.folder.iterdir():
+            path.write_bytes(it.random.randbytes(900))
+        await it.backup()
+
+    await bad_night()
+    await bad_night()
+    refused = await world.dds(it.home, "backup", "photos", "--accept", "--yes")
+    (hint,) = re.findall(r"for all of these: dds ([^\n\"]*)", refused.stderr)
+    await bad_night()
+    done = await it.dds(it.home, *shlex.split(hint))
+    assert len(done["accepted"]) == 2 and len(done["open"]) == 1
+    for wrong in ("--until", "now"), ("--accept", "--until", "now", "--at", "now"), ("--accept", "--until", ""):
+        assert (await world.dds(it.home, "backup", it.folder, "--yes", *wrong)).status == 2
+    assert await it.doctor() == ["backup-suspicious"]
 
 
 def commands(text):
@@ -70,7 +91,7 @@ async def the_hint_of_each_bad_night_repairs_the_folder_from_inside_it(world):
     assert files_in(it.folder) == good
     undone = (await it.backup())["alerts"][-1]
     assert "undone" in undone["found"] and "dds get" not in undone["todo"]
-    accepted = await say(it.village, *accept) + await say(it.village, "backup", it.folder, "--accept", "--yes")
+    accepted = await say(it.village, *accept) + await say(it.village, "backup", it.folder, "--accept", "--until", "now")
     assert len(set(re.findall(r"accepted the backup of photos of (.*?): ", accepted))) == 3
     assert "type         mostly image/jpeg" in await say(it.village, "backup", it.folder, "--dry-run")
 
@@ -146,6 +167,7 @@ async def a_commit_is_no_rewrite_but_an_encrypted_repository_is(world):
     "story",
     [
         a_harmless_alert_hides_no_ransomware,
+        the_hint_to_accept_all_spares_later_damage,
         the_hint_of_each_bad_night_repairs_the_folder_from_inside_it,
         the_hint_for_a_renamed_folder_moves_its_history_and_schedule,
         a_new_machine_follows_a_move_but_guesses_no_rival,

@@ -88,7 +88,7 @@ class BackupStories(Backups):
             await self._pause()
         if run.result and self._random.random() < CHANGE_CHANCE:
             folder.held.clear()
-            words = run.result["name"], "--accept", *["--ended"] * self._users.varies()
+            words = run.result["name"], "--accept", "--until", "now", *["--ended"] * self._users.varies()
             await self._users.dds(run.home, "backup", *words, "--yes", is_valid=self._is_known(folder, run))
         await self._run(folder, run.home)
 

@@ -67,7 +67,7 @@ RULES: Final[dict[str, Rule]] = {
     **dict.fromkeys(("max_price", "edge_share"), _INTEGER),
     **dict.fromkeys(("max_cost", "amount"), _AMOUNT),
     **dict.fromkeys(("edges", "stores", "keys"), _LIST),
-    **dict.fromkeys(("source", "options", "at", "since", "term", "over", "exclude"), _CHECKED_LATER),
+    **dict.fromkeys(("source", "options", "at", "since", "until", "term", "over", "exclude"), _CHECKED_LATER),
     "out": PATH._replace(hint="to get the bytes, use read() or open()"),
     "grant": Rule((bytes, bytearray), "bytes", 'read the grant\'s file with mode "rb"'),
     "limit_rate": Rule((str, Real), 'bytes per second, or a string such as "2Mbit"'),

@@ -139,9 +139,9 @@ class Storing(Reading):
         _complete(done.stored)
         return backed_up_of(done)
 
-    async def accept_backup(self, name: str | PathLike[str], *, at: When | None = None, all_versions: bool = False) -> int:
-        """Accept the suspicious version of the time `at`, or else the only one, of a backup that is given by its name or path.
-        Returns the number of versions that are no longer held. The next backup applies retention to them.
+    async def accept_backup(self, name: str | PathLike[str], *, at: When | None = None, until: When | None = None) -> int:
+        """Accept the suspicious version of the time `at`, all up to `until`, or else the only one, of a backup that is given by
+        its name or path. Returns the number of versions that are no longer held. The next backup applies retention to them.
 
         Raises:
             NotFoundError: there is no such backup. InputError: there are several, or it is not clear which version is meant.
@@ -150,9 +150,9 @@ class Storing(Reading):
         from dds.client.histories.judging import accept_changes, choose_suspicions
 
         client, _ = self._opened()
-        when = names.span_of(client, at)
+        when, limit = names.span_of(client, at), names.span_of(client, until)
         history = await find_backup(client, os.fsdecode(name))
-        chosen = choose_suspicions(history, when, all_versions=all_versions, how_all="pass all_versions=True")
+        chosen = choose_suspicions(history, when, limit)
         return (await accept_changes(client, history, chosen)).released
 
     async def end_backup(self, name: str | PathLike[str]) -> None:

@@ -194,9 +194,9 @@ class SyncClient:
         """As `Client.backup`; `progress` is called in another thread."""
         return self._run(self._client.backup(source, name=name, max_cost=max_cost, progress=progress, **options))
 
-    def accept_backup(self, name: str | os.PathLike[str], *, at: When | None = None, all_versions: bool = False) -> int:
+    def accept_backup(self, name: str | os.PathLike[str], *, at: When | None = None, until: When | None = None) -> int:
         """As `Client.accept_backup`."""
-        return self._run(self._client.accept_backup(name, at=at, all_versions=all_versions))
+        return self._run(self._client.accept_backup(name, at=at, until=until))
 
     def end_backup(self, name: str | os.PathLike[str]) -> None:
         """As `Client.end_backup`."""

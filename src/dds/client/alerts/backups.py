@@ -63,9 +63,9 @@ def backup_sources(catalog: Catalog, now_ms: int) -> dict[str, list[Finding]]:
     return sources
 
 
-def accept_command(history: History, suspicion: Suspicion) -> str:
-    """It names the version, so it accepts no other, however late it is run."""
-    return f"dds backup {shlex.quote(history.full_label)} --accept --at {exact_text(suspicion.put_ms)}"
+def accept_command(history: History, suspicion: Suspicion, option: str = "--at") -> str:
+    """It names the version, so it accepts no later one, however late it is run."""
+    return f"dds backup {shlex.quote(history.full_label)} --accept {option} {exact_text(suspicion.put_ms)}"
 
 
 def suspicion_date(history: History, suspicion: Suspicion) -> str:

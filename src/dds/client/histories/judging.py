@@ -74,23 +74,29 @@ def _passed_on(history: History, claim: Claim, *, is_answer: bool) -> list[Versi
     return [Version(content, replace(note, claim=None)) for content, note in history.versions if note.claim in answered]
 
 
-def choose_suspicions(history: History, when: Span | None, *, all_versions: bool = False, how_all: str) -> list[Suspicion]:
-    """Those that an owner means who cannot be asked. `how_all`: how the caller's user sets `all_versions`.
+def choose_suspicions(history: History, when: Span | None, until: Span | None) -> list[Suspicion]:
+    """Those that an owner means who cannot be asked: the one of `when`, or all up to `until`.
+
+    Nothing means "all", because that would include damage that has struck since the owner last looked.
 
     Raises:
-        InputError: a time selects no version or several; or none is given, and there is more than one incident.
+        InputError: `when` selects no version or several; both times are given; or none, and there is more than one incident.
     """
     suspicions = open_suspicions(history)
+    if until is not None:
+        if when is not None:
+            raise InputError("two times are given", hint="accept either one version, or all until a time")
+        return [each for each in suspicions if each.put_ms <= until.last_ms]
     choices = [
         f"for {suspicion_date(history, each)} ({printable(each.why)}): {accept_command(history, each)}"
         for each in select_shown(suspicions)[0]
     ]
     hint = f"accept each one that is right; {'; '.join(choices)}" if choices else "nothing is held"
     if when is None:
-        if all_versions or is_one_incident(suspicions):
+        if is_one_incident(suspicions):
             return suspicions
         problem = f"{history.label} has {counted(len(suspicions), 'suspicious version')}, so nothing was accepted"
-        raise InputError(problem, hint=f"{hint}; or {how_all} to accept them all")
+        raise InputError(problem, hint=f"{hint}; for all of these: {accept_command(history, suspicions[-1], '--until')}")
     found = [each for each in suspicions if when.first_ms <= each.put_ms <= when.last_ms]
     is_repeated = any(note.is_accepted and when.first_ms <= note.put_ms <= when.last_ms for _, note in history.versions)
     if len(found) > 1 or not (found or is_repeated):

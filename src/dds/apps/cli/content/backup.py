@@ -149,9 +149,12 @@ def backup(
         typer.Option(
             "--accept",
             help="Store nothing, but accept a suspicious version. PATH may be a backup's name. Without --at, it asks about "
-            "each; a script accepts the only one, or all with --yes.",
+            "each; a script accepts only a single one.",
         ),
     ] = False,
+    until: Annotated[
+        str | None, typer.Option(metavar="TIME", help="With --accept: every suspicious version up to this time.")
+    ] = None,
     ended: Annotated[
         bool, typer.Option("--ended", help="Store nothing, but stop expecting regular runs. PATH may be a backup's name.")
     ] = False,
@@ -179,6 +182,8 @@ def backup(
         raise InputError("a backup needs the path of a folder or file", hint="in a script, check for an unset variable")
     if name and len(paths) > 1:
         raise InputError("--name needs a single PATH", hint="run one backup for each name")
+    if until is not None and not accept:
+        raise InputError("--until selects the versions to accept", hint="add --accept; to pay for longer, pass --term")
     cost_max = parse_tokens(max_cost) if "max_cost" in session.given else None
     planned: dict[Path, Schedule] = {}
     if session.given & {"every", "schedules"} or ("at" in session.given and not accept):
@@ -195,7 +200,8 @@ def backup(
     if accept or ended:
         if dry_run:
             raise InputError("--dry-run cannot be combined with --accept or --ended", hint="remove one of the options")
-        settle(session, [name] if name else paths, at if "at" in session.given else None, accept=accept, ended=ended, yes=yes)
+        when = at if "at" in session.given else None
+        settle(session, [name] if name else paths, when, until, accept=accept, ended=ended, yes=yes)
         return
     rules = {each: own[f"keep_{each}"] for each in (*COUNTS, *DURATIONS) if f"keep_{each}" in session.given}
     plain = ("hidden", "follow_symlinks", "preserve_mode", "preserve_mtime", "term", "chunker", "sealed")

@@ -18,13 +18,15 @@ if TYPE_CHECKING:
     from dds.protocol.histories import History
 
 
-def settle(session: Session, names: Sequence[str], at: str | None, *, accept: bool, ended: bool, yes: bool) -> None:
+def settle(
+    session: Session, names: Sequence[str], at: str | None, until: str | None, *, accept: bool, ended: bool, yes: bool
+) -> None:
     from dds.client.histories.backing_up import find_backup
     from dds.client.histories.judging import choose_suspicions, end_backups
     from dds.protocol.held_versions import open_suspicions
 
-    when = span_of(at)
-    is_asked = not (when or yes or session.json) and sys.stdin.isatty()
+    when, limit = span_of(at), span_of(until)
+    is_asked = not (when or limit or yes or session.json) and sys.stdin.isatty()
 
     async def work(client: ClientSession) -> None:
         for name in names:
@@ -33,7 +35,7 @@ def settle(session: Session, names: Sequence[str], at: str | None, *, accept: bo
                 chosen = [each for each in open_suspicions(history) if ask_yes(f"{_text(history, each)}. Accept it?")]
                 await _accept(session, client, history, chosen)
             elif accept:
-                await _accept(session, client, history, choose_suspicions(history, when, all_versions=yes, how_all="add --yes"))
+                await _accept(session, client, history, choose_suspicions(history, when, limit))
             if ended:
                 await end_backups(client, history)
                 text = "no more runs are expected. Its versions stay while they are paid: see 'dds list'"
