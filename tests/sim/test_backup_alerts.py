@@ -62,7 +62,9 @@ async def the_hint_to_accept_all_spares_later_damage(world):
     assert len(done["accepted"]) == 2 and len(done["open"]) == 1
     for wrong in ("--until", "now"), ("--accept", "--until", "now", "--at", "now"), ("--accept", "--until", ""):
         assert (await world.dds(it.home, "backup", it.folder, "--yes", *wrong)).status == 2
-    assert await it.doctor() == ["backup-suspicious"]
+    assert await it.doctor() == ["backup-suspicious"] and (await it.backup())["doubt"]
+    assert "change no options" in await say(it.village, "backup", "photos", "--accept", "--keep-last", 9)
+    assert (await it.backup())["doubt"] is None
 
 
 def commands(text):

@@ -62,7 +62,7 @@ class BackedUp(_OfOneObject):
     versions: int  # that the history has now
     removed: list[str]  # ContentIDs of the versions that retention has removed
     cost: int  # base units, including the extension of earlier versions
-    doubt: str | None  # why this version is suspicious
+    doubt: str | None  # why this version is suspicious, until it is accepted
     warnings: list[str]  # alerts about any backup, and what retention or payment has left undone
     source_label: str = ""  # selects only this source's versions, if the history has others too
 
@@ -99,6 +99,8 @@ def request_of(source: Path, name: str, options: BackupOptions) -> Request:
 
 
 def backed_up_of(done: Backup) -> BackedUp:
+    from dds.protocol.held_versions import open_doubt
+
     history, stored = done.history, stored_of(done.stored)
     return BackedUp(
         history.label,
@@ -107,7 +109,7 @@ def backed_up_of(done: Backup) -> BackedUp:
         len(history.versions),
         [cid_text(each.content) for each in done.removed],
         stored.cost + done.extension_cost,
-        history.newest.note.doubt or None,
+        open_doubt(history.newest.note) or None,
         [*done.problems, *done.notes, *(f"{each.found}; {each.todo}" for each in done.alerts)],
         done.source_label,
     )

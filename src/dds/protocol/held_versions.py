@@ -42,7 +42,7 @@ def open_suspicions(history: History) -> list[Suspicion]:
     found = {
         note.put_ms: Suspicion(note.put_ms, note.doubt, frozenset(), 0, None)
         for _, note in history.versions
-        if note.doubt and not note.is_accepted and not is_only_partial(note.doubt)
+        if open_doubt(note) and not is_only_partial(note.doubt)
     }
     for put_ms, ((good, hold), *others) in holds.items():
         found[put_ms] = Suspicion(put_ms, hold.why, frozenset([hold.kind, *(each.kind for _, each in others)]), hold.lost, good)
@@ -60,6 +60,11 @@ def last_good(history: History, suspicion: Suspicion) -> Version | None:
         if SCRAMBLED in each.kinds or (each.put_ms == good.note.put_ms and each.kinds != {PARTIAL}):
             good = each.good
     return good
+
+
+def open_doubt(note: VersionNote) -> str:
+    """Why the version is suspicious, until its owner accepts it."""
+    return "" if note.is_accepted else note.doubt
 
 
 def precedes_damage(note: VersionNote) -> bool:
@@ -111,10 +116,12 @@ def warnings_of(history: History, version: Version, time_text: Callable[[int], s
         if each.kinds != {PARTIAL} and (each.put_ms == note.put_ms or (each.put_ms < note.put_ms and each.good in earlier))
     ]
     warnings = list[str]()
-    for each in select_shown(grave)[0]:
+    shown = select_shown(grave)[0]
+    last = next((each for each in reversed(shown) if RESTORED not in each.kinds), None)
+    for each in shown:
         how = "is suspicious" if each.put_ms == note.put_ms else "follows a suspicious change"
-        which = "the version before that" if warnings else "the last good one"
-        advice = f"; for {which}, use --at '{time_text(each.good.note.put_ms)}'" if each.good else ""
+        good = last_good(history, each) if each is last else None
+        advice = f"; for the last good one, use --at '{time_text(good.note.put_ms)}'" if good else ""
         warnings.append(f"{how}: {each.why}{advice}")
     if lacking := partial_text(note):
         complete = next((each.note for each in earlier if not partial_text(each.note)), None)

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.text import counted, printable
 from dds.primitives.units import KIB, MIB, human_bytes
-from dds.protocol.held_versions import is_only_partial, lacking_text, precedes_damage
+from dds.protocol.held_versions import is_only_partial, lacking_text
 from dds.protocol.histories import History, Version
 from dds.protocol.probes import Row, Texture, Turnover, busy_ranks, probe_findings, rows_of, turnover
 from dds.protocol.rhythm import DAY_MS
@@ -52,6 +52,7 @@ PARTIAL_HOLDS_MAX: Final = 3  # besides the oldest
 MISSED_BYTES: Final = 8
 PATHS_RECORDED_MAX: Final = 5
 PATH_CHARS_MAX: Final = 120
+UNDONE: Final = "it is like an earlier version again, which has undone a suspicious change"
 
 
 class Gaps(NamedTuple):
@@ -83,7 +84,7 @@ def judge_version(history: History, probe: Sequence[Row], gaps: Gaps) -> list[Ve
         replaced_ms=before.replaced_ms,
     )
     doubts = list[_Doubt]()
-    if _is_rewritten(change, before.rewrites_ppm, new.size_bytes):
+    if _is_ruined(change) or _is_rewritten(change, before.rewrites_ppm, new.size_bytes):  # no number of nights makes ruin usual
         doubts.append(_rewrite(change, earlier[0]))
         found = replace(found, rewritten_ms=new.put_ms)
     elif slow := _slow_rewrite(earlier, probe, new.put_ms):
@@ -97,11 +98,10 @@ def judge_version(history: History, probe: Sequence[Row], gaps: Gaps) -> list[Ve
         doubts.append(_Doubt(SMALLER, f"it has shrunk from {_size_text(larger.note)} to {_size_text(new)}", larger))
         found = replace(found, shrunk_ms=new.put_ms)
     if doubts and any(_is_restored(new, probe, each) for each in earlier[1:]):
-        doubts = [each._replace(kind=RESTORED) for each in doubts]
-        doubts[-1] = doubts[-1]._replace(why=f"{doubts[-1].why}, which has undone an earlier change")
+        doubts = [each._replace(kind=RESTORED, why=UNDONE) for each in doubts]
     if found.lacking and found.missed != before.missed and not _were_lacking(gaps.unreadable, before):
         doubts.append(_Doubt(PARTIAL, lacking_text(found.lacking), next(iter(earlier), None)))
-    new = replace(new, findings=found, doubt="; ".join(each.why for each in doubts))
+    new = replace(new, findings=found, doubt="; ".join(dict.fromkeys(each.why for each in doubts)))
     lost = max(0, earlier[0].note.files - new.files, earlier[0].note.files * change.gone // max(1, change.before)) if own else 0
     return [*_place_holds(own, new, doubts, lost), Version(content, new)]
 
@@ -204,7 +204,8 @@ def _is_replacement_usual(earlier: Sequence[Version], put_ms: int) -> bool:
 
 
 def _is_restored(new: VersionNote, probe: Sequence[Row], good: Version) -> bool:
-    if not precedes_damage(good.note) or _is_smaller(new, good.note):
+    """The version before a restore is held too, but a return to that one repeats the damage."""
+    if all(each.kind in (PARTIAL, TORN, RESTORED) for each in good.note.holds) or _is_smaller(new, good.note):
         return False
     change = turnover(rows_of(_findings(good)), probe)
     return change.before > 0 and _ppm(max(change.gone, change.new), change) <= REWRITTEN_PPM_MIN

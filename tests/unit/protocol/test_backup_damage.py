@@ -133,6 +133,36 @@ def test_only_undoing_a_change_belongs_to_its_incident():
     assert not is_one_incident(open_suspicions(folder.history))
 
 
+def damaged(folder, damage):
+    return {name: DAMAGE[damage](folder.random, data) for name, data in folder.files.items()}
+
+
+def test_repeating_the_damage_after_a_restore_undoes_nothing():
+    folder = folder_of("text", 40)
+    good, wiped = folder.files, damaged(folder, "zeros")
+    doubts = []
+    for folder.files in (wiped, good, wiped):
+        doubts.append(folder.night())
+    assert ["undone" in each for each in doubts] == [False, True, False] and "blank" not in doubts[1]
+    assert not is_one_incident(open_suspicions(folder.history))
+    (warning,) = (each for each in warnings_of(folder.history, folder.history.newest, str) if "--at" in each)
+    assert warning.startswith("is suspicious") and warning.endswith(f"--at '{3 * DAY_MS}'")
+
+
+def test_bad_nights_never_make_an_encryption_usual():
+    folder = folder_of("text", 40, within="60d")
+    good = folder.files
+    for damage in ("encrypted", "zeros", "", "encrypted"):
+        folder.files = damaged(folder, damage) if damage else dict([*folder.files.items()][:20])
+        folder.night()
+    folder.files = good
+    folder.night()
+    folder.accept()
+    folder.files = damaged(folder, "encrypted")
+    assert "look encrypted" in folder.night()
+    assert [each.good.note.put_ms for each in open_suspicions(folder.history)] == [6 * DAY_MS]
+
+
 def test_a_month_of_bad_nights_hides_neither_another_kind_nor_the_worst():
     folder = folder_of("text", 400)
     intact = folder.pick(400)

@@ -108,8 +108,9 @@ def _way_back(history: History, good: Version, machine: Machine | None) -> str:
         and os.path.exists(path)
         and not os.path.islink(path)
     ):
+        date = date_texts([note.put_ms for _, note in history.versions])[good.note.put_ms]
         return (
-            f"to put the files back as they were on {date_text(good.note.put_ms)}, which overwrites your later edits too, "
+            f"to put the files back as they were on {date}, which overwrites your later edits too, "
             f"run: {command} {shlex.quote(path)} --force"
         )
     return f"for a copy of the last good version, run: {command} {shlex.quote(f'restored-{history.name}')}"

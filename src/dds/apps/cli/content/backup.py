@@ -324,7 +324,7 @@ def _prompt(session: Session, cost_max: int | None, *, yes: bool) -> Callable[[P
 
 def _show(session: Session, request: Request, done: Backup, until: str, more: Mapping[str, object]) -> None:
     """The link is not shown: its key opens every version, and a nightly job's output goes to logs and mail."""
-    from dds.protocol.held_versions import partial_text
+    from dds.protocol.held_versions import open_doubt, partial_text
     from dds.protocol.retention import policy_text
 
     history, stored = done.history, done.stored
@@ -337,7 +337,7 @@ def _show(session: Session, request: Request, done: Backup, until: str, more: Ma
         "is_new": done.is_new,
         "versions": len(history.versions),
         "retention": history.retention,
-        "doubt": history.newest.note.doubt or None,
+        "doubt": open_doubt(history.newest.note) or None,
         "partial": partial_text(history.newest.note) or None,
         "removed": _rows(done.removed),
         "extended": done.extended,

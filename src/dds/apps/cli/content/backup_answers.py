@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.links import span_of
@@ -17,6 +17,8 @@ if TYPE_CHECKING:
     from dds.protocol.held_versions import Suspicion
     from dds.protocol.histories import History
 
+OPTIONS: Final = frozenset({"paths", "name", "accept", "ended", "at", "until", "yes", "max_cost", "quiet", "wait"})
+
 
 def settle(
     session: Session, names: Sequence[str], at: str | None, until: str | None, *, accept: bool, ended: bool, yes: bool
@@ -25,6 +27,8 @@ def settle(
     from dds.client.histories.judging import choose_suspicions, end_backups
     from dds.protocol.held_versions import open_suspicions
 
+    if session.given - OPTIONS:
+        session.say("warning: --accept and --ended change no options; pass those to the next backup")
     when, limit = span_of(at), span_of(until)
     is_asked = not (when or limit or yes or session.json) and sys.stdin.isatty()
 
