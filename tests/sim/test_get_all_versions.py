@@ -2,6 +2,7 @@
 
 import asyncio
 import os
+import re
 import shutil
 from collections import Counter
 from random import Random
@@ -121,6 +122,22 @@ async def a_killed_run_leaves_its_blocks_to_the_next(world, is_outdated):
 @pytest.mark.parametrize("is_outdated", [False, True])
 def test_a_killed_run_leaves_its_blocks_to_the_next(tmp_path, is_outdated):
     play(a_killed_run_leaves_its_blocks_to_the_next, tmp_path, is_outdated)
+
+
+async def only_the_version_before_all_bad_nights_is_called_good(world):
+    it, _ = await begin(world)
+    folder = world.root / "disk/photos"
+    good, bad, worse = [await night(it, folder, {str(n): data(at + n, 10_000) for n in range(10)}) for at in (0, 100, 200)]
+    found = trees((await get_all(it))[2])
+    assert {re.sub(r"-\d{4}.*", "", path): tree for path, tree in found.items()} == {
+        "objects/photos": worse,
+        "objects/photos~held": bad,
+        "objects/photos~last-good": good,
+    }
+
+
+def test_only_the_version_before_all_bad_nights_is_called_good(tmp_path):
+    play(only_the_version_before_all_bad_nights_is_called_good, tmp_path)
 
 
 async def every_source_and_last_good_version_is_written_if_it_fits(world):

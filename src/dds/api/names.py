@@ -144,7 +144,7 @@ async def link_of(client: ClientSession, text: str, at: When | None, use: Use | 
     content, key = found.version.content, b""
     if private := await asyncio.to_thread(client.catalog.care.private, content):
         if at is None:
-            hint = 'pass at="now" or another time, or use the link from client.link(name)'
+            hint = 'pass at="now" or another time'
             raise PrivateError("this content is private, and a name alone does not use this home's keys", hint=hint)
         key = client.keys.key_of(private.salt)
     if warning := found.named.warning(found.version):

@@ -12,9 +12,9 @@ from enum import IntEnum
 
 from dds.client.own_names import NamedVersion, of_history
 from dds.primitives.cid import CID
-from dds.protocol.held_versions import precedes_damage
+from dds.protocol.held_versions import last_good, open_suspicions, precedes_damage
 from dds.protocol.histories import History, Version, histories_of, source_text
-from dds.runtime.dates import date_text, iso_text
+from dds.runtime.dates import iso_text
 
 
 class Rank(IntEnum):
@@ -55,13 +55,17 @@ def _choose(history: History) -> dict[Version, Choice]:
         label = history.label.removeprefix(history.name)
         return label + "~" + "-".join(filter(None, [*words, iso_text(version.note.put_ms).replace(":", "")]))
 
-    def last_good(version: Version) -> Choice:
-        what = f"the version of {history.label} from {date_text(version.note.put_ms)}, the last before a suspicious one"
-        return Choice(Rank.LAST_GOOD, tag(version, "last-good"), what)
+    last_goods = {last_good(history, each) for each in open_suspicions(history)}
+
+    def held(version: Version) -> Choice:
+        what = f"the version of {history.label} from {named.time_text(facts[version])}"
+        if version in last_goods or not named.warning(facts[version]):
+            return Choice(Rank.LAST_GOOD, tag(version, "last-good"), f"{what}, the last before a suspicious one")
+        return Choice(Rank.LAST_GOOD, tag(version, "held"), f"{what}, which may be damaged too")
 
     chosen = {each: Choice(Rank.OLDER, tag(each)) for each in history.versions}
     # Every hold counts: the files that were added between two bad nights are only in the later one.
-    chosen |= {each: last_good(each) for each in history.versions if precedes_damage(each.note)}
+    chosen |= {each: held(each) for each in history.versions if precedes_damage(each.note)}
     for last in history.last_versions:
         earlier = history.earlier(last)
         choice = Choice(warning=named.warning(facts[last]), earlier=tuple(each.content for each in earlier))
@@ -73,7 +77,7 @@ def _choose(history: History) -> dict[Version, Choice]:
         if choice.warning:
             goods = [each for each in earlier if facts[each].held]
             goods += [each for each in earlier if facts[last].doubt and not facts[each].doubt]
-            chosen |= {each: last_good(each) for each in goods[:1] if chosen[each].rank == Rank.OLDER}
+            chosen |= {each: held(each) for each in goods[:1] if chosen[each].rank == Rank.OLDER}
     return {each: replace(choice, records=(_record(history, each, facts[each]),)) for each, choice in chosen.items()}
 
 
