@@ -266,6 +266,8 @@ class Run:
             elif "blackout" in self._kinds and len(world.nodes) <= BLACKOUT_NODES_MAX:
                 await disasters.blackout()
             elif story == THEFT or self._draws_theft():
+                if (lacking := NODES_MIN - len({*world.nodes} - self._faults.leaving)) > 0:  # the story begins with puts
+                    await self._changes.grow(lacking)
                 theft = Theft(users, self._faults, invariants, self._reading, buckets, uploads)
                 await theft.play(users.all[0], partial(self._round, THEME_STEPS, operations, []))
             elif story == PAID_READ or (self._plan.is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
