@@ -98,6 +98,28 @@ async def lost_versions_are_reported_once(world):
     assert (await it.store())["stored_bytes"] == 0
 
 
+async def an_expired_catalog(world, is_new_machine):
+    """Nodes have deleted its anchor and its pack, but keep the head for up to a day. A new anchor brings that back."""
+    it = await Edited().begin(world, ("backup", "--term", "45d"), file_bytes=25_000)
+    await world.leap(2 * DAY_S)
+    (it.folder / "caption.txt").write_text("for a restore point, which makes a pack")
+    await it.store()
+    world.power_off(it.home)
+    await world.leap(108 * DAY_S)
+    if is_new_machine:
+        it.home = await it.village.users.restore(it.village.owner)
+    done = await world.dds(it.home, "backup", it.folder, "--yes")
+    assert done.results and "catalog on the network may lack" not in done.stderr, done
+    new = await it.village.users.restore(it.village.owner)
+    await it.village.dds(new, "get", f"{it.folder.name}@", "-o", out := world.root / "out")
+    assert files_in(out) == files_in(it.folder)
+
+
+@pytest.mark.parametrize("is_new_machine", [False, True])
+def test_a_backup_replaces_an_expired_catalog(tmp_path, is_new_machine):
+    play(an_expired_catalog, tmp_path, is_new_machine)
+
+
 async def a_remnant_of_a_large_version_is_still_copied(world):
     it = await Edited().begin(world, ("put",), renews=True, file_bytes=600_000)
     for at in range(FILES - 1):

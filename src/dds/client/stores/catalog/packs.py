@@ -25,6 +25,7 @@ from dds.client.results import PutOptions, PutResult
 from dds.client.stores.packs import InternalPacks, anchor_ends_ms
 from dds.client.write.storing import BytesSource, Storing
 from dds.erasure.geometry import CUSTOM_CLASS, STANDARD
+from dds.ledger.records import SEGMENTS
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import ID_BYTES, NodeID
@@ -81,6 +82,13 @@ class CatalogPacks:
 
     async def presence(self, pack: Pack) -> Presence:
         return await object_presence(self._network, self._catalog, CID(pack.content), unpack_needs(pack.entry.needs or b""))
+
+    async def has_expired(self, pack: Pack) -> bool:
+        """Whether nobody pays for it, and nodes have certainly deleted it. Raises DDSError if the ledger cannot be read."""
+        ledger, needs = self._network.configured_ledger(), unpack_needs(pack.entry.needs or b"")
+        if ledger is None or not needs or any(await ledger.find_many([(SEGMENTS, each) for each in needs])):
+            return False
+        return await self.presence(pack) is Presence.ABSENT
 
     async def read(self, pack: Pack) -> bytes:
         return await self.read_from(pack.content, pack.entry.holders)

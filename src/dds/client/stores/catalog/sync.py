@@ -11,7 +11,7 @@ import logging
 import os
 import random
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
@@ -196,18 +196,26 @@ class CatalogSync:
     async def _merge(self, root: Root, *, skip_unreadable: bool = False) -> None:
         known = await asyncio.to_thread(self._notes.root)
         unread = [] if root == known else unread_packs(root, known)
-        layers = await self._read(unread, skip_unreadable=skip_unreadable)
-        if len(layers) < len(unread):
-            await asyncio.to_thread(self._notes.reset)  # so that missing entries do not count as removed
+        layers = await self._read(unread, skip_unreadable=skip_unreadable, skip_expired=True)
+        has_gap = len(layers) < len(unread)
         is_complete = root != known and len(unread) == len(root.packs)
         changes = overlay([*layers, root.tail], is_complete=is_complete)
         own = {CID(pack.content): pack.entry for pack in root.packs}
         own |= {self._key.anchor.content: root.anchor} if root.anchor else {}
-        self._received += await asyncio.to_thread(
-            self._notes.apply, root, changes, own, is_complete=is_complete, now_ms=self._network.now_ms()
-        )
+        now_ms = self._network.now_ms()
 
-    async def _read(self, packs: Sequence[Pack], *, skip_unreadable: bool = False) -> list[Changes]:
+        def write() -> int:
+            if has_gap:
+                self._notes.reset()  # so that missing entries do not count as removed
+            received = self._notes.apply(root, changes, own, is_complete=is_complete, now_ms=now_ms)
+            if has_gap:
+                self._notes.reset()  # so that the next update does not build on the missing pack
+            return received
+
+        self._received += await asyncio.to_thread(self._catalog.database.batch, "merging the network's catalog", write)
+
+    async def _read(self, packs: Sequence[Pack], *, skip_unreadable: bool = False, skip_expired: bool = False) -> list[Changes]:
+        """`skip_expired`: nodes keep a head for up to a day longer than its expired packs, and a new anchor brings it back."""
         layers = []
         for pack in packs:
             try:
@@ -217,6 +225,9 @@ class CatalogSync:
                     presence = await self._packs.presence(pack)
                     require_lost("a part of the catalog", presence, give_up_unreachable=self._give_up_unreachable)
                     continue
+                with suppress(UnavailableError, RemoteError):
+                    if skip_expired and await self._packs.has_expired(pack):
+                        continue
                 message = f"cannot read a part of the catalog on the network: {error.message}"
                 raise UnavailableError(message, hint=REBUILD_HINT) from None
         return layers
