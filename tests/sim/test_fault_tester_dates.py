@@ -66,3 +66,11 @@ def test_each_name_of_the_same_bytes_has_its_own_date():
     paid = {"content": "a", "term": "paid", "in_grace": False}
     promises.listed([paid | {"name": name, "paid_until_ms": ms, "stored_until_ms": ms} for name, ms in dates.items()])
     assert {name: each.until_ms for name, each in promises.objects.items()} == dates
+
+
+def test_a_version_that_a_build_key_pays_for_excuses_no_loss_of_the_owners():
+    own = Shown("version-1", 10**9, 10**9, 1)
+    before = Listing({"the site blog": own}, [own])
+    for rows, count in ([own], 0), ([], 1):
+        assert len([*harms(before, Listing({}, rows, unlisted={"the site blog"}), (), announced=False)]) == count
+    assert [*harms(before, Listing({}, [own]), (), announced=False)]

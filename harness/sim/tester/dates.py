@@ -34,6 +34,7 @@ class Listing:
     names: Mapping[str, Shown]  # the promised objects and sites
     rows: Collection[Shown]  # also addresses, logs and old versions
     budget: int | None = None
+    unlisted: Collection[str] = ()  # the sites whose live version has no row, as when a build key pays for it
 
 
 def listing_of(result: Mapping[str, Any], promises: Promises, now_ms: int) -> Listing:
@@ -52,7 +53,7 @@ def listing_of(result: Mapping[str, Any], promises: Promises, now_ms: int) -> Li
         if part["role"] == "live":
             found[site_name(part["site"])] = row_of(rows, part["content"], f"site/{part['site']}")
     names = {name: shown(row) for name, row in found.items() if row is not None}
-    return Listing(names, [shown(row) for row in rows], result["renew_limit"])
+    return Listing(names, [shown(row) for row in rows], result["renew_limit"], found.keys() - names.keys())
 
 
 def site_name(site: object) -> str:
@@ -75,7 +76,10 @@ def harms(before: Listing, after: Listing, words: Collection[object], *, announc
     for name, old in before.names.items():
         if old.content in words:
             continue
-        if (new := after.names.get(name)) is None:
+        new = after.names.get(name)
+        if name in after.unlisted:  # the command may only have learned of a later version, and must leave this one alone
+            new = next((each for each in after.rows if each.content == old.content), None)
+        if new is None:
             yield f"removes {name}, which was stored for {old.stored_ms // DAY_MS} days"
         elif new.stored_ms + SLACK_MS < old.paid_ms:
             yield f"{_fall(name, old, new)}, although {old.paid_ms // DAY_MS} were prepaid"
