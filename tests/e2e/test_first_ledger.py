@@ -70,6 +70,8 @@ class Village:
         page = write(scratch / owner, {"index.html": b"third"})
         site = self.run_cold(owner, "publish", page, "--name", "site", "--yes")
         assert (site["address"], site["version"]) == (self.stored[owner]["address"], 3)
+        self.run_cold(owner, "catalog", "sync")
+        self.run_cold(owner, "catalog", "check")
 
         async def use_bucket() -> None:
             async with served(self.root / owner, scratch / "console.log", print) as bucket:
@@ -78,7 +80,9 @@ class Village:
 
         asyncio.run(use_bucket())
         self.run_cold(owner, "catalog", "sync")
-        self.run_cold(owner, "catalog", "check")
+        # The server was killed, perhaps while it stored a pack. That one is then paid for, but unused.
+        repaired = self.run_cold(owner, "catalog", "check", "--repair", "--yes")
+        assert repaired["consistent"] and repaired["released"] <= 1 and not repaired["extended"], repaired
 
 
 @pytest.fixture
