@@ -52,8 +52,8 @@ def without_spool(home):
     aside = home.spool_dir.rename(home.root / "aside")
     home.spool_dir.touch()
     yield
-    home.spool_dir.unlink()
-    aside.rename(home.spool_dir)
+    (link := home.root / "link").symlink_to(aside)
+    link.replace(home.spool_dir)  # in one step: a probe is running, and creates the directory if it is missing
 
 
 async def until(checks, wanted):
