@@ -83,6 +83,25 @@ def test_a_willing_reader_pays_exactly_for_what_it_read_and_the_node_redeems_it(
     run(work())
 
 
+def test_a_reader_that_has_seen_an_epoch_begin_before_the_node_is_served(desk: LedgerDesk, tmp_path: Path) -> None:
+    async def work() -> None:
+        async with (
+            paid_site(desk, tmp_path / "first") as first,
+            paid_site(desk, tmp_path / "second", key=NODES[1]) as second,
+            reading(desk, tmp_path / "reader", first, second, deposit=12 * BLOCK_COST) as (client, purse),
+        ):
+            for _ in range(5):
+                await first.read(client)  # it caches the deposit and the epoch
+            desk.pass_epochs(1)
+            for _ in range(13):
+                await second.read(client)  # the reader tops up, and learns the new epoch
+            for _ in range(4):
+                await first.read(client)
+            assert await first.meter.redeemer.redeem() + await second.meter.redeemer.redeem() == purse.paid == 20 * BLOCK_COST
+
+    run(work())
+
+
 def test_an_unwilling_reader_is_stopped_politely_and_told_how_to_go_on(desk: LedgerDesk, tmp_path: Path) -> None:
     async def work() -> None:
         async with (

@@ -58,3 +58,22 @@ async def test_a_frozen_node_is_asked_once_and_holds_nobody_up(tmp_path: Path, m
         await purse.settle()
     assert nodes.paid == NODES, "what it is owed is not forgotten"
     await purse.close()
+
+
+async def test_a_payment_that_outlasts_its_hedged_request_is_in_the_total(tmp_path, monkeypatch) -> None:
+    async def pay(node: NodeID, terms: ReadingTerms) -> None:
+        has_begun.set()
+        await is_settling.wait()
+        await asyncio.sleep(0.05)
+        purse.paid += 7
+
+    has_begun, is_settling = asyncio.Event(), asyncio.Event()
+    purse = purses.Purse(SigningKey(bytes(32)), "net", tmp_path / "catalog", purses.PurseTerms(1, 1), "a ledger")
+    purse.start(Nodes())
+    monkeypatch.setattr(purse, "_pay", pay)
+    request = asyncio.create_task(purse.pay(OVERTAKEN, PATH))
+    await has_begun.wait()
+    request.cancel()
+    is_settling.set()
+    assert await purse.settle() == 7
+    await purse.close()

@@ -235,7 +235,7 @@ class Purse:
     async def settle(self) -> int:
         """Pay all but negligible debts. Returns the base units promised in this session."""
         budget = current_budget.get()
-        if budget is not None and (paying := [task for (_, each), task in self._paying.items() if each is budget]):
+        if paying := [task for (_, each), task in self._paying.items() if each is budget]:
             await asyncio.wait(paying)  # a payment outlasts a request that was hedged, and belongs in the total
         if self.is_willing if budget is None else budget.left:
             self._save_usage()

@@ -19,7 +19,7 @@ from dds.ledger_client.heirs import last_heir
 from dds.ledger_client.watch import LedgerPort
 from dds.primitives.errors import DDSError, UnavailableError
 from dds.primitives.ids import ID_BYTES, NodeID
-from dds.wire.vouchers import Grant
+from dds.wire.vouchers import Grant, Voucher
 
 CHECK_TIMEOUT_S: Final = 5.0  # for the ledger, while a reader waits
 HOLDS_MS: Final = 60_000  # cache time, for an amount within the known backing
@@ -48,15 +48,19 @@ class Backings:
         self._checks = asyncio.Semaphore(CHECKS_MAX)
         self.networks: tuple[str, ...] = ()  # the names that vouchers may be signed for; empty until the first query
 
-    async def of(self, payer: bytes, grant: Grant | None, cumulative: int) -> Backing | None:
+    async def of(self, payer: bytes, grant: Grant | None, voucher: Voucher) -> Backing | None:
         """Return the current or recently cached backing; None if there is none and the ledger is unreachable."""
         known = self._known.get(payer)
         if known is not None:
-            age_ms = self._now_ms() - known.at_ms
-            if age_ms < (HOLDS_MS if cumulative <= known.covered else RECHECK_MS):
+            age_ms = max(0, self._now_ms() - known.at_ms)
+            if voucher.epoch > known.epoch:  # it may just have begun: the cached epoch is no reason to refuse a voucher
+                await asyncio.sleep(max(0, RECHECK_MS - age_ms) / 1000)
+            elif age_ms < (HOLDS_MS if voucher.cumulative <= known.covered else RECHECK_MS):
                 return known
         try:
             async with self._checks, asyncio.timeout(CHECK_TIMEOUT_S):
+                if (newer := self._known.get(payer)) is not known and newer is not None:
+                    return newer
                 (found,) = await self.now([(payer, grant)])
         except (DDSError, TimeoutError):
             return known

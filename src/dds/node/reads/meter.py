@@ -203,7 +203,7 @@ class PaidMeter(Part):
 
     async def _take(self, reader: NodeID, payer: bytes, voucher: Voucher, grant: Grant | None, message: VoucherRequest) -> None:
         known = self._accounts.of(reader, self._now_ms()).promises.get(payer)
-        backing = await self._backings.of(payer, grant, voucher.cumulative)
+        backing = await self._backings.of(payer, grant, voucher)
         if backing is None and known is None:
             raise UnavailableError("this node cannot verify a new payer with its ledger now", hint="try again later")
         if backing is not None and voucher.epoch > backing.epoch:
