@@ -1,8 +1,7 @@
 # Everything a person or a machine runs. `make demo` and `make test` are enough to begin.
-# The python3 on the PATH. A build without optimizations (pyenv's default) gives way to the system's, which is a tenth faster.
-IS_OPTIMIZED := import sysconfig; assert "enable-optimizations" in sysconfig.get_config_var("CONFIG_ARGS")
-IS_USABLE := import ensurepip, sys; assert sys.version_info >= (3, 11)
-PYTHON ?= $(shell { ! python3 -c '$(IS_OPTIMIZED)' && /usr/bin/python3 -c '$(IS_USABLE)'; } 2>/dev/null && echo /usr/bin/python3 || echo python3)
+# .python-version names the newest Python for which OpenDHT has a wheel.
+PYTHON_VERSION := $(shell cat .python-version)
+PYTHON ?= python$(PYTHON_VERSION)
 VENV := .venv
 BIN := $(VENV)/bin
 CREATED := $(VENV)/.created
@@ -46,9 +45,9 @@ unexport PYTHONDONTWRITEBYTECODE # a network of twenty processes would compile t
 help: ## show this
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 14
 
-$(CREATED): requirements/runtime.txt requirements/build.txt pyproject.toml setup.py
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || { echo "DDS needs Python 3.11 or newer; try: make PYTHON=python3.12 $(MAKECMDGOALS)" >&2; exit 2; }
-	@$(PYTHON) -c 'import sys, sysconfig; sys.exit(sysconfig.get_config_var("Py_GIL_DISABLED"))' || { echo "DDS does not run on a free-threaded Python; name an ordinary one: make PYTHON=python3.13 $(MAKECMDGOALS)" >&2; exit 2; }
+$(CREATED): requirements/runtime.txt requirements/build.txt pyproject.toml setup.py .python-version
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 14))' || { echo "this needs Python $(PYTHON_VERSION); install it, or name it: make PYTHON=/path/to/python $(MAKECMDGOALS)" >&2; exit 2; }
+	@$(PYTHON) -c 'import sys, sysconfig; sys.exit(sysconfig.get_config_var("Py_GIL_DISABLED"))' || { echo "DDS does not run on a free-threaded Python; name an ordinary one: make PYTHON=/path/to/python $(MAKECMDGOALS)" >&2; exit 2; }
 	@$(PYTHON) -c 'import ensurepip, venv' 2>/dev/null || { echo "Python's venv module is missing; on Debian: apt-get install python3-venv" >&2; exit 2; }
 	$(PYTHON) -m venv --clear $(VENV)
 	$(PIP) --require-hashes -r requirements/build.txt
@@ -147,7 +146,7 @@ lowest: $(CREATED) $(LOWEST)/libraries/.ready ## build the wheel without a compi
 $(CONDA)/.ready: requirements/runtime.txt requirements/build.txt pyproject.toml
 	@command -v micromamba >/dev/null || { echo "installing conda-forge's Python needs micromamba" >&2; exit 2; }
 	rm -rf $(@D)
-	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge python=3.14 python-gil pip
+	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)" --override-channels --channel conda-forge python=$(PYTHON_VERSION) python-gil pip
 	$(@D)/bin/python -m pip install --quiet --disable-pip-version-check --no-deps --require-hashes -r requirements/runtime.txt -r requirements/build.txt
 	@touch $@
 
@@ -168,9 +167,9 @@ container: $(STAMP) ## build the Dockerfile with buildah, and run a node and a g
 $(WINDOWS)/.ready: requirements/runtime.txt requirements/build.txt requirements/windows.txt | $(STAMP)
 	@command -v micromamba >/dev/null || { echo "installing Windows' Python needs micromamba" >&2; exit 2; }
 	rm -rf $(@D)
-	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)/python" --platform win-64 --override-channels --channel conda-forge python=3.11
+	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)/python" --platform win-64 --override-channels --channel conda-forge python=$(PYTHON_VERSION) python-gil
 	sed -E '/^(opendht|pyeclib|uvloop)==/,/^ *# via/d' $^ > $(@D)/requirements.txt
-	$(PIP) --require-hashes --platform win_amd64 --python-version 3.11 --only-binary :all: --upgrade --target $(@D)/python/Lib/site-packages -r $(@D)/requirements.txt
+	$(PIP) --require-hashes --platform win_amd64 --python-version $(PYTHON_VERSION) --only-binary :all: --upgrade --target $(@D)/python/Lib/site-packages -r $(@D)/requirements.txt
 	ld -m i386pep --shared --entry 0 -o $(@D)/python/bcryptprimitives.dll tests/windows/bcryptprimitives.def
 	@touch $@
 
@@ -183,7 +182,7 @@ $(UV): requirements/wheels.txt | $(RUNTIME)
 	$(PIP) --require-hashes --upgrade --target .tools/uv -r $<
 	@touch $@
 
-wheels: $(UV) ## check that the libraries have wheels for Linux, Windows and macOS, with Python 3.11 to 3.14
+wheels: $(UV) ## check that the libraries have wheels for Linux, Windows and macOS
 	$(BIN)/python -m tests.wheels $(UV)
 
 # The artifacts are installed from these alone, so pip follows their metadata and still gets only locked files.
@@ -266,7 +265,7 @@ $(RESTIC_STAMP):
 restic: $(RESTIC_STAMP) ## install the restic that retention is compared with from conda-forge, into .tools/restic
 
 $(GENERATORS)/.ready: tests/generators/package.json tests/generators/package-lock.json
-	@node -e 'process.exit(+(parseInt(process.versions.node) < 20))' || { echo "Next.js needs Node.js 20.9 or newer" >&2; exit 2; }
+	@node -e 'process.exit(+(parseInt(process.versions.node) < 26))' || { echo "this needs Node.js 26 or newer" >&2; exit 2; }
 	mkdir -p $(@D) && cp $^ $(@D)
 	cd $(@D) && npm ci --loglevel error --ignore-scripts --no-audit --no-fund
 	@touch $@

@@ -18,14 +18,14 @@ DEPENDENCIES = [
     "dateparser>=1.5.1",
     "dnspython>=2.6.1",
     "fsspec>=2024.12",
-    "gmpy2>=2.2",
+    "gmpy2>=2.2.2",
     "httptools>=0.7.1",
-    "isal>=1.7",
-    "libipld>=3.0",
-    "mmh3>=5",
-    "msgspec>=0.19",
-    "nats-py>=2.15,<2.17",  # its private transport is closed
-    "numpy>=1.26",
+    "isal>=1.8",
+    "libipld>=3.2",
+    "mmh3>=5.2",
+    "msgspec>=0.20",
+    "nats-py>=2.15,<2.18",  # its private transport is closed
+    "numpy>=2.3.2",
     "opendht>=4.4,<4.5; sys_platform == 'linux'",  # the layout of its C++ objects
     "prometheus-client>=0.27",
     "protobuf>=7.35.1",
@@ -37,21 +37,19 @@ DEPENDENCIES = [
     "tomlkit>=0.13",
     "typer>=0.29",
     "tzdata>=2026.6",
-    "uvloop>=0.21; sys_platform != 'win32'",
-    "zeroconf>=0.140.1",
-    "zstandard>=0.23",
+    "uvloop>=0.22.1; sys_platform != 'win32'",
+    "zeroconf>=0.148",
+    "zstandard>=0.24",
     "fastcdc>=1.7,<1.8",  # its boundaries decide ContentIDs
 ]
-# For machines behind routers, wherever these have wheels. DDS runs without them, and the extra `nat` asks for both anywhere.
+# For machines behind routers, wherever iroh has wheels. The extra `nat` asks for it anywhere, and for miniupnpc, which has none.
 NAT_DEPENDENCIES = [
     "iroh>=1.2,<1.3; sys_platform == 'darwin' and platform_machine == 'arm64'",  # a private method is replaced
     "iroh>=1.2,<1.3; sys_platform == 'win32' and platform_machine == 'AMD64'",
     "iroh>=1.2,<1.3; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64')",
-    "miniupnpc>=2.3.3; sys_platform == 'linux' and (platform_machine == 'x86_64' or platform_machine == 'aarch64') "
-    "and python_version < '3.14'",
 ]
 # The glibc that their Linux wheels need. Elsewhere they are left out, and the commands that need one say how to build it.
-GLIBC_MIN = {"opendht": (2, 34), "pyrage": (2, 17), "iroh": (2, 28), "miniupnpc": (2, 17)}
+GLIBC_MIN = {"opendht": (2, 34), "pyrage": (2, 17), "iroh": (2, 28)}
 
 
 def dependencies(system: str, libc: str = "", version: str = "") -> list[str]:
