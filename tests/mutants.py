@@ -250,7 +250,7 @@ def changed_files(package: Path, commits: int) -> list[str] | None:
         names = git("diff", "--name-only", "--relative", "HEAD")
         # The oldest commit of a shallow clone has no parent, and seems to add every file.
         names += git("log", f"-{commits}", "--min-parents=1", "--format=", "--name-only", "--relative")
-    except (OSError, subprocess.CalledProcessError):
+    except OSError, subprocess.CalledProcessError:
         return None
     return list(dict.fromkeys(filter(None, names)))
 

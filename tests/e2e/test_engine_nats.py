@@ -392,7 +392,7 @@ async def test_a_host_whose_clock_is_far_ahead_stops_and_moves_no_epoch(ledger: 
 class LogOfNextYear(NatsLog):
     """Of servers whose clocks were wrong too when they took the entry."""
 
-    async def entries(self, after: int) -> AsyncGenerator[LogEntry, None]:
+    async def entries(self, after: int) -> AsyncGenerator[LogEntry]:
         async for entry in super().entries(after):
             yield replace(entry, stored_ms=entry.stored_ms + YEAR_MS)
 

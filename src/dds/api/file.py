@@ -42,9 +42,9 @@ class File:
         self._quoter = quoter
         self._at = 0
         self._rest = memoryview(b"")  # the unread part of the current piece
-        self._pieces: AsyncGenerator[bytes, None] | None = None
+        self._pieces: AsyncGenerator[bytes] | None = None
 
-    async def read_range(self, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
+    async def read_range(self, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes]:
         """Stream the verified bytes [start, stop); `start=-500` gives the last 500. Read-ahead follows the consumer's pace.
 
         Raises:
@@ -61,7 +61,7 @@ class File:
         async with nullcontext() if self._quoter is None else self._quoter.paying(settle=False):
             return await anext(pieces, b"")
 
-    async def entries(self) -> AsyncGenerator[Entry, None]:
+    async def entries(self) -> AsyncGenerator[Entry]:
         """A directory's entries; anything else is listed as itself."""
         async with aclosing(self._opened.entries()) as entries:
             async for entry in entries:

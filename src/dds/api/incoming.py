@@ -192,7 +192,7 @@ def _write_files(root: Path, files: Mapping[str, bytes | str]) -> None:
                 path.parent.mkdir(parents=True, exist_ok=True)
                 with path.open("xb") as file:
                     file.write(data.encode() if isinstance(data, str) else data)
-            except (FileExistsError, NotADirectoryError):
+            except FileExistsError, NotADirectoryError:
                 raise InputError(f"{name[:80]!r} collides with another file or folder of the dict") from None
             except UnicodeError:
                 raise InputError(f"the name or the text of {name[:80]!r} is not valid Unicode") from None

@@ -202,7 +202,7 @@ class Reading(Connection):
         )
         return target
 
-    async def ls(self, content: str, *, at: When | None = None) -> AsyncGenerator[Entry, None]:
+    async def ls(self, content: str, *, at: When | None = None) -> AsyncGenerator[Entry]:
         """A directory's entries: `async for entry in client.ls(...)`. A file or symbolic link is listed as itself."""
         async with aclosing(File(await self._open(content, at, follow_symlinks=False)).entries()) as entries:
             async for entry in entries:

@@ -519,7 +519,7 @@ async def _opened(client: Client, content: str, at: When | None, max_cost: str |
     return await client.open(content, at=at, max_cost=max_cost)
 
 
-async def _next(entries: AsyncGenerator[Entry, None]) -> Entry | None:
+async def _next(entries: AsyncGenerator[Entry]) -> Entry | None:
     return await anext(entries, None)
 
 

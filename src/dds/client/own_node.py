@@ -140,7 +140,7 @@ async def earnings_of(files: NodeHome, config: NodeConfig, now_ms: int) -> Json:
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S), open_ledger(config.ledger_access, network=config.network) as ledger:
                 uncollected, expected = await catch_up(history, ledger, load_key(files.key_file).public, now_ms)
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             problem = "the ledger does not answer, so the latest earnings and the estimate are missing"
     today = day_of(now_ms)
     days = [today - timedelta(back) for back in reversed(range(DAYS_SHOWN))]

@@ -57,7 +57,7 @@ async def _is_readable(client: ClientSession, content: CID) -> bool | None:
     """None if it is no longer stored."""
     try:
         stat = await client.stat(content)
-    except (NotFoundError, InputError):
+    except NotFoundError, InputError:
         return None
     except DDSError:
         return False

@@ -69,7 +69,7 @@ async def _missing(client: ClientSession) -> str:
         return ""
     try:
         await ledger.newest_head()
-    except (PeerTimeout, PeerUnreachable):
+    except PeerTimeout, PeerUnreachable:
         return "the ledger does not answer"
     except DDSError:  # waiting does not help, and the backup reports it
         return ""

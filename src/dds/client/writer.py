@@ -480,7 +480,7 @@ class ContentWriter(Reader):
         *,
         confirm: Confirm = accept,
         partial: bool = False,
-    ) -> AsyncGenerator[ImportedRoot, None]:
+    ) -> AsyncGenerator[ImportedRoot]:
         """Store the DAG of each root in one or more CAR files; a DAG may be split across the files. Nothing is stored until
         every DAG is known to be complete, unless `partial` is set.
 

@@ -173,7 +173,7 @@ class Cipher:
 
         try:
             return self._aes.decrypt(piece[:NONCE_BYTES], piece[NONCE_BYTES:], None)
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             return None
 
     def padding(self, table_digest: bytes, size: int) -> Iterator[bytes]:

@@ -96,7 +96,7 @@ def flip_bit(devnet: Devnet, name: str, chance: Random) -> Flip | None:
             byte = file.read(1)[0]
             file.seek(offset)
             file.write(bytes((byte ^ 1 << chance.randrange(8),)))
-    except (FileNotFoundError, ValueError):  # it has just been deleted
+    except FileNotFoundError, ValueError:  # it has just been deleted
         return None
     return Flip(name, chosen, offset, byte)
 

@@ -89,7 +89,7 @@ class AbciServer:
         self._connections.add(task)
         try:
             await self._converse(reader, writer)
-        except (ConnectionError, asyncio.CancelledError):
+        except ConnectionError, asyncio.CancelledError:
             pass  # CometBFT disconnected, or we are stopping
         finally:
             self._connections.discard(task)

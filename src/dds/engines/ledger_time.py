@@ -146,5 +146,5 @@ def _text(ms: float) -> str:
     """Format a time for people, even if the clock gives an absurd year."""
     try:
         return f"{datetime.fromtimestamp(ms / 1000, UTC):%Y-%m-%d %H:%M} UTC"
-    except (OverflowError, ValueError, OSError):
+    except OverflowError, ValueError, OSError:
         return f"{ms:.0f} ms after 1970"

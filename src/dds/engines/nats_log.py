@@ -221,7 +221,7 @@ class NatsLog:
 
     # -- reading ------------------------------------------------------------------------------------------------------------
 
-    async def entries(self, after: int) -> AsyncGenerator[LogEntry, None]:
+    async def entries(self, after: int) -> AsyncGenerator[LogEntry]:
         """Yield every entry after `after`, in order and forever, through any failure that leaves a majority.
 
         Raises:

@@ -120,7 +120,7 @@ class Blobs:
 
         try:
             return await first_found(self._network, find_single(), search)
-        except (NotServed, Deleted):
+        except NotServed, Deleted:
             raise
         except NotFoundError:
             raise Refusal(404, "no node has a blob with this SHA-256") from None

@@ -103,7 +103,7 @@ class Blossom:
         token = self._token(request, origin, "upload")
         try:
             url = msgspec.json.decode(await read_body(request), type=_Mirror).url.partition("?")[0].lower()
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             raise Refusal(400, 'the body must be JSON, as in {"url": "https://host/SHA256"}') from None
         digest = (HEX_32.findall(url) or [min(token.blobs, default="")])[-1]
         self._check_blob(token, digest)

@@ -146,5 +146,5 @@ async def body_pieces(request: web.BaseRequest) -> AsyncIterator[bytes]:
             yield piece
     except TimeoutError:
         raise Refusal(408, f"the body is slower than {BYTES_PER_S_MIN // KIB} KiB a second", "use a faster link") from None
-    except (OSError, ClientPayloadError, HttpProcessingError):
+    except OSError, ClientPayloadError, HttpProcessingError:
         raise Refusal(400, "the body was cut off") from None

@@ -69,7 +69,7 @@ class DenyRules:
                 try:
                     self._add(words[0].lstrip(b"!+"), (self.count + 1) * (-1 if words[0][:1] in b"!+" else 1))
                     self.count += 1
-                except (ValueError, FormatError):
+                except ValueError, FormatError:
                     ignored.append(number)
         return ignored
 

@@ -236,7 +236,7 @@ async def _read_takedowns(client: ClientSession, admission: Admission) -> None:
             if await asyncio.to_thread(client.catalog.referred, Role.STORE_LOG, STORE_NAME):
                 async with read_owners(client, or_without_ledger=True, only=REFUSED_KEYS) as owners:
                     restore_takedowns(client.home, owners)
-    except (DDSError, TimeoutError):
+    except DDSError, TimeoutError:
         logging.getLogger(TOLD).warning("cannot read what other homes of this key have taken down; the local denylist applies")
 
 

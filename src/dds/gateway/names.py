@@ -179,5 +179,5 @@ def _read_file(path: str) -> bytes | None:
     try:
         with open(path, "rb") as file:
             return file.read(RECORD_BYTES_MAX + 1)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None

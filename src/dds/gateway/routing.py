@@ -83,9 +83,9 @@ class Routing:
         try:
             async with asyncio.timeout(LOOK_S), self._contents.reading(cid) as (held, ref):
                 await Reading(held, Step(spelled, ref), self._refused, self._contents.saw).block(ref)
-        except (NotFoundError, ContentRefused, InputError, FormatError):
+        except NotFoundError, ContentRefused, InputError, FormatError:
             return False
-        except (DDSError, TimeoutError):  # an empty list would be cached as "nobody has it"
+        except DDSError, TimeoutError:  # an empty list would be cached as "nobody has it"
             raise Refusal(503, "this gateway cannot tell now whether the network has this content", "try again later") from None
         return True
 
@@ -166,5 +166,5 @@ def _passes(address: str, fields: dict[str, str]) -> bool:
 def _is_cid(text: str) -> bool:
     try:
         return len(text) <= CID_TEXT_CHARS_MAX and bool(linked_cid(decode_multibase(text)[1]))
-    except (ValueError, FormatError):
+    except ValueError, FormatError:
         return False

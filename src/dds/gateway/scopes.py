@@ -24,7 +24,7 @@ DISTINCT_MAX: Final = 1_000_000  # blocks in a CAR without duplicates, since eac
 
 async def car_blocks(
     found: Found, wanted: CarWanted, fetch: Fetch, window_bytes: int | None = None
-) -> AsyncGenerator[tuple[bytes, bytes], None]:
+) -> AsyncGenerator[tuple[bytes, bytes]]:
     """Yield the blocks in order, omitting those that are inlined in their CIDs.
 
     Raises:

@@ -159,7 +159,7 @@ async def _target_and_headers(asked: GatewayRequest, reading: Reading) -> tuple[
 async def _has(name: bytes, asked: GatewayRequest, reading: Reading) -> bool:
     try:
         return codec_of(asked.place.root) == DAG_PB and bool(await reading.find([name]))
-    except (NoEntryError, Refusal):  # refusing that one file does not take the site down
+    except NoEntryError, Refusal:  # refusing that one file does not take the site down
         return False
 
 

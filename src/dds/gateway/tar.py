@@ -20,7 +20,7 @@ _USUAL_MODES: Final = {tarfile.DIRTYPE: 0o755, tarfile.REGTYPE: 0o644, tarfile.S
 _END: Final = bytes(2 * tarfile.BLOCKSIZE)
 
 
-async def tar_pieces(events: AsyncIterator[Event], name: str) -> AsyncGenerator[bytes, None]:
+async def tar_pieces(events: AsyncIterator[Event], name: str) -> AsyncGenerator[bytes]:
     """Yield the archive. `events`: a whole tree, from `read_tree` in content/reader.py. `name`: its name in the archive."""
     above: list[str] = []
     left: int | None = None  # padding bytes due after the current file

@@ -302,7 +302,7 @@ def is_json(data: bytes) -> bool:
     """Whether all of it is one JSON value."""
     try:
         msgspec.json.decode(data)
-    except (msgspec.MsgspecError, ValueError, RecursionError):
+    except msgspec.MsgspecError, ValueError, RecursionError:
         return False
     return True
 

@@ -123,7 +123,7 @@ async def fetch(
             report(number + 1, found.checkpoint.parts)
         writer.finish()
         return found.head
-    except (PeerProtocolError, NotFoundError):
+    except PeerProtocolError, NotFoundError:
         goes_on = False
         raise
     finally:

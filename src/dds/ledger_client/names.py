@@ -35,7 +35,7 @@ async def read_names(ledger: LedgerReader, nodes: Iterable[bytes]) -> dict[bytes
     try:
         for start in range(0, len(wanted), ENTRIES_PER_QUERY_MAX):
             read |= await within(_proven_names(ledger, wanted[start : start + ENTRIES_PER_QUERY_MAX]), ANSWER_TIMEOUT_S)
-    except (DDSError, TimeoutError):
+    except DDSError, TimeoutError:
         read = await asyncio.to_thread(load_names, ledger.directory) | read
     else:
         if read and ledger.directory is not None:

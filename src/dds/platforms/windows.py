@@ -235,7 +235,7 @@ def replace(
 def link(source: bytes, target: bytes, *, src_dir_fd: int, dst_dir_fd: int) -> None:
     try:
         os.link(_at(source, src_dir_fd), _at(target, dst_dir_fd))
-    except (FileExistsError, FileNotFoundError):
+    except FileExistsError, FileNotFoundError:
         raise
     except OSError as error:  # FAT and network drives each have their own code
         raise OSError(errno.EOPNOTSUPP, error.strerror) from error

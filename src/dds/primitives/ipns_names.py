@@ -27,7 +27,7 @@ def read_key(text: str) -> bytes | None:
     try:
         raw = _KEY_CID + decode_multibase("z" + text)[1] if text.startswith(("1", "Qm")) else decode_multibase(text)[1]
         parts = split_cid(raw)
-    except (ValueError, FormatError):
+    except ValueError, FormatError:
         return None
     if parts.end != len(raw) or parts.hash_code not in (HASH_IDENTITY, HASH_SHA2_256):
         return None

@@ -54,7 +54,7 @@ def verify(public: bytes, signature: bytes, message: bytes) -> bool:
         return False
     try:
         crypto_sign_open(signature + message, public)
-    except (CryptoError, ValueError):
+    except CryptoError, ValueError:
         return False
     return True
 

@@ -54,6 +54,6 @@ def _resident_bytes() -> float | None:
     """Linux only (proc(5)); None elsewhere."""
     try:
         pages = int(Path("/proc/self/statm").read_text().split()[1])
-    except (OSError, ValueError, IndexError):
+    except OSError, ValueError, IndexError:
         return None
     return pages * os.sysconf("SC_PAGE_SIZE")

@@ -22,7 +22,7 @@ PORTION_BYTES_FIRST: Final = MIB  # portions end at multiples of it, as the bloc
 PORTION_BYTES_MAX: Final = 4 * MIB
 PIECE_BYTES: Final = 32 * KIB
 
-Pieces = AsyncGenerator[bytes, None]
+Pieces = AsyncGenerator[bytes]
 
 
 class Span(NamedTuple):

@@ -60,7 +60,7 @@ class Reply:
         self._is_chunked = self.headers.pop("Transfer-Encoding", "") == "chunked"
         self.is_read = method == "HEAD" or not (self._is_chunked or self.size)
 
-    async def pieces(self) -> AsyncGenerator[bytes, None]:
+    async def pieces(self) -> AsyncGenerator[bytes]:
         """Raises UnavailableError if the body is cut off."""
         try:
             while not self.is_read:
@@ -121,7 +121,7 @@ class Relay:
                 await response.prepare(request)
                 async for piece in reply.pieces():
                     await response.write(piece)
-            except (ConnectionError, UnavailableError):
+            except ConnectionError, UnavailableError:
                 if request.transport is not None:
                     request.transport.abort()
         return response
@@ -151,7 +151,7 @@ async def _send_body(request: web.BaseRequest, writer: asyncio.StreamWriter) -> 
             await writer.drain()
             if not piece:
                 return
-    except (OSError, ClientPayloadError, HttpProcessingError):
+    except OSError, ClientPayloadError, HttpProcessingError:
         writer.transport.abort()  # so that half a body never counts as a whole one
 
 

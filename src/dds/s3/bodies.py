@@ -70,9 +70,9 @@ class RequestBody:
                 return await reading
         except TimeoutError:
             raise S3Error("RequestTimeout", f"No data arrived for {self._stalled_s:g} seconds.") from None
-        except (ConnectionError, HttpProcessingError, web.RequestPayloadError):
+        except ConnectionError, HttpProcessingError, web.RequestPayloadError:
             raise incomplete_body() from None
-        except (ValueError, RuntimeError, AssertionError):  # of the multipart reader
+        except ValueError, RuntimeError, AssertionError:  # of the multipart reader
             raise S3Error("MalformedPOSTRequest", "The body is not well-formed multipart/form-data.") from None
 
 

@@ -230,7 +230,7 @@ class S3Server:
         return response
 
     async def _stream(
-        self, http: web.BaseRequest, response: web.StreamResponse, piece: bytes | None, rest: AsyncGenerator[bytes, None]
+        self, http: web.BaseRequest, response: web.StreamResponse, piece: bytes | None, rest: AsyncGenerator[bytes]
     ) -> int:
         """Returns the number of bytes sent."""
         sent = 0

@@ -319,7 +319,7 @@ class PeerClient:
                         raise
             else:
                 reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
-        except (PeerTimeout, PeerUnreachable):
+        except PeerTimeout, PeerUnreachable:
             if flow is not None and flow.partial_body:  # the caller uses it
                 payer.took(peer.node_id, path, len(flow.partial_body))
             raise

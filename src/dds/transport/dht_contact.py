@@ -79,6 +79,6 @@ async def _resolve(address: Address) -> list[Address]:
     try:
         async with asyncio.timeout(RESOLVE_TIMEOUT_S):
             found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return []
     return list({family: (str(each[0]), port) for family, _, _, _, each in reversed(found)}.values())  # one per family

@@ -69,5 +69,5 @@ def return_freed() -> None:
 def _set(name: int, value: int) -> bool:
     try:
         return sys.platform.startswith("linux") and bool(ctypes.CDLL(None).mallopt(name, value))
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return False

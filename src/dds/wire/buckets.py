@@ -254,7 +254,7 @@ def unseal(secret: bytes, kind: type[T], sealed: bytes) -> T:
         if not 0 <= zstandard.frame_content_size(frame) <= MESSAGE_BYTES_MAX:
             raise FormatError("a part of the bucket index is too large")
         return decode(kind, zstandard.decompress(frame))
-    except (InvalidTag, zstandard.ZstdError):
+    except InvalidTag, zstandard.ZstdError:
         raise IntegrityError("the bucket index is damaged, or was encrypted with another key") from None
 
 

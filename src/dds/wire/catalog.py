@@ -179,7 +179,7 @@ def _open(secret: bytes, sealed: bytes, *, is_root: bool) -> bytes:
         if not 0 <= zstandard.frame_content_size(frame) <= PACK_BYTES_MAX:
             raise FormatError("a part of the catalog on the network is too large")
         return zstandard.decompress(frame)
-    except (InvalidTag, zstandard.ZstdError):
+    except InvalidTag, zstandard.ZstdError:
         raise IntegrityError("the catalog on the network is damaged, or was encrypted with another key") from None
 
 

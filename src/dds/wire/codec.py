@@ -89,7 +89,7 @@ def version_of(raw: bytes | bytearray | memoryview, at: int = 0) -> int | None:
         if not at:
             return _version_decoder.decode(raw).version
         return msgspec.msgpack.decode(msgspec.msgpack.decode(raw, type=list[msgspec.Raw])[at], type=int)
-    except (msgspec.MsgspecError, RecursionError, ValueError, IndexError):
+    except msgspec.MsgspecError, RecursionError, ValueError, IndexError:
         return None
 
 

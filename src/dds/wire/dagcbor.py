@@ -55,7 +55,7 @@ def peek_dag_cbor(raw: bytes) -> Any:
     """Decode dag-cbor with any kinds of values; None if it is malformed."""
     try:
         return libipld.decode_dag_cbor(raw)
-    except (ValueError, RecursionError, OverflowError, TypeError):
+    except ValueError, RecursionError, OverflowError, TypeError:
         return None
 
 

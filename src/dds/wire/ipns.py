@@ -84,7 +84,7 @@ def open_record(key: bytes, raw: bytes) -> Record:
 def _moment_ms(text: bytes) -> int:
     try:
         return int(datetime.fromisoformat(text.decode()).timestamp() * 1000)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise FormatError("its end is no date") from None
 
 
@@ -107,7 +107,7 @@ def _signed_by_rsa(der: bytes, signature: bytes, message: bytes) -> bool:
         if not isinstance(key, rsa.RSAPublicKey) or key.key_size < RSA_BITS_MIN:
             return False
         key.verify(signature, message, padding.PKCS1v15(), hashes.SHA256())
-    except (InvalidSignature, UnsupportedAlgorithm, ValueError):
+    except InvalidSignature, UnsupportedAlgorithm, ValueError:
         return False
     return True
 

@@ -99,7 +99,7 @@ def _event_of(header: str) -> _Event:
     try:
         text = text.strip().rstrip("=")  # either alphabet, with or without padding
         return msgspec.json.decode(base64.urlsafe_b64decode(text + "=" * (-len(text) % 4)), type=_Event)
-    except (ValueError, msgspec.MsgspecError, RecursionError):
+    except ValueError, msgspec.MsgspecError, RecursionError:
         raise FormatError("the token is not a Nostr event in base64") from None
 
 

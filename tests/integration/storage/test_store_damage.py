@@ -115,7 +115,7 @@ def check_flipped(copy: Path, target: Path, at: int) -> None:
     where = f"{target.name} at {at}"
     try:
         report = fsck(copy, deep=True)
-    except (ConfigError, UnsupportedVersion):
+    except ConfigError, UnsupportedVersion:
         assert target.name == "FORMAT", where
         return
     if report.clean:  # a bit of the index that nothing depends on, or the salt: then the store is whole

@@ -148,7 +148,7 @@ async def scripted_server(script: Script, context: ssl.SSLContext | None = None)
         tasks.add(task)
         try:
             await script(reader, writer)
-        except (OSError, asyncio.IncompleteReadError, asyncio.CancelledError):
+        except OSError, asyncio.IncompleteReadError, asyncio.CancelledError:
             pass  # the client left, or the test is over
         finally:
             writer.transport.abort()

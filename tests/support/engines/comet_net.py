@@ -98,7 +98,7 @@ class Member:
         """Height and root of its application; (-1, empty) while it does not answer."""
         try:
             response = self.rpc("abci_info")["response"]
-        except (OSError, KeyError):
+        except OSError, KeyError:
             return -1, b""
         return int(response.get("last_block_height", 0)), base64.b64decode(response.get("last_block_app_hash", ""))
 

@@ -156,13 +156,13 @@ async def _answers(servers: list[Server]) -> bool:
         client = await nats.connect(
             [f"nats://127.0.0.1:{servers[0].node.client_port}"], allow_reconnect=False, error_cb=_ignore, connect_timeout=1
         )
-    except (OSError, Error, TimeoutError):
+    except OSError, Error, TimeoutError:
         return False
     try:
         await client.jetstream(timeout=1).stream_info("none-such")
     except NotFoundError:
         return True
-    except (APIError, Error, TimeoutError):
+    except APIError, Error, TimeoutError:
         return False
     finally:
         await client.close()

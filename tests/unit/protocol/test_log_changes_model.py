@@ -176,7 +176,7 @@ class History:
             who = self.rng.choice([None, None, *(node for node in self.group.nodes if node not in self.sure)])
             try:
                 next(actors[who])
-            except (StopIteration, LookupError):
+            except StopIteration, LookupError:
                 actors[who] = self.writer() if who is None else self.compare(who)
             if not step % CHECK_EVERY and not self.is_intact():
                 return False

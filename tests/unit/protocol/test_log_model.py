@@ -88,7 +88,7 @@ class History:
             writer = writers[0] if self.rng.random() < 0.3 else writers[-1]
             try:
                 next(writer)
-            except (StopIteration, LookupError):
+            except StopIteration, LookupError:
                 writers.remove(writer)
             if not self.is_intact():
                 return False

@@ -112,7 +112,7 @@ def hand_over(argv: list[str]) -> int | None:
         return None
     try:
         runner = _offer(line, home, argv)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         line.close()
         return None
     _pass_signals_on(runner)
@@ -120,7 +120,7 @@ def hand_over(argv: list[str]) -> int | None:
         line.settimeout(None)
         line.send(GO)
         return _receive(line, ENDED)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         from dds.apps.cli.common import exits
 
         why, as_json = "the daemon process that ran this command was killed", "--json" in argv

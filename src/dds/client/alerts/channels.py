@@ -142,7 +142,7 @@ def _request(method: str, url: str, body: bytes | None, own_headers: Mapping[str
                     said = response.read1(ANSWER_BYTES_MAX)
     except OSError as error:
         raise UnavailableError(f"cannot connect: {error.strerror or error}") from None
-    except (HTTPException, ValueError):
+    except HTTPException, ValueError:
         raise UnavailableError("the URL is malformed, or its server does not speak HTTP") from None
     answer = _shown(said, url)
     if status >= 300:
@@ -209,7 +209,7 @@ def home_settings(home: Home) -> Settings:
         return HomeChannels()
     try:
         url, command = msgspec.json.decode(path.read_bytes(), type=tuple[str, str])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         raise ConfigError(f"cannot read {path}", hint="delete it, and run 'dds alerts' again") from None
     return HomeChannels(home.client_config().network, url, command, str(home.root))
 

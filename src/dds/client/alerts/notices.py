@@ -84,5 +84,5 @@ def _path(home: Home, code: str, about: str) -> Path:
 def _read(path: Path) -> Notice | None:
     try:
         return msgspec.json.decode(path.read_bytes(), type=Notice)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

@@ -97,7 +97,7 @@ class Bodies:
             data.pieces[new.id] = Piece(new.size, 0, draft.content, draft.content if new.size <= CHUNK_BYTES else b"")
         data.extents.append(Extent(new.id, 0, new.size))
 
-    def open(self, extents: Sequence[Extent], start: int, stop: int) -> Callable[[int, int], AsyncGenerator[bytes, None]]:
+    def open(self, extents: Sequence[Extent], start: int, stop: int) -> Callable[[int, int], AsyncGenerator[bytes]]:
         """Return a function that reads any range within [start, stop). The pieces are looked up now, so later changes do not
         affect it.
 
@@ -119,7 +119,7 @@ class Bodies:
             raise Damaged([LOST_DATA])
         return body
 
-    async def _stream(self, sources: Sequence[tuple[Extent, bytes, Piece | bytes]]) -> AsyncGenerator[bytes, None]:
+    async def _stream(self, sources: Sequence[tuple[Extent, bytes, Piece | bytes]]) -> AsyncGenerator[bytes]:
         for extent, secret, source in sources:
             cipher, stop = piece_cipher(secret, extent.piece, extent.offset), extent.offset + extent.size
             if isinstance(source, bytes) or source.block:

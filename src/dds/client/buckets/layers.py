@@ -129,7 +129,7 @@ class Layers:
         """Whether a pack of unknown kind begins with a readable layer frame. Raises as `apply`."""
         try:
             head = b"".join([chunk async for chunk in self._packs.read(content, 0, min(size, FRAME_LENGTH_BYTES + 1))])
-        except (UnavailableError, RemoteError, FormatError):
+        except UnavailableError, RemoteError, FormatError:
             return False
         if head[FRAME_LENGTH_BYTES:] != bytes([VERSION]) or int.from_bytes(head[:FRAME_LENGTH_BYTES]) > size:
             return False

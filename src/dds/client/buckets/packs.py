@@ -178,7 +178,7 @@ class BucketPacks:
             async with self._client.reading(CID(piece.pack)) as (held, _):
                 return (await held.fetch([Ref(CID(piece.block), piece.position, piece.size)]))[0]
 
-    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes, None]:
+    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes]:
         with _with_repair_hint():
             opened = await self._client.open(CID(content))
             async with aclosing(opened.read_range(start, stop)) as chunks:

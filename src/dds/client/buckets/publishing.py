@@ -84,7 +84,7 @@ async def _write(store: Store, found: Object, key: str, path: Path) -> None:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
             file = path.open("xb")
-        except (FileExistsError, NotADirectoryError):
+        except FileExistsError, NotADirectoryError:
             raise InputError(f"the key {key!r} clashes with another one in a site", hint="rename or delete it") from None
         with file:
             async with aclosing(store.read(found)) as chunks:
@@ -110,6 +110,6 @@ def _decompress(path: Path, key: str) -> None:
                     plain.write(chunk)
                     if plain.tell() > DECODED_BYTES_MAX:
                         raise InputError(f"the object {key!r} decompresses to more than {human_bytes(DECODED_BYTES_MAX)}")
-            except (gzip.BadGzipFile, EOFError, zlib.error):
+            except gzip.BadGzipFile, EOFError, zlib.error:
                 hint = "correct its Content-Encoding, or store it again"
                 raise InputError(f"the object {key!r} has Content-Encoding: gzip, but is not gzip", hint=hint) from None

@@ -63,7 +63,7 @@ class Index(History):
             bucket, _, key = row[len(OBJECT) :].decode().partition("\0")
             yield bucket, key, decode(Object, raw)
 
-    def read(self, source: Object) -> AsyncGenerator[bytes, None]:
+    def read(self, source: Object) -> AsyncGenerator[bytes]:
         """Raises NoSuchKey or Damaged if the index lacks its data, and as `ClientSession.open`."""
         return self._bodies.open(source.extents, 0, source.size)(0, source.size)
 

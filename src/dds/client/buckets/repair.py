@@ -101,12 +101,12 @@ class _WatchedPacks(BucketPacks):
         super().__init__(client, name, options)
         self.unread: set[bytes] = set()
 
-    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes, None]:
+    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes]:
         try:
             async with aclosing(super().read(content, start, stop)) as chunks:
                 async for chunk in chunks:
                     yield chunk
-        except (UnavailableError, RemoteError):
+        except UnavailableError, RemoteError:
             self.unread.add(content)
             raise
 

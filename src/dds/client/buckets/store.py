@@ -383,7 +383,7 @@ class Store(View):
     async def _load_pieces(self, extents: Sequence[Extent]) -> None:
         await self.loader.lookup(lambda: self._index.require(PIECE + each.piece for each in extents))
 
-    def read(self, source: Object, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes, None]:
+    def read(self, source: Object, start: int = 0, stop: int | None = None) -> AsyncGenerator[bytes]:
         """Read bytes [start, stop). If there was no `await` since `head`, an overwrite or a deletion does not affect it."""
         stop = source.size if stop is None else stop
         return self.span(source, start, stop).read(start, stop)

@@ -226,7 +226,7 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
         with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
             try:
                 own = await within(_refresh(home, catalog, key, network, ledger, now_ms), CONTENTS_S)
-            except (DDSError, TimeoutError):  # the objects then count as not checked
+            except DDSError, TimeoutError:  # the objects then count as not checked
                 own = await asyncio.to_thread(scope, catalog, summed=True)
             records = await asyncio.to_thread(read_records, home, catalog, own, now_ms)
     except DDSError as error:

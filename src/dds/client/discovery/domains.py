@@ -45,7 +45,7 @@ def filed_link(directory: Path, name: str) -> Pointer | None:
     try:
         with (directory / name).open("rb") as file:
             path = decode_text(file.read(FILE_BYTES_MAX), f"the file of {name}", StorageError).strip().removeprefix("dnslink=")
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except OSError as error:
         raise StorageError(f"cannot read the file of {name}: {error.strerror}") from None
@@ -90,7 +90,7 @@ class DomainLinks:
 
         try:
             answer = await self._resolver.resolve(f"_dnslink.{name}.", "TXT", lifetime=ASK_S)
-        except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
+        except dns.resolver.NXDOMAIN, dns.resolver.NoAnswer:
             return "", ABSENT_S
         except dns.exception.DNSException as error:
             timed_out = isinstance(error, dns.exception.Timeout)
@@ -111,7 +111,7 @@ def _resolver(server: str) -> dns.asyncresolver.Resolver:
             has_port = server.count(":") == 1 or server.startswith("[")
             host, resolver.port = parse_host_port(server) if has_port else (server, DNS_PORT)
             resolver.nameservers = [str(ip_address(host))]
-    except (ValueError, InputError, dns.exception.DNSException):
+    except ValueError, InputError, dns.exception.DNSException:
         hint = f"give an IP address such as 127.0.0.1:{DNS_PORT}, or {SYSTEM!r} for this machine's resolver"
         raise ConfigError(f"invalid DNS resolver {server[:80]!r}", hint=hint) from None
     return resolver

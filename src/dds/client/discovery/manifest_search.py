@@ -75,7 +75,7 @@ class ManifestSearch:
                 hint="the nodes that have it may be offline; try again later, or run: dds doctor",
             )
 
-    async def replies(self) -> AsyncGenerator[tuple[NodeID, ContentReply], None]:
+    async def replies(self) -> AsyncGenerator[tuple[NodeID, ContentReply]]:
         """Yield replies as they arrive. No request starts while the caller processes one."""
         try:
             while True:

@@ -55,7 +55,7 @@ class PointerSearch:
     def _unasked(self) -> list[NodeID]:
         return [node for node in self._index.manifest_holders() if node not in self._asked]
 
-    async def pointers(self) -> AsyncGenerator[Pointer, None]:
+    async def pointers(self) -> AsyncGenerator[Pointer]:
         """Yield each segment once per publisher, as the holders answer."""
         seen: set[tuple[bytes, bytes]] = set()
         while len(self._asked) < HOLDERS_ASKED_MAX and await self.has_holder():

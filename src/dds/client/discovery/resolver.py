@@ -86,9 +86,7 @@ class Resolver:
             lookup.cancel()
         self._lookups.clear()
 
-    async def manifests(
-        self, content: CID, hints: Sequence[NodeID] = (), *, exhaustive: bool = False
-    ) -> AsyncGenerator[Found, None]:
+    async def manifests(self, content: CID, hints: Sequence[NodeID] = (), *, exhaustive: bool = False) -> AsyncGenerator[Found]:
         """Yield the verified manifests of `content`, best first, each at most once.
 
         A node lists first the manifests that came with a segment. Only one new manifest is taken from each reply at first, so

@@ -58,7 +58,7 @@ class Retry:
                 return result
             await asyncio.sleep(PAUSE_S)
 
-    async def run_stream(self, begin: Callable[[], AsyncGenerator[T, None]], silence: Silence) -> AsyncGenerator[T, None]:
+    async def run_stream(self, begin: Callable[[], AsyncGenerator[T]], silence: Silence) -> AsyncGenerator[T]:
         """Yield from `begin()`, restarting it while nodes time out before the first item."""
         wait, nothing = _Wait(self, silence), True
         while nothing:

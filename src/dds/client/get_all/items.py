@@ -410,11 +410,11 @@ def _bucket_items(store: Index, folder: tuple[str, ...]) -> Iterator[Item]:
             yield Item((*folder, bucket, *key.split("/")), record, identity, found.size, write)
 
 
-async def _one_chunk(data: bytes) -> AsyncGenerator[bytes, None]:
+async def _one_chunk(data: bytes) -> AsyncGenerator[bytes]:
     yield data
 
 
-async def _write_chunks(read: Callable[[], AsyncGenerator[bytes, None]], modified_ms: int, output: Output) -> Lacking:
+async def _write_chunks(read: Callable[[], AsyncGenerator[bytes]], modified_ms: int, output: Output) -> Lacking:
     out, progress, _ = output
     unfinished = out.with_name("unfinished")
     with disk_errors(f"writing {out}"):

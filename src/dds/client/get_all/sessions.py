@@ -60,7 +60,7 @@ class Sessions:
         try:
             async with asyncio.timeout(client.network.connections.wait_s(LEDGER_TIMEOUT_S)):
                 await ledger.find(PARAMS)
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             self.warnings.append("the ledger does not answer, so only the nodes were asked")
             self._config = replace(self._config, ledger="", ledger_hosts=())
             self._open.clear()

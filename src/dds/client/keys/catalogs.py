@@ -78,7 +78,7 @@ async def _read_trusted(succession: Succession, reading: _Reading) -> tuple[int,
     while point is not None:
         try:
             succession.later.trusted = await reading.point(point)
-        except (NotFoundError, FormatError):
+        except NotFoundError, FormatError:
             point = later.pop(0) if later and later[0].latest_ms <= oldest_ms else None
         except DDSError as error:
             succession.problems.append(f"the catalog's restore point: {error.message}")

@@ -67,7 +67,7 @@ def _may_be_version(succession: Succession, version: Version) -> bool:
     content = CID(version.content)
     try:
         cid_text(content)
-    except (FormatError, ValueError):
+    except FormatError, ValueError:
         return False
     entry = succession.entries.get(content)
     return content not in succession.obsolete and not any(

@@ -77,7 +77,7 @@ class _OldPacks(BucketPacks):
         self._heirs = heirs
         self._rows = rows
 
-    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes, None]:
+    async def read(self, content: bytes, start: int, stop: int | None) -> AsyncGenerator[bytes]:
         if not is_cid(content):
             raise FormatError("not a ContentID")
         if not await self._succession.inherit([CID(content)]):

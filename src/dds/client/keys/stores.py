@@ -144,9 +144,9 @@ class _Store:
             root = replace(root, turn=root.turn + 1, is_inherited=True)
             if log.note:  # otherwise it would hide that the root is lost
                 await log.truncate(log.start, wire.seal(secret, os.urandom(SALT_BYTES), root))
-        except (NotFoundError, FormatError):
+        except NotFoundError, FormatError:
             pass  # no server can write to it
-        except (DDSError, ValueError, OverflowError):  # a thief who keeps the heir out keeps the owner's server out too
+        except DDSError, ValueError, OverflowError:  # a thief who keeps the heir out keeps the owner's server out too
             if self._succession.since_ms is None and not self._succession.gives_up:
                 raise
 

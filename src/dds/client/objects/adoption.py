@@ -118,8 +118,8 @@ async def find_foreign(
 
 
 async def _signed_by(
-    publisher: bytes, manifests: AsyncGenerator[Found, None], avoiding: Collection[SegmentID]
-) -> AsyncGenerator[Found, None]:
+    publisher: bytes, manifests: AsyncGenerator[Found], avoiding: Collection[SegmentID]
+) -> AsyncGenerator[Found]:
     has_any = False
     async with aclosing(manifests):
         async for found in manifests:

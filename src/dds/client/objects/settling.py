@@ -106,7 +106,7 @@ async def relying(network: Network, catalog: Catalog, ledger: LedgerClient | Non
     try:
         async with holding(catalog, is_complete=True) as hold:
             yield hold
-    except (Exception, asyncio.CancelledError):
+    except Exception, asyncio.CancelledError:
         if hold is not None and hold.has_drafts and not hold.users and ledger is not None:
             with suppress(DDSError, TimeoutError):  # they stay recorded for the next time
                 async with asyncio.timeout(GIVE_UP_S):
@@ -161,7 +161,7 @@ async def _extend(
         for cid, end_ms in released.items():
             try:
                 done.append(await keep_until(network, catalog, ledger, {cid: end_ms}))
-            except (OverLimit, InsufficientBalance):
+            except OverLimit, InsufficientBalance:
                 told.warning(
                     "%s has no prepaid rent left, and another home has stopped paying for it; run: dds renew %s", cid, cid
                 )

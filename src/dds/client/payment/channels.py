@@ -519,7 +519,7 @@ class Purse:
             return
         except LedgerRefused as refusal:
             self._deposit_error = PaymentRequired(f"the account cannot pay: {refusal.message}", hint=_FUNDS_HINT)
-        except (RemoteError, UnavailableError):
+        except RemoteError, UnavailableError:
             hint = "only paid reads need it; try again when 'dds ledger status' shows that it is back"
             self._deposit_error = PaymentRequired("the ledger is unreachable", hint=hint)
         self._top_up_paused_until = now() + TOP_UP_PAUSE_S

@@ -94,7 +94,7 @@ class ReadQuoter:
             yield
             if settle and self._is_accepted:
                 await self._purse.settle()
-        except (NotEnoughFragments, NotFoundError):
+        except NotEnoughFragments, NotFoundError:
             await self.require_paid()
             raise
         finally:
@@ -126,7 +126,7 @@ class ReadQuoter:
             return
         try:
             quote = await self._quote_early(local_bytes)
-        except (DDSError, TimeoutError):  # the read itself finds out what is available
+        except DDSError, TimeoutError:  # the read itself finds out what is available
             return
         if quote is None or self._is_accepted:
             return
@@ -146,7 +146,7 @@ class ReadQuoter:
             return None
         try:
             quote = await self._quote_late(nodes)
-        except (DDSError, TimeoutError):  # the read itself finds out what is available
+        except DDSError, TimeoutError:  # the read itself finds out what is available
             return None
         return None if self._decide(quote) else quote
 

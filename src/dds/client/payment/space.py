@@ -54,7 +54,7 @@ class SpaceCheck:
         """Whether so much passes `check` without a warning."""
         try:
             return not await self._warning(new_bytes)
-        except (NoSpace, OtherGeometry):
+        except NoSpace, OtherGeometry:
             return False
 
     async def refusal(self, new_bytes_min: int) -> NoSpace | None:

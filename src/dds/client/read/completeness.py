@@ -39,7 +39,7 @@ async def is_partial(blocks: ContentBlocks) -> bool:
         if declared == blocks.found.manifest.dag_bytes:
             return False
         has_gap = await _has_gap(blocks)
-    except (FormatError, UnavailableError):
+    except FormatError, UnavailableError:
         return is_short
     return is_short if has_gap is None else has_gap
 
@@ -103,7 +103,7 @@ async def _with_root(blocks: ContentBlocks) -> ContentBlocks:
 
 
 async def by_best_manifest(
-    manifests: AsyncGenerator[Found, None], resolver: Resolver, fetcher: Fetcher, use: Callable[[ContentBlocks], Awaitable[T]]
+    manifests: AsyncGenerator[Found], resolver: Resolver, fetcher: Fetcher, use: Callable[[ContentBlocks], Awaitable[T]]
 ) -> tuple[T, bool]:
     """Apply `use` to the first complete manifest that works, or else to the largest partial one. Returns its result, and
     whether the manifest is partial.

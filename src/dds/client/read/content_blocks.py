@@ -116,7 +116,7 @@ class ContentBlocks:
         """Whether a segment that the manifest names lists the block. Only indexes are fetched."""
         return await self._place_of(ref) is not None
 
-    async def bodies(self) -> AsyncGenerator[Body, None]:
+    async def bodies(self) -> AsyncGenerator[Body]:
         """Yield the manifest's bodies, section by section."""
         if not self._section_starts:
             yield self.found.manifest.body
@@ -158,7 +158,7 @@ class ContentBlocks:
         for _ in range(RECORDS_TRIED_MAX):
             try:
                 return await read(segment)
-            except (NotEnoughFragments, IntegrityError):
+            except NotEnoughFragments, IntegrityError:
                 other = await self._other(segment)
                 if other is None:
                     raise
@@ -175,7 +175,7 @@ class ContentBlocks:
             self._resolver.refuse(failed)
             try:
                 other = await self._fetcher.unless_failed((row, "other"), lambda: self._resolver.segment(row, self.found))
-            except (NotFoundError, NotEnoughFragments):
+            except NotFoundError, NotEnoughFragments:
                 return None
             log.warning("segment %s: unusable encoding record; trying another", id_text(failed.segment_id))
             other.entries, other.by_cid = failed.entries, failed.by_cid
@@ -206,7 +206,7 @@ class ContentBlocks:
         for body, run in await self._likely(ref):
             try:
                 segment = await self._loaded(body.segments[run.segment])
-            except (NotFoundError, NotEnoughFragments):
+            except NotFoundError, NotEnoughFragments:
                 if (place := self._among_loaded(ref.cid)) is None:
                     raise
                 return place
@@ -290,7 +290,7 @@ class ContentBlocks:
                     await self._fetcher.index(segment)
                 else:
                     await self._kept.packs.load_index(self.found.manifest, segment, self._fetcher)
-            except (NotEnoughFragments, IntegrityError):
+            except NotEnoughFragments, IntegrityError:
                 other = await self._other(segment)
                 if other is None:
                     raise

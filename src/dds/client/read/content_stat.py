@@ -251,7 +251,7 @@ class ContentStatistics:
         if index is None or not segment.accepts_index(index):
             try:
                 segment = await self.blocks.load_index(row)
-            except (NotEnoughFragments, NotFoundError, IntegrityError):
+            except NotEnoughFragments, NotFoundError, IntegrityError:
                 segment.entries = None
         if (manifest := self.blocks.found.manifest).class_name == LOGGED_CLASS:
             return segment, await _post_stat(self.network, manifest.content, segment)

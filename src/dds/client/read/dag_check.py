@@ -108,7 +108,7 @@ class DagCheck:
 
     async def missing(
         self, blocks: ContentBlocks, known: Links | None = None, on_fetched: Callable[[Links], None] = lambda links: None
-    ) -> AsyncGenerator[CID, None]:
+    ) -> AsyncGenerator[CID]:
         """Yield the blocks that the DAG links to, and the manifest lacks; some repeatedly. `known`: as in `InnerBlocks`."""
         usage = await named_rows(blocks)
         walk = _Walk(known or {})

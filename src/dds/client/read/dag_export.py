@@ -46,7 +46,7 @@ Below = Callable[[Wanted, bytes], Iterable[Wanted]]  # returns the links to foll
 Skip = Callable[[Wanted], Awaitable[bool]]  # whether to leave a link's target out
 
 
-async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"", skip: Skip | None = None) -> AsyncGenerator[bytes, None]:
+async def export_dag(root: Ref, fetch: Fetch, spelled: bytes = b"", skip: Skip | None = None) -> AsyncGenerator[bytes]:
     """Yield a CARv1 of `root` and everything below it. `spelled`: the root's CID as the requester wrote it, possibly version 0.
 
     Raises:
@@ -70,7 +70,7 @@ async def walk_dag(
     repeats: bool = False,
     window_bytes: int | None = None,
     skip: Skip | None = None,
-) -> AsyncGenerator[tuple[bytes, bytes], None]:
+) -> AsyncGenerator[tuple[bytes, bytes]]:
     """Yield (CID as spelled, block) in the order of `export_dag`, following all links or those that `below` returns.
 
     With `repeats`, a block is yielded once per link. `window_bytes`: the read-ahead. Raises as `export_dag`.
@@ -94,7 +94,7 @@ class _Export:
     def under_way(self) -> list[asyncio.Task[list[bytes]]]:
         return [task for task, _, _ in self._in_flight.values()]
 
-    async def blocks(self, root: Wanted, skip: Skip | None) -> AsyncGenerator[tuple[bytes, bytes], None]:
+    async def blocks(self, root: Wanted, skip: Skip | None) -> AsyncGenerator[tuple[bytes, bytes]]:
         self._queue.append(root)
         while self._queue:
             wanted = self._queue.popleft()

@@ -41,7 +41,7 @@ async def drive(
     *,
     answer: Answering | None = None,
     idle: Callable[[], Awaitable[None]] | None = None,
-) -> AsyncGenerator[Event, None]:
+) -> AsyncGenerator[Event]:
     """Yield the reader's events, in order.
 
     Args:
@@ -131,7 +131,7 @@ class _InFlight:
             self._reader.receive(request, answer)
 
 
-async def drive_in_turn(reader: DagReader, fetch: Fetch) -> AsyncGenerator[Event, None]:
+async def drive_in_turn(reader: DagReader, fetch: Fetch) -> AsyncGenerator[Event]:
     """Like `drive`, with a window of one block: the next block is requested only when the consumer wants it."""
     while not reader.done:
         for request in reader.requests():

@@ -211,7 +211,7 @@ class Edges:
 class Upcoming:
     """The next ordinary source, which is looked up on first use."""
 
-    def __init__(self, sources: AsyncGenerator[BlockSource, None]) -> None:
+    def __init__(self, sources: AsyncGenerator[BlockSource]) -> None:
         self._sources = sources
         self._found: asyncio.Task[BlockSource | None] | None = None
 
@@ -334,5 +334,5 @@ def _size_of(ref: Ref) -> int:
     return NODE_BYTES_TYPICAL if ref.tsize is None else min(ref.tsize, NODE_BYTES_TYPICAL)
 
 
-async def _next(sources: AsyncGenerator[BlockSource, None]) -> BlockSource | None:
+async def _next(sources: AsyncGenerator[BlockSource]) -> BlockSource | None:
     return await anext(sources, None)

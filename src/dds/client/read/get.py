@@ -274,7 +274,7 @@ class Reading:
 
         try:
             await self._each_source(path, attempt)
-        except (FormatError, UnavailableError):
+        except FormatError, UnavailableError:
             if found is None:
                 raise
         assert found is not None

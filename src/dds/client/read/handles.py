@@ -187,7 +187,7 @@ class _Search:
         sources = Sources(held.network, content, held.hints(content), fetcher, self._resolver, held.kept)
         sources.asks_nodes = asks_nodes
         self.signers = sources.signers
-        self._further: AsyncGenerator[BlockSource, None] = sources.all(held.own)
+        self._further: AsyncGenerator[BlockSource] = sources.all(held.own)
         self._next: asyncio.Task[BlockSource | None] | None = None
         self._found: list[BlockSource] = []
         self._best = 0  # the source that served last
@@ -212,7 +212,7 @@ class _Search:
         self.has_served = True  # so that a failure much later starts a new search
         return []
 
-    async def _order(self, best: int) -> AsyncGenerator[int, None]:
+    async def _order(self, best: int) -> AsyncGenerator[int]:
         """Indexes into `_found`, starting with `best`. Searches for further sources only as they are needed."""
         for at in chain([best], range(best), count(best + 1)):
             if await self._source(at) is None:
@@ -250,5 +250,5 @@ class _Search:
         self._resolver.close()
 
 
-async def _next(sources: AsyncGenerator[BlockSource, None]) -> BlockSource | None:
+async def _next(sources: AsyncGenerator[BlockSource]) -> BlockSource | None:
     return await anext(sources, None)

@@ -85,7 +85,7 @@ class IndexedPart:
                     self._open, problem = [each for each in self._open if each is not segment], error
         raise problem
 
-    async def _listing(self, cid: CID) -> AsyncGenerator[Segment, None]:
+    async def _listing(self, cid: CID) -> AsyncGenerator[Segment]:
         """Yield the segments whose index has the block: open ones first, then those that its pointers lead to."""
         for segment in [each for each in self._open if cid in each.by_cid]:
             yield segment

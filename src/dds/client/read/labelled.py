@@ -102,7 +102,7 @@ async def _nodes(network: Network, low: CID) -> list[NodeID]:
     return list(dict.fromkeys(search.manifest_holders()))[:NODES_ASKED_MAX]
 
 
-async def _values(network: Network, labelled: CID, holders: Iterable[NodeID]) -> AsyncGenerator[bytes, None]:
+async def _values(network: Network, labelled: CID, holders: Iterable[NodeID]) -> AsyncGenerator[bytes]:
     """Yield the value that each manifest with this ID names. Raises UnavailableError at the end if one could not be read."""
     tried, problem = 0, None
     with closing(Resolver(network)) as resolver:

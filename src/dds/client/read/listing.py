@@ -34,7 +34,7 @@ async def list_entries(root: Ref, path: str, fetch: Fetch) -> list[Entry]:
     return [entry async for entry in stream_entries(root, path, fetch)]
 
 
-async def stream_entries(root: Ref, path: str, fetch: Fetch, window: Window = READ_WINDOW) -> AsyncGenerator[Entry, None]:
+async def stream_entries(root: Ref, path: str, fetch: Fetch, window: Window = READ_WINDOW) -> AsyncGenerator[Entry]:
     """Yield the entries of the directory at `path` in stored order, as they arrive. Anything else is listed as itself.
 
     Raises:
@@ -78,7 +78,7 @@ async def _fetch_together(refs: Sequence[Ref], fetch: Fetch) -> dict[CID, bytes]
     ]
     try:
         return dict(zip((ref.cid for ref in small), await fetch(small), strict=True)) if len(small) > 1 else {}
-    except (FormatError, UnavailableError):
+    except FormatError, UnavailableError:
         return {}
 
 

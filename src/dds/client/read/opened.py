@@ -62,9 +62,7 @@ class OpenedContent:
         self.ref = ref
         self._held = held
 
-    async def read_range(
-        self, start: int = 0, stop: int | None = None, *, sure: int | None = None
-    ) -> AsyncGenerator[bytes, None]:
+    async def read_range(self, start: int = 0, stop: int | None = None, *, sure: int | None = None) -> AsyncGenerator[bytes]:
         """Yield bytes [start, stop) of a file, at most one block at a time; (-n, None) selects the last n. The range is clipped
         like a slice. `sure`: how many bytes the reader will certainly consume; by default all, if `stop` is given.
 
@@ -101,7 +99,7 @@ class OpenedContent:
         async with contextlib.aclosing(self.read_range(start, stop)) as pieces:
             return b"".join([piece async for piece in pieces])
 
-    async def entries(self) -> AsyncGenerator[Entry, None]:
+    async def entries(self) -> AsyncGenerator[Entry]:
         """Yield a directory's entries in stored order, as they arrive. A file is listed as itself."""
         async with contextlib.aclosing(stream_entries(self.ref, self.path, self.fetch, LIST_WINDOW)) as entries:
             async for entry in entries:

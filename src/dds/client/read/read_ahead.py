@@ -124,7 +124,7 @@ class ReadAhead:
         except TimeoutError:
             self._paused_until_s = asyncio.get_running_loop().time() + PAUSE_S
             return None
-        except (FormatError, UnavailableError):
+        except FormatError, UnavailableError:
             return None  # the failure may concern only unwanted blocks
         finally:
             for key in keys:

@@ -76,7 +76,7 @@ class Sources:
         """The block bytes that came from edges."""
         return 0 if self._edges is None else self._edges.used_bytes
 
-    async def all(self, own: OwnParts | None = None) -> AsyncGenerator[BlockSource, None]:
+    async def all(self, own: OwnParts | None = None) -> AsyncGenerator[BlockSource]:
         """Yield `own` if the object is a part of this home's content, then a nearby edge backed by the first ordinary source,
         then the other ordinary sources.
 
@@ -102,7 +102,7 @@ class Sources:
             async for source in ordinary:
                 yield source
 
-    async def _ordinary(self) -> AsyncGenerator[BlockSource, None]:
+    async def _ordinary(self) -> AsyncGenerator[BlockSource]:
         """Yield manifests as they arrive, and an origin if the DHT names one before any manifest arrives, or if none works.
         Failing both, try the CID as a part of indexed content.
 
@@ -195,9 +195,7 @@ class Sources:
         return self._origin
 
 
-async def first_working(
-    network: Network, content: CID, sources: AsyncGenerator[S, None], use: Callable[[S], Awaitable[T]]
-) -> T:
+async def first_working(network: Network, content: CID, sources: AsyncGenerator[S], use: Callable[[S], Awaitable[T]]) -> T:
     """Run `use` on each source in turn, and return the first result.
 
     Raises:
@@ -227,5 +225,5 @@ async def first_working(
     raise last
 
 
-async def _next(manifests: AsyncGenerator[Found, None]) -> Found | None:
+async def _next(manifests: AsyncGenerator[Found]) -> Found | None:
     return await anext(manifests, None)

@@ -90,7 +90,7 @@ class _Side:
 
 async def tree_changes(
     old: Tree | None, new: Tree | None, path: str = "", *, read_bytes_max: int | None = None
-) -> AsyncGenerator[Change, None]:
+) -> AsyncGenerator[Change]:
     """Yield the differences in no fixed order, with `path` before their paths. None is a tree without entries.
 
     After about `read_bytes_max`, the remaining entries are reported as "unread". The largest are read first, because they are

@@ -59,7 +59,7 @@ async def find_delegation(client: ClientSession, name: str, *, ask: bool = True)
         return known
     try:
         found = await recorded_delegation(client, name)
-    except (RemoteError, UnavailableError):
+    except RemoteError, UnavailableError:
         if known is None:
             raise
         return known

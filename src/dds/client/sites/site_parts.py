@@ -34,7 +34,7 @@ async def site_parts(client: ClientSession, *, ask: bool = True, to_list: bool =
             parts.append(SitePart((await site_address(client, name)).anchor.content, name, "address"))
         except InputError:  # a file that is only named like an address
             continue
-        except (RemoteError, UnavailableError):
+        except RemoteError, UnavailableError:
             if not to_list:
                 raise
             parts += await asyncio.to_thread(_listed_parts, client, name)

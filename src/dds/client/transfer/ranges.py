@@ -143,7 +143,7 @@ class _Request:
             )
         except PeerRefused:
             raise
-        except (asyncio.CancelledError, DDSError):
+        except asyncio.CancelledError, DDSError:
             if purse is not None and (flow.sent_bytes or flow.received_bytes):
                 purse.gave_up(node, path, sum(sizes))  # the node may have read it, and will charge for it
             raise

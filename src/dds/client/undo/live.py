@@ -71,7 +71,7 @@ class LiveObjects:
         self.ended = 0  # objects whose term is over
         self.gaps: list[str] = []  # what could not be read
 
-    async def pages(self) -> AsyncGenerator[list[Live], None]:
+    async def pages(self) -> AsyncGenerator[list[Live]]:
         last = None
         while notes := await asyncio.to_thread(self._catalog.contents, after=last, limit=PAGE_OBJECTS):
             yield await asyncio.to_thread(self._listed, notes)
@@ -84,7 +84,7 @@ class LiveObjects:
             except DDSError as error:
                 self.gaps.append(f"{what}: {error.message}")
 
-    def _sources(self) -> Iterator[tuple[str, AsyncGenerator[list[Live], None]]]:
+    def _sources(self) -> Iterator[tuple[str, AsyncGenerator[list[Live]]]]:
         yield "the log of small objects", self._of_posts()
         if self._is_shared:
             yield "the catalog", self._of_catalog()
@@ -138,14 +138,14 @@ class LiveObjects:
         is_paid = any(each.course != Course.LEAVING for each in entry.sponsors)
         return is_paid or await asyncio.to_thread(self._catalog.content, anchor.content) is not None
 
-    async def _of_posts(self) -> AsyncGenerator[list[Live], None]:
+    async def _of_posts(self) -> AsyncGenerator[list[Live]]:
         key = self._client.logs.key(posts.LABEL, posts.ROOM_BYTES)
         is_listed = await asyncio.to_thread(self._catalog.posts.unpacked, 1)
         if is_listed or (await read_posts(self._client.logs, key, with_unconfirmed=False)).certain().posts:
             anchor = await asyncio.to_thread(lambda: key.anchor)
             yield [Live(anchor.content, "the log of small objects", segment=anchor.segment)]
 
-    async def _of_catalog(self) -> AsyncGenerator[list[Live], None]:
+    async def _of_catalog(self) -> AsyncGenerator[list[Live]]:
         state = await self._client.catalog_sync.reader.root()
         if state.certain() is not None:
             anchor = self._client.heads.key(CATALOG_LABEL).anchor
@@ -153,7 +153,7 @@ class LiveObjects:
             part = partial(Live, name="the catalog", promised_ms=until_ms, may_be_removed=False)
             yield [part(each, segment=anchor.segment if each == anchor.content else None) for each in state.needs]
 
-    async def _of_site(self, name: str) -> AsyncGenerator[list[Live], None]:
+    async def _of_site(self, name: str) -> AsyncGenerator[list[Live]]:
         if not await self._is_kept((await site_address(self._client, name)).anchor):
             return
         state = await site_named(self._client, name)
@@ -166,7 +166,7 @@ class LiveObjects:
         anchors = site.anchors
         yield [version(each, what, may_be_gone=each != site.live) for each, what in state.needs.items() if each not in anchors]
 
-    async def _of_store(self, name: str, room_bytes: int) -> AsyncGenerator[list[Live], None]:
+    async def _of_store(self, name: str, room_bytes: int) -> AsyncGenerator[list[Live]]:
         key = self._client.logs.key(name + LABEL_ENDING, room_bytes)
         if not await self._is_kept(await asyncio.to_thread(lambda: key.anchor)):
             return

@@ -149,7 +149,7 @@ class OriginClient:
         """Whether the daemon has evidence that readers can reach it. The put has succeeded either way."""
         try:
             return json.loads(await self._ask(READY_PATH)).get("reachable") is True
-        except (DDSError, ValueError):
+        except DDSError, ValueError:
             return False
 
     async def _hand_over(self, path: str, put: OriginPut) -> bytes:

@@ -269,7 +269,7 @@ class Put(PutThread):
         check = DagCheck(self.network, self.catalog)
         try:
             await check.require(manifest, self._inner.links)
-        except (UnavailableError, RemoteError):  # unless a copy is at stake, the daily check does it later
+        except UnavailableError, RemoteError:  # unless a copy is at stake, the daily check does it later
             if await asyncio.to_thread(self.catalog.content, manifest.content) is not None:
                 raise
         await asyncio.to_thread(self.catalog.checks.note_complete, check.complete)

@@ -235,7 +235,7 @@ class NewSegments:
             await self._register(segment, closed.record, payload, sender.receipts)
             await asyncio.to_thread(self._note_short, segment, sender)
             return SentSegment(closed.record.segment_id, sender.holders, sender.receipted)
-        except (asyncio.CancelledError, LinkDown, RemoteError):
+        except asyncio.CancelledError, LinkDown, RemoteError:
             self._interrupted[segment] = sender.there_bytes
             raise
         finally:

@@ -105,7 +105,7 @@ class PutThread:
         """If the source or the quote fails a job, what was sent so far is stored for its next attempt."""
         try:
             return self._read(source, packer, ahead, total_bytes)
-        except (SourceChangedError, OverLimit):
+        except SourceChangedError, OverLimit:
             if self._attempt is not None and self._attempt.is_recorded:
                 with suppress(DDSError):
                     if self._is_sound:

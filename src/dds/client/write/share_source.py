@@ -34,7 +34,7 @@ BATCH_BYTES: Final = 4 * MIB  # handed from the loop to the put's thread at once
 BATCH_BLOCKS_MAX: Final = 256
 
 T = TypeVar("T")
-_Batches = AsyncGenerator[list[Block], None]
+_Batches = AsyncGenerator[list[Block]]
 
 
 @dataclass(slots=True)

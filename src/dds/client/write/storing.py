@@ -417,7 +417,7 @@ class Storing(Fitting):
         confirm: Confirm,
         *,
         gaps: bool,
-    ) -> AsyncGenerator[ImportedRoot, None]:
+    ) -> AsyncGenerator[ImportedRoot]:
         self._catalog.check_writable()
         if options.private or options.key_of is not None:
             raise InputError("a CAR file is stored under its own root, so it cannot be private", hint="put the file itself")

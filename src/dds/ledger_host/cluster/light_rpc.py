@@ -64,7 +64,7 @@ async def block_hash(peers: PeerClient, member: NodeID, height: int) -> bytes:
     result = await _ask(peers, member, Call("commit", {"height": str(height)}))
     try:
         return bytes.fromhex(result["signed_header"]["commit"]["block_id"]["hash"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise FormatError("a commit has no block hash") from None
 
 

@@ -83,7 +83,7 @@ def open_nomination(roster: Roster) -> Nomination | None:
     """This machine's nomination, unless a later appointment has made it void."""
     try:
         found = decode(roster.files.nomination_file.read_bytes(), Nomination, max_bytes=OFFER_BYTES_MAX)
-    except (FileNotFoundError, FormatError):
+    except FileNotFoundError, FormatError:
         return None
     return found if rank(found.changes) > rank(roster.follower.changes) else None
 

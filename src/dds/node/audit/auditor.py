@@ -146,7 +146,7 @@ class Auditor:
         for number in numbers:
             try:
                 await asyncio.get_running_loop().run_in_executor(self._pool, scan.read, number)
-            except (CorruptError, NotFoundError):
+            except CorruptError, NotFoundError:
                 holes.append(number)
             except DDSError as error:
                 event(_log, logging.ERROR, "a fragment cannot be scanned", error=error)

@@ -108,7 +108,7 @@ class Rechecker:
             reply = await leaves_of(self._client, node, root, target.leaf, 1, timeout_s=TIMEOUT_S)
         except PeerRefused as error:
             return LeafOutcome.LOST if _says_lost(error) else LeafOutcome.UNKNOWN
-        except (PeerUnreachable, PeerTimeout):
+        except PeerUnreachable, PeerTimeout:
             return LeafOutcome.OFFLINE
         except DDSError:
             return LeafOutcome.UNKNOWN

@@ -333,7 +333,7 @@ def _claimed_lease(ticket: bytes) -> Lease | None:
     try:
         value = decode(ticket, EntriesReply, max_bytes=TICKET_BYTES_MAX).entries[0].value
         consent = msgspec.msgpack.decode(value or b"", type=Segment).tiering
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return None
     return None if consent is None else consent.lease
 

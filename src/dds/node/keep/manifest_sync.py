@@ -220,7 +220,7 @@ class ManifestSync(Part):
                 if reply.after <= after:
                     break
                 after = reply.after
-        except (RemoteError, FormatError, UnavailableError):
+        except RemoteError, FormatError, UnavailableError:
             return None
         return [segment for segment, is_held in zip(segments, reply.held, strict=False) if is_held]
 

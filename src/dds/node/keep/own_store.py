@@ -38,7 +38,7 @@ def open_own_store(config: NodeConfig, files: NodeHome, ops: FileOps | None = No
     store = FragmentStore(files.store_dir, shape, ops=ops)
     try:
         note_store(files, store.home.salt)
-    except (ConfigError, StorageError):
+    except ConfigError, StorageError:
         store.close()
         raise
     return store

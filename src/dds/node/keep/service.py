@@ -313,7 +313,7 @@ class NodeService:
         try:
             self._check_fragment(root)
             return self._store.read_view(root, offset, length)
-        except (ContentRefused, CorruptError, DiskMissingError, NotFoundError):
+        except ContentRefused, CorruptError, DiskMissingError, NotFoundError:
             return None
 
     def check_refused(self, *, content: CID | None = None, segment: SegmentID | None = None) -> None:

@@ -263,7 +263,7 @@ class VerifiedCopy:
         try:
             while state.head.height < copy.height and (raw := copy.log_after(state.head.height)) is not None:
                 state.replay(decode(raw, LogReply, max_bytes=LOG_BYTES_MAX))
-        except (UnsupportedVersion, DiskFullError):  # the copy is not at fault
+        except UnsupportedVersion, DiskFullError:  # the copy is not at fault
             self.close()
             raise
         except FormatError:

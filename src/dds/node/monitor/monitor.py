@@ -236,7 +236,7 @@ class Monitor(Part):
     def _reload(self) -> list[Finding]:
         try:
             self.config = load_node_config(self._node.files.config_file)
-        except (DDSError, OSError):
+        except DDSError, OSError:
             if not os.path.exists(path := self._node.files.config_file):
                 return [Finding("config", f"the node's home at {path.parent} is missing", "mount its disk", STORE)]
             return [
@@ -260,7 +260,7 @@ class Monitor(Part):
                     await self._ledger.submit(self._node.key, PauseIntake(found.node.number, self.is_paused))
                 self._standing = None
                 self._due_s.pop("ledger", None)
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             todo = "check this machine's connection; 'dds doctor' shows which ledger hosts answer"
             self._found["ledger"] = [Finding("no-ledger", "the node cannot reach the ledger, so it is not paid", todo, EARN)]
 

@@ -43,7 +43,7 @@ class Registrations:
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
                 is_registered = await self._ask(node)
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             if node not in self._asked_s:
                 raise UnavailableError("this node cannot reach the ledger", hint="try again later") from None
             is_registered = True

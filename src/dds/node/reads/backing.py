@@ -62,7 +62,7 @@ class Backings:
                 if (newer := self._known.get(payer)) is not known and newer is not None:
                     return newer
                 (found,) = await self.now([(payer, grant)])
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             return known
         return found
 

@@ -85,7 +85,7 @@ class LedgerHolders:
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
                 await self._learn([number for number in numbers if number not in self._keys])
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             pass
         return any(self._keys.get(number) == node for number in numbers)
 
@@ -100,7 +100,7 @@ class LedgerHolders:
                 (entry,) = await self._ledger.find_many([(SEGMENTS, segment)])
                 is_moving = entry is not None and entry.tiering is not None and entry.tiering.lease is not None
                 return is_moving or await self._lacks(row_of(segment, entry))
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             return True
 
     async def _lacks(self, row: Row | None) -> bool:

@@ -148,7 +148,7 @@ class SponsoredReads:
         try:
             async with asyncio.timeout(LEDGER_TIMEOUT_S):
                 await self._lookup(subject)
-        except (DDSError, TimeoutError):
+        except DDSError, TimeoutError:
             self._outage_until_ms = self._now_ms() + OUTAGE_MS
         finally:
             del self._lookups[subject]

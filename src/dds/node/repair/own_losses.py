@@ -195,7 +195,7 @@ class OwnLosses(Part):
                     for _, fragment in own_encoding(raw).fragments_of(index):
                         self._node.store.check(fragment.root)
                     return True
-        except (DDSError, StorageError):
+        except DDSError, StorageError:
             pass
         return False
 

@@ -34,7 +34,7 @@ class Reply:
     status: int = 200
     headers: Mapping[str, str] = field(default_factory=dict)
     body: bytes = b""
-    rest: AsyncGenerator[bytes, None] | None = None  # follows `body`; the headers then give the length
+    rest: AsyncGenerator[bytes] | None = None  # follows `body`; the headers then give the length
 
 
 def xml_reply(name: str, *children: str, headers: Mapping[str, str] | None = None) -> Reply:

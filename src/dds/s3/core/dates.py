@@ -29,5 +29,5 @@ def parse_date_s(text: str) -> int | None:
     try:
         date = datetime.fromisoformat(text) if _BASIC.fullmatch(text) else parsedate_to_datetime(text)
         return int(date.replace(tzinfo=date.tzinfo or UTC).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

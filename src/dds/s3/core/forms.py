@@ -85,7 +85,7 @@ def _parse(encoded: str) -> tuple[float, list[list[Any]]]:
             conditions += [["eq", f"${name}", value] for name, value in each.items()] if isinstance(each, dict) else [each]
         if expires.tzinfo is not None:
             return expires.timestamp(), [[operator.lower(), first, second] for operator, first, second in conditions]
-    except (ValueError, LookupError, TypeError, AttributeError, RecursionError):
+    except ValueError, LookupError, TypeError, AttributeError, RecursionError:
         pass
     raise _invalid("A policy is the base64 of a JSON object with an expiration in UTC and a list of conditions.")
 

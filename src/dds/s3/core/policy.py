@@ -46,7 +46,7 @@ def parse(document: bytes, bucket: str) -> Policy:
     """
     try:
         root = json.loads(document)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise _malformed("The policy is not valid JSON.") from None
     if not isinstance(root, dict) or not root.get("Statement") or root.keys() - {"Version", "Id", "Statement"}:
         raise _malformed("A policy is an object with a Statement, and optionally a Version and an Id.")

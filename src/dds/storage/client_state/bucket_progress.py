@@ -18,7 +18,7 @@ class ProgressFile:
         with disk_errors(f"reading {self._path}"):
             try:
                 return decode(Progress, self._path.read_bytes())
-            except (FileNotFoundError, FormatError):
+            except FileNotFoundError, FormatError:
                 return Progress()
 
     def write(self, progress: Progress) -> None:

@@ -28,7 +28,7 @@ class StandingTerms:
         try:
             text = (self.directory / id_text(contract)).read_text("ascii")
             return int(text) if int(text) > 0 else None
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def contracts(self) -> list[bytes]:

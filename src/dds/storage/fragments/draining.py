@@ -163,7 +163,7 @@ class Drain:
         try:
             if self._read(copy, image.length) != image.data:
                 raise StorageError(f"{store.files.path(copy).resolve()} reads back differently")
-        except (OSError, StorageError):
+        except OSError, StorageError:
             store.files.discard([copy])
             raise
 

@@ -268,7 +268,7 @@ class FragmentStore(FragmentReader):
             self.check(image.root)  # its leaf hashes too, which no read touches
             held = bytes(self._read_at(image.root, place, 0, place.size, fresh=False))
             return held == bytes(image.data).ljust(place.size, b"\0")
-        except (CorruptError, DiskMissingError, OSError):
+        except CorruptError, DiskMissingError, OSError:
             return False
 
     def _is_large(self, image: Image) -> bool:

@@ -422,7 +422,7 @@ class FragmentReader:
         """Read an indexed record; None if it is damaged or has just been moved."""
         try:
             return self._blob(blob, "a record")
-        except (CorruptError, OSError):
+        except CorruptError, OSError:
             return None
 
     def _blob(self, blob: Blob, what: str) -> bytes:

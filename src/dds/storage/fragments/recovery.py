@@ -48,7 +48,7 @@ def open_index(home: StoreHome, log: PackLog, found: Recovery) -> Index:
             found.rebuilt_index = index.applied[0] == 0
             return index
         index.close()
-    except (sqlite3.DatabaseError, DDSError):
+    except sqlite3.DatabaseError, DDSError:
         pass
     home.remove_index()
     found.rebuilt_index = True

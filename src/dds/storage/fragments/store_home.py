@@ -146,7 +146,7 @@ def read_salt(path: Path) -> bytes | None:
     """
     try:
         return _parse_format(path / "FORMAT")[1]
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
 
 

@@ -36,7 +36,7 @@ def read_backup_note(home: Home) -> BackupNote | None:
     """None also if the note is unreadable, or about an identity that the home no longer has."""
     try:
         note = msgspec.json.decode((home.root / NOTE_FILE).read_bytes(), type=BackupNote)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
     if not home.identity_file.exists():
         return None

@@ -66,7 +66,7 @@ def parse_secret(text: str, source: str = VARIABLE) -> BuildSecret:
         raw = inflater.decompress(base64.urlsafe_b64decode(bare.removeprefix(PREFIX) + "=="), SECRET_BYTES_MAX)
         if bare.startswith(PREFIX) and inflater.eof:
             return msgspec.json.decode(raw, type=BuildSecret)
-    except (ValueError, zlib.error, msgspec.DecodeError):
+    except ValueError, zlib.error, msgspec.DecodeError:
         pass
     if source != VARIABLE:
         raise InputError(f"{source} holds no working key, or only a part of one", hint="copy the whole line from 'dds key add'")

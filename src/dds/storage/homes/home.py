@@ -307,7 +307,7 @@ class NodeHome:
         """Return the state that the node last wrote, or None. It does not prove that the process is still running."""
         try:
             return msgspec.json.decode(self.state_file.read_bytes(), type=NodeState)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     def write_state(self, state: NodeState) -> None:
@@ -560,7 +560,7 @@ def kept_ports(config_file: Path) -> Ports:
     """Return the ports assigned to this configuration's daemon; 0 if it has not run or the configuration sets them."""
     try:
         return msgspec.json.decode(config_file.with_name(PORTS_NAME).read_bytes(), type=Ports)
-    except (FileNotFoundError, msgspec.DecodeError):
+    except FileNotFoundError, msgspec.DecodeError:
         return Ports()
 
 

@@ -121,7 +121,7 @@ def parse_seed(path: Path, raw: bytes) -> bytes:
     """
     try:
         seed = bytes.fromhex(decode_text(raw, str(path), ConfigError).strip())
-    except (ConfigError, ValueError):  # neither message may be shown: it could quote the file
+    except ConfigError, ValueError:  # neither message may be shown: it could quote the file
         seed = b""
     if len(seed) != SEED_BYTES:
         raise ConfigError(f"{path} is not a key file: it should hold {2 * SEED_BYTES} hex digits")

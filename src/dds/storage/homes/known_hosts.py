@@ -38,7 +38,7 @@ def load_known_hosts(access: LedgerAccess) -> KnownHosts:
         return KnownHosts()
     try:
         found = decode((access.directory / FILE_NAME).read_bytes(), KnownHosts, max_bytes=FILE_BYTES_MAX)
-    except (OSError, FormatError):
+    except OSError, FormatError:
         return KnownHosts()
     keys = set(found.configured).union(*(each.hosts.keys for each in found.changes))
     is_other = any(access.genesis not in (None, each.hosts.genesis) for each in found.changes[:1])

@@ -32,7 +32,7 @@ def load_names(directory: Path | None) -> dict[bytes, str]:
         return {}
     try:
         found = decode((directory / FILE_NAME).read_bytes(), _Names, max_bytes=FILE_BYTES_MAX)
-    except (OSError, FormatError):
+    except OSError, FormatError:
         return {}
     return found.names if found.version == FILE_VERSION else {}
 

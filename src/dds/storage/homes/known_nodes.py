@@ -37,6 +37,6 @@ def load_known_nodes(path: Path) -> list[bytes]:
     """Return no nodes if the file is missing or cannot be parsed."""
     try:
         found = decode(path.read_bytes(), _Known, max_bytes=FILE_BYTES_MAX)
-    except (OSError, FormatError):
+    except OSError, FormatError:
         return []
     return found.records[:NODES_KEPT_MAX] if found.version == FILE_VERSION else []

@@ -77,5 +77,5 @@ def schedule_file(home: Home, path: str) -> Path:
 def _read(file: Path) -> Schedule | None:
     try:
         return msgspec.json.decode(file.read_bytes(), type=Schedule)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None

@@ -198,7 +198,7 @@ class CheckpointDirectory:
         """Return None if the checkpoint is missing or incomplete."""
         try:
             return CheckpointFile(self.path(height))
-        except (ConfigError, FormatError):
+        except ConfigError, FormatError:
             return None
 
     def part(self, height: int, number: int) -> bytes | None:

@@ -62,7 +62,7 @@ def damaged_until(path: Path) -> int | None:
             convert(db.execute("SELECT first_ms, pruned_seq, gap_seq FROM kept").fetchone(), list[Number])
             for row in db.execute("SELECT seq, height, coalesce(tx_id, x''), tx_name, event FROM events"):
                 decode(convert(row, EventRow, builtin_types=[bytes]).event, Event)
-        except (FormatError, ValidationError, sqlite3.DatabaseError):
+        except FormatError, ValidationError, sqlite3.DatabaseError:
             return store.kept().first_height - 1
         return None
 

@@ -174,7 +174,7 @@ class LedgerHome:
         """When the operator last restored a backup, which overrules the nodes' earlier copies; 0: never."""
         try:
             return int((self.root / RESTORED_NAME).read_bytes())
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return 0
 
     def mark_restored(self, now_ms: int) -> None:
@@ -184,7 +184,7 @@ class LedgerHome:
         """Return the state that the host last wrote, or None. It does not prove that the process is still running."""
         try:
             return msgspec.json.decode(self.state_file.read_bytes(), type=LedgerState)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return None
 
     def write_state(self, state: LedgerState) -> None:

@@ -232,7 +232,7 @@ class LedgerStore:
         row = self._row("SELECT record FROM blocks WHERE height = ?", height)
         try:
             return None if row is None else decode(row[0], BlockRecord, max_bytes=BLOCK_RECORD_BYTES_MAX)
-        except (FormatError, TypeError):
+        except FormatError, TypeError:
             raise self.damaged(f"block {height} is malformed") from None
 
     def kept(self) -> Kept:

@@ -107,7 +107,7 @@ class AddressDatabase:
             is_valid = first <= last and (first < _IPV6) == (last < _IPV6) and len(line) < LINE_CHARS_MAX
             if is_valid and _REGION.fullmatch(region):
                 return first, last, UNLISTED if region.upper() == NO_COUNTRY else standard_region(region)
-        except (csv.Error, IndexError, OSError, ValueError):
+        except csv.Error, IndexError, OSError, ValueError:
             pass
         raise ConfigError(f"{self.path}, line {number}: invalid row {line.strip()[:80]!r}", hint=_HINT)
 

@@ -312,7 +312,7 @@ class DenylistFile:
         try:
             raw = (self.root / SEGMENTS_NAME).read_bytes()
             found = decode(raw, _Known, max_bytes=SEGMENTS_BYTES_MAX)
-        except (OSError, FormatError):
+        except OSError, FormatError:
             return {}
         if found.version != SEGMENTS_VERSION:
             return {}

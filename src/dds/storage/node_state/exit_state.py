@@ -71,7 +71,7 @@ class ExitFiles:
         """Return None if the file is missing or cannot be parsed."""
         try:
             found = decode(self._notes.read_bytes(), ExitProgress, max_bytes=NOTES_BYTES_MAX)
-        except (OSError, FormatError):
+        except OSError, FormatError:
             return None
         return found if found.version == NOTES_VERSION else None
 

@@ -61,7 +61,7 @@ def load_repair_notes(path: Path) -> RepairNotes | None:
     """Return None if the file is missing or cannot be parsed."""
     try:
         found = decode(path.read_bytes(), RepairNotes, max_bytes=FILE_BYTES_MAX)
-    except (OSError, FormatError):
+    except OSError, FormatError:
         return None
     return found if found.version == FILE_VERSION else None
 

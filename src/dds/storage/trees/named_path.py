@@ -54,7 +54,7 @@ def own_descriptor(path: Path) -> int | None:
             return int(name)
         try:
             here = os.path.normpath(os.path.join(directory, os.readlink(here)))
-        except (OSError, ValueError):  # not a link: the end of the chain
+        except OSError, ValueError:  # not a link: the end of the chain
             return None
     return None
 

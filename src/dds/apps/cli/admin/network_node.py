@@ -209,7 +209,7 @@ def _resolve(host: str) -> list[str]:
     """IPv4 addresses first."""
     try:
         return [str(found[4][0]) for found in sorted(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))]
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         raise InputError(f"cannot resolve {host}", hint="pass this machine's DNS name or IP address to --advertise") from None
 
 
@@ -264,7 +264,7 @@ def run_node(
     data: dict[str, object] = {"id": key.public, "pid": pid, "port": config.port}
     try:
         standing = join_ledger(session, Terms(yes=yes, is_expected=is_guided))
-    except (typer.Abort, exits.Interrupted):  # only the question raises these, so nothing has been paid
+    except typer.Abort, exits.Interrupted:  # only the question raises these, so nothing has been paid
         _take_back(session, home, known, before, was_running=was_running)
         raise
     tell_missing(session, standing)

@@ -433,7 +433,7 @@ def _missing_buckets(session: Session, names: Sequence[str]) -> list[str] | None
 
     try:
         return with_client(session, work)
-    except (DDSError, TimeoutError):
+    except DDSError, TimeoutError:
         return None
 
 

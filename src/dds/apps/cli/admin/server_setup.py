@@ -120,7 +120,7 @@ def _check_wildcard(directory: Path, domains: Sequence[str]) -> None:
         return  # only Caddy has to read them
     except OSError as error:
         raise InputError(f"cannot read {error.filename}: {error.strerror}", hint=hint) from None
-    except (ValueError, x509.ExtensionNotFound):
+    except ValueError, x509.ExtensionNotFound:
         raise InputError(f"{chain} is not a server's certificate in PEM format", hint=hint) from None
     if missing := [name for name in wanted if name not in names]:
         raise InputError(f"{chain} is not valid for {', '.join(missing)}", hint=hint)

@@ -156,7 +156,7 @@ class KeyBackup:
                     self.session.say("that is right; this home has forgotten the passphrase")
                     return
                 self.session.say("that is not the passphrase above; correct your note")
-        except (exits.Interrupted, typer.Abort):
+        except exits.Interrupted, typer.Abort:
             self.session.say(later)
             raise
         self.session.say(later)

@@ -121,7 +121,7 @@ def _checked(url: str | None) -> str | None:
     try:
         if not url or ((parts := urlsplit(url := checked(url, Url))).hostname and parts.port != 0):
             return url
-    except (InputError, ValueError):
+    except InputError, ValueError:
         pass
     raise InputError("that is not a valid URL", hint="it begins with https:// or http://, and has no spaces; '' removes it")
 

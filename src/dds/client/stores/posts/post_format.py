@@ -53,7 +53,7 @@ def make_post(source: Path | KeptSource, options: PutOptions, key: SigningKey, n
     how = replace(SourceOptions.of(options), file_bytes_max=POST_BYTES_MAX)
     try:
         built = build_dag(source, how, add) if isinstance(source, Path) else source.blocks.replay(add)
-    except (LimitError, SourceChangedError):  # an ordinary put can report the change
+    except LimitError, SourceChangedError:  # an ordinary put can report the change
         return None
     closed = builder.close_beside(builder.close().record.segment_id)  # so that a pack of this post alone is a different segment
     record, (stripe,) = closed.record, closed.stripes

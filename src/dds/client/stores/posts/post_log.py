@@ -204,7 +204,7 @@ class PostLog:
         while True:
             try:
                 return await action(await self.open())
-            except (LogFenced, LogBehind):
+            except LogFenced, LogBehind:
                 if (attempt := attempt + 1) == ATTEMPTS_MAX:
                     raise
             await asyncio.sleep(random.SystemRandom().uniform(0, (attempt - 1) * RETRY_PAUSE_S))

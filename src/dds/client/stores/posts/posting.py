@@ -346,7 +346,7 @@ class Posting:
             quote = with_dependencies(terms.params, terms.epoch, terms.price, offer.quote, [anchor])
             both = replace(offer, quote=quote, with_log=True)
             return affordable(both, "the log of small objects")
-        except (InputError, NotEnoughNodes, LedgerRefused):
+        except InputError, NotEnoughNodes, LedgerRefused:
             return None
 
     async def _pay(self, terms: PutTerms, notes: list[str]) -> Payment | None:
