@@ -1,15 +1,14 @@
 # A storage node, or a public gateway with Caddy. See docs/guides/install.md, "Containers".
-ARG BASE=debian:bookworm-slim
+ARG BASE=python:3.14-slim
 
 FROM ${BASE} AS system
 RUN apt-get update \
-    && apt-get install -y --no-install-recommends ca-certificates caddy python3 tini \
+    && apt-get install -y --no-install-recommends ca-certificates caddy tini \
     && rm -rf /var/lib/apt/lists/*
 
 FROM system AS build
-# fastcdc has a wheel only for x86-64, and is slow unless it is compiled.
-RUN apt-get update && apt-get install -y --no-install-recommends python3-venv \
-    $([ "$(uname -m)" = x86_64 ] || echo gcc libc6-dev python3-dev)
+# fastcdc has no wheel, and is slow unless it is compiled.
+RUN apt-get update && apt-get install -y --no-install-recommends gcc libc6-dev
 WORKDIR /source
 COPY requirements/build.txt requirements/runtime.txt ./
 RUN python3 -m venv /opt/dds \

@@ -42,7 +42,7 @@ DEPENDENCIES = [
     "zstandard>=0.24",
     "fastcdc>=1.7,<1.8",  # its boundaries decide ContentIDs
 ]
-# For machines behind routers, wherever iroh has wheels. The extra `nat` asks for it anywhere, and for miniupnpc, which has none.
+# For machines behind routers, wherever iroh has wheels. The extra `nat` asks for it anywhere, and builds miniupnpc.
 NAT_DEPENDENCIES = [
     "iroh>=1.2,<1.3; sys_platform == 'darwin' and platform_machine == 'arm64'",  # a private method is replaced
     "iroh>=1.2,<1.3; sys_platform == 'win32' and platform_machine == 'AMD64'",

@@ -100,14 +100,8 @@ def pytest_collectstart() -> None:
     gc.disable()
 
 
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """
-    Raises:
-        UsageError: groups are asked for and do not hold.
-    """
+def pytest_collection_finish() -> None:
     gc.collect()
     gc.freeze()  # or every full collection walks all modules and thousands of collected tests
     gc.set_threshold(20_000)
     gc.enable()
-    if getattr(session.config.option, "loadgroup", False) and any("@" not in item.nodeid for item in session.items):
-        raise pytest.UsageError("this pytest and this pytest-xdist do not group tests: see requirements/dev.in")

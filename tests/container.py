@@ -20,6 +20,7 @@ from dds.runtime.ports import free_ports
 from tests.e2e.devnet_cli import Program, wait_until
 from tests.support.pages import REPOSITORY
 
+PYTHON = (REPOSITORY / ".python-version").read_text().strip()
 USER_ID = 1000
 WAIT_S = 90
 DOMAIN = "gateway.test"
@@ -40,7 +41,11 @@ class Image:
     def build(self):
         base = self.directory / "base.tar"
         if not base.exists():
-            output("mmdebstrap", "--quiet", "--variant=minbase", "bookworm", base.with_stem("unfinished"))
+            python = self.directory / "local"  # as in the official image, Python is in /usr/local
+            where = "--prefix", python, "--relocate-prefix=/usr/local", "--override-channels", "--channel=conda-forge"
+            output("micromamba", "create", "--quiet", "--yes", *where, f"python={PYTHON}", "python-gil")
+            hook = f"--customize-hook=sync-in {python} /usr/local"
+            output("mmdebstrap", "--quiet", "--variant=minbase", hook, "bookworm", base.with_stem("unfinished"))
             base.with_stem("unfinished").rename(base)
         output(*self.buildah, "rm", "--all")
         if "localhost/base" not in output(*self.buildah, "images"):
@@ -50,8 +55,7 @@ class Image:
         # This machine's pip fetches the libraries, since the base has none of its settings.
         wheels = self.directory / "wheels"
         locks = [f"--requirement={REPOSITORY}/requirements/{name}.txt" for name in ("build", "runtime")]
-        wanted = "--no-deps", "--python-version=3.11", "--only-binary=:all:"
-        output(sys.executable, "-m", "pip", "download", *wanted, *locks, "--dest", wheels)
+        output(sys.executable, "-m", "pip", "download", "--no-deps", *locks, "--dest", wheels)
         (wheels / "pip.conf").write_text("[global]\nno-index = true\nfind-links = /etc/xdg/pip\n")
         options = "--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base", f"--volume={wheels}:/etc/xdg/pip:ro"
         subprocess.run([*self.buildah, "build", *options, "--layers", "--tag=dds", REPOSITORY], check=True)

@@ -3,11 +3,9 @@
 import os
 import subprocess
 import sys
-from itertools import product
 
 from setup import dependencies
 
-PYTHONS = ("3.11", "3.12", "3.13", "3.14")
 SYSTEMS = {
     "x86_64-manylinux_2_34": ("linux", "glibc", "2.34"),
     "aarch64-manylinux_2_34": ("linux", "glibc", "2.34"),
@@ -21,11 +19,10 @@ SYSTEMS = {
 
 if __name__ == "__main__":
     os.environ["MACOSX_DEPLOYMENT_TARGET"] = "14.0"
-    for system, python in product(SYSTEMS, PYTHONS):
+    for system in SYSTEMS:
         command = [sys.argv[1], "pip", "compile", "-", "--quiet", "--python", sys.executable, "--only-binary", ":all:"]
-        command += ["--python-platform", system, "--python-version", python]
-        if python >= "3.13" or "linux" in system:
-            command += ["--no-binary", "fastcdc"]  # it has few wheels, but its source installs without a compiler
+        command += ["--python-platform", system]
+        command += ["--no-binary", "fastcdc"]  # it has few wheels, but its source installs without a compiler
         wanted = "\n".join(dependencies(*SYSTEMS[system]))
         subprocess.run(command, input=wanted, text=True, stdout=subprocess.DEVNULL, check=True)
-        print(f"{system}, Python {python}: resolved")
+        print(f"{system}: resolved")

@@ -102,4 +102,4 @@ def _table(head: Sequence[str], rows: list[list[str]]) -> str:
         return ""
     widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]
     lines = (head, ["-" * width for width in widths], *rows)
-    return "\n".join("| " + " | ".join(map(str.ljust, line, widths)) + " |" for line in lines)
+    return "\n".join("| " + " | ".join(map(str.ljust, line, widths, strict=True)) + " |" for line in lines)

@@ -2,7 +2,7 @@
 // released go-libp2p, which needs these older versions of two transports. The comparison uses neither: it runs over TCP.
 module kubo-build
 
-go 1.26.5
+go 1.27.0
 
 require github.com/ipfs/kubo v0.43.1
 

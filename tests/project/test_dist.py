@@ -10,8 +10,8 @@ from release.dist import check_sdist, check_wheel
 from setup import dependencies
 
 
-def required(lines, system, machine, python="3.11"):
-    found = {"sys_platform": system, "platform_machine": machine, "python_version": python}
+def required(lines, system, machine):
+    found = {"sys_platform": system, "platform_machine": machine}
     return {each.name: each.specifier for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(found)}
 
 
@@ -21,19 +21,19 @@ def test_the_wheel_built_on_linux_requires_elsewhere_what_a_build_there_would(sy
 
 
 @pytest.mark.parametrize(
-    ("system", "machine", "python", "names"),
+    ("system", "machine", "names"),
     [
-        (("linux", "glibc", "2.28"), "x86_64", "3.13", {"iroh", "miniupnpc"}),
-        (("linux", "glibc", "2.36"), "aarch64", "3.14", {"iroh"}),
-        (("linux", "glibc", "2.36"), "riscv64", "3.11", set()),
-        (("linux", "musl", "1.2.5"), "x86_64", "3.11", set()),
-        (("win32",), "AMD64", "3.11", {"iroh"}),
-        (("darwin",), "arm64", "3.11", {"iroh"}),
-        (("darwin",), "x86_64", "3.11", set()),
+        (("linux", "glibc", "2.28"), "x86_64", {"iroh"}),
+        (("linux", "glibc", "2.36"), "aarch64", {"iroh"}),
+        (("linux", "glibc", "2.36"), "riscv64", set()),
+        (("linux", "musl", "1.2.5"), "x86_64", set()),
+        (("win32",), "AMD64", {"iroh"}),
+        (("darwin",), "arm64", {"iroh"}),
+        (("darwin",), "x86_64", set()),
     ],
 )
-def test_the_libraries_for_routers_are_required_where_they_have_wheels(system, machine, python, names):
-    assert required(dependencies(*system), system[0], machine, python).keys() & {"iroh", "miniupnpc"} == names
+def test_the_libraries_for_routers_are_required_where_they_have_wheels(system, machine, names):
+    assert required(dependencies(*system), system[0], machine).keys() & {"iroh", "miniupnpc"} == names
 
 
 @pytest.mark.parametrize(

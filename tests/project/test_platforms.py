@@ -95,7 +95,7 @@ def test_linux_installs_every_library_and_other_systems_omit_three() -> None:
         (("linux", "glibc", "2.34"), []),
         (("linux", "glibc", "2.31"), ["opendht"]),
         (("linux", "musl", "1.2.5"), ["opendht", "pyrage"]),
-        (("linux", "", ""), ["opendht", "pyrage"]),  # musl, before Python 3.14
+        (("linux", "", ""), ["opendht", "pyrage"]),  # an unknown C library
         (("darwin", "", ""), []),
     ],
 )

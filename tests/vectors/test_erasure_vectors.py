@@ -48,7 +48,7 @@ def test_segments_are_frozen_down_to_their_root(vector: dict[str, Any]) -> None:
         stripes += builder.add_stored(StoredBlock(cid_of(block), size, CODEC_PLAIN, block))
     closed = builder.close()
     stripes += closed.stripes
-    assert [list(map(getattr, [s.shape] * 4, ("k", "m", "slot_bytes", "data_bytes"))) for s in stripes] == vector["stripes"]
+    assert [[s.shape.k, s.shape.m, s.shape.slot_bytes, s.shape.data_bytes] for s in stripes] == vector["stripes"]
     assert segment_id_of(closed.index).hex() == vector["segment_id"]
     assert closed.record.root().hex() == vector["segment_root"]
     assert [record.root.hex() for record in stripes[-1].records] == vector["last_stripe_fragment_roots"]

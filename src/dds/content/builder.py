@@ -272,7 +272,7 @@ class DirectoryBuilder:
     def add_leaves(self, names: list[bytes], leaves: Leaves) -> None:
         """Like `add` for files of one block each. Not for a sharded directory, whose shards come between them."""
         assert not self.is_sharded and names == self.order[self._next : self._next + len(names)]
-        links = b"".join(map(encode_entry, leaves.cids, names, leaves.sizes))
+        links = b"".join(map(encode_entry, leaves.cids, names, leaves.sizes, strict=True))
         self._next += len(names)
         self._basic_bytes += len(links)
         self._links += links
@@ -287,7 +287,7 @@ class DirectoryBuilder:
         assert self._shards is not None and names == self.order[self._next : self._next + len(names)]
         self._next += len(names)
         if self._basic_bytes <= BASIC_DIRECTORY_BYTES_MAX:  # beyond that, the amount decides nothing
-            self._basic_bytes += sum(map(link_bytes, map(len, names), tsizes))
+            self._basic_bytes += sum(map(link_bytes, map(len, names), tsizes, strict=True))
         self._shards.add_bucket(len(names), shard)
 
     def drop(self, name: bytes) -> None:

@@ -33,7 +33,7 @@ class Sums(NamedTuple):
     symlinks: int = 0
 
     def plus(self, other: Sums) -> Sums:
-        added = Sums(*map(add, self, other))
+        added = Sums(*map(add, self, other, strict=True))
         return added if max(added) <= _SIZE_MAX else Sums(*(min(each, _SIZE_MAX) for each in added))
 
 

@@ -34,10 +34,9 @@ def challenge_of(reader: Reader, number: int, epoch: int) -> Asked | None:
     Raises:
         NotLoaded: from `Entries` only.
     """
-    asked: Asked | None
-    asked, upgrade, params = each(
-        lambda: asked_of(reader, number, epoch), lambda: reader.find(UPGRADE), lambda: reader.find(PARAMS)
-    )
+    found = each(lambda: asked_of(reader, number, epoch), lambda: reader.find(UPGRADE), lambda: reader.find(PARAMS))
+    asked: Asked | None = found[0]
+    upgrade, params = found[1:]
     if asked is None or upgrade is None or epoch < upgrade.since_epoch + params.seal_epochs:
         return asked
     wanted = -(-total_assignments(reader, number) // params.scan_epochs)

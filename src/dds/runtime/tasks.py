@@ -25,7 +25,7 @@ async def cancel_all(tasks: Iterable[asyncio.Task[Any]]) -> None:
 
 
 async def within(work: Awaitable[T], seconds: float | None) -> T:
-    """As `asyncio.wait_for`, which before Python 3.12 swallows a cancellation that coincides with the result."""
+    """Raises TimeoutError after `seconds`."""
     async with asyncio.timeout(seconds):
         return await work
 

@@ -42,6 +42,7 @@ from tests.support.network.blossom_kit import Person
 from tests.support.network.gateway_kit import Got
 from tests.support.network.node_sites import all_arrived, home_of
 from tests.support.network.paid_network import PaidNetwork, paid_network
+from tests.support.pages import REPOSITORY
 from tests.support.patience import HANG_S
 
 ANYONE = Policy(is_open=True, blob_bytes_max=2 * MIB, key_bytes_max=3 * MIB)
@@ -158,7 +159,6 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             assert [(await first.upload(who, photo)).status for who in (SECOND, SECOND)] == [201, 200]
             assert (await first.upload(SECOND, b"a post")).status == 201 and paid.desk.replica.height == height
             assert (await first.upload(SECOND, b"")).status == 201 and (await first.get(f"/{digest(b'')}")).body == b""
-            await asyncio.to_thread(use_python_blossom, f"http://127.0.0.1:{first.hosted.port}")
             await lie(paid, blob_label(sha256(film).digest()), cid_of(page))
         async with gateway(paid, "stranger") as other:
             for data, answer in zip((page, photo, film), answers, strict=False):
@@ -192,14 +192,27 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
                     await second.hosted.supervise()
 
 
-def use_python_blossom(url: str) -> None:
-    blossom = pytest.importorskip("python_blossom", reason="it does not install on Python 3.14")
-    with blossom.BlossomClient(Person("python").secret.hex(), [url], timeout=HANG_S) as client:
-        told = client.upload_blob(url, b"from Python", mime_type="text/plain")
-        assert client.list_blobs(url) == [told] and told["url"] == f"{url}/{digest(b'from Python')}.txt"
-        assert client.get_blob(url, told["sha256"]).content == b"from Python"
-        client.delete_blob(url, told["sha256"])
-        assert client.list_blobs(url) == []
+BLOSSOM = REPOSITORY / ".tools/blossom"
+USE_PYTHON_BLOSSOM = """
+import sys
+from python_blossom import BlossomClient
+
+url, secret, digest, timeout_s = sys.argv[1:]
+with BlossomClient(secret, [url], timeout=float(timeout_s)) as client:
+    told = client.upload_blob(url, b"from Python", mime_type="text/plain")
+    assert client.list_blobs(url) == [told] and told["url"] == f"{url}/{digest}.txt"
+    assert client.get_blob(url, told["sha256"]).content == b"from Python"
+    client.delete_blob(url, told["sha256"])
+    assert client.list_blobs(url) == []
+"""
+
+
+@pytest.mark.skipif(not (BLOSSOM / ".ready").exists(), reason="python-blossom is not installed: run `make blossom`")
+async def test_python_blossom_uploads_lists_reads_and_deletes(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 4) as paid, gateway(paid, "first", ANYONE) as first:
+        arguments = f"http://127.0.0.1:{first.hosted.port}", Person("python").secret.hex(), digest(b"from Python"), str(HANG_S)
+        client = await asyncio.create_subprocess_exec(BLOSSOM / "bin/python", "-I", "-c", USE_PYTHON_BLOSSOM, *arguments)
+        assert await client.wait() == 0
 
 
 async def test_a_repair_of_the_owners_removes_no_upload_whose_record_is_lost(tmp_path: Path) -> None:

@@ -39,14 +39,11 @@ def main() -> None:
     try:
         hold_reloads_of_server(sys.argv[1:])
         _run()
-    except (KeyboardInterrupt, RuntimeError) as error:  # while loading, before main.py handles it
-        cause = error.__cause__ if isinstance(error, RuntimeError) else error  # Python 3.11 wraps one in a class definition
-        if not isinstance(cause, KeyboardInterrupt):
-            raise
+    except KeyboardInterrupt as error:  # while loading, before main.py handles it
         signal.signal(signal.SIGINT, signal.SIG_IGN)
         from dds.apps.cli.common import exits
 
-        sys.exit(exits.tell_interrupted(cause, as_json="--json" in sys.argv))
+        sys.exit(exits.tell_interrupted(error, as_json="--json" in sys.argv))
 
 
 def _run() -> None:

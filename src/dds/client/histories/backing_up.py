@@ -211,7 +211,7 @@ def _options(request: Request, history: History | None, now_ms: int) -> tuple[Pu
         given["exclude_files"] = exclude_files(given["exclude_files"], request.source)
     settings = structs.replace(settings, **given)
     options = PutOptions(
-        **structs.asdict(settings) | {"term": settings.term or TERM},
+        **structs.asdict(structs.replace(settings, term=settings.term or TERM)),
         private=True,
         keep_key=not request.new_key,
         reread=request.reread,

@@ -52,7 +52,7 @@ class EarlyBlocks:
         entries = self._entries[self._passed : self._passed + len(stored)]
         self._passed += len(stored)
         if stored:
-            pairs = zip(entries, map(unpack, entries, stored), strict=True)
+            pairs = zip(entries, map(unpack, entries, stored, strict=True), strict=True)
             self._receiver({entry.cid: block for entry, block in pairs if block is not None})
 
     def _is_within(self, stripe: int) -> bool:

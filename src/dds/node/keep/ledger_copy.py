@@ -161,9 +161,9 @@ class LedgerKeeper(Part):
 
     async def _hosting(self) -> Hosting | None:
         """Also decides whether this node keeps a copy. A state that it refuses cannot end that."""
-        hosting: Hosting | None
-        hosting, upgrade = await self._ledger.find_many([(HOSTING, b""), (UPGRADE, b"")])
-        self._is_unconverted = needs_conversion(upgrade)
+        found = await self._ledger.find_many([(HOSTING, b""), (UPGRADE, b"")])
+        hosting: Hosting | None = found[0]
+        self._is_unconverted = needs_conversion(found[1])
         if hosting is None:
             self._is_keeper = self._copies is not None and self._copies.newest is not None
         else:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import platform
-import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, Annotated, Final
@@ -31,7 +30,6 @@ if TYPE_CHECKING:
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.home import ClientConfig, Home
 
-PYTHON_MIN: Final = (3, 11)
 LEDGER_TIMEOUT_S: Final = 15.0
 LAN_TIMEOUT_S: Final = 5.0
 LAN_GRACE_S: Final = 1.0  # extra wait for other nodes after the first has answered
@@ -124,10 +122,7 @@ def examine_one(session: Session, node: str) -> Iterator[Check]:
 
 
 def check_python() -> Check:
-    found = f"Python {platform.python_version()} on {platform.system()} {platform.machine()}"
-    if sys.version_info < PYTHON_MIN:
-        return Check("python", "fail", found, "DDS needs Python 3.11 or newer")
-    return Check("python", "ok", found)
+    return Check("python", "ok", f"Python {platform.python_version()} on {platform.system()} {platform.machine()}")
 
 
 def check_libraries() -> Check:
