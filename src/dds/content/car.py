@@ -21,7 +21,7 @@ from dds.primitives.errors import FormatError, IntegrityError, LimitError
 from dds.primitives.foreign_cid import HASH_IDENTITY, hash_name, split_cid
 from dds.primitives.units import BLOCK_BYTES_MAX, MIB
 from dds.primitives.varint import VARINT_BYTES_MAX, decode_varint, encode_varint
-from dds.wire.dagcbor import peek_dag_cbor
+from dds.wire.dagcbor import link_target, peek_dag_cbor
 
 CAR_HEADER_BYTES_MAX: Final = MIB
 CAR_ROOTS_MAX: Final = 4096
@@ -199,10 +199,10 @@ def _roots(header: bytes) -> tuple[bytes, ...]:
         raise FormatError("not a CAR file: its header has no list of roots")
     if len(roots) > CAR_ROOTS_MAX:
         raise LimitError(f"this CAR file has {len(roots)} roots; the limit is {CAR_ROOTS_MAX}")
-    for root in roots:
-        if type(root) is not bytes or split_cid(root).end != len(root):
-            raise FormatError("damaged CAR file: one of its roots is not a valid CID")
-    return tuple(roots)
+    cids = tuple(cid for cid in map(link_target, roots) if cid is not None and split_cid(cid).end == len(cid))
+    if len(cids) < len(roots):
+        raise FormatError("damaged CAR file: one of its roots is not a valid CID")
+    return cids
 
 
 def _cbor_head(major: int, number: int) -> bytes:

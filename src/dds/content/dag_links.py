@@ -14,7 +14,7 @@ from dds.content.dagpb import link_hashes
 from dds.primitives.cid import DAG_CBOR, DAG_PB
 from dds.primitives.errors import FormatError
 from dds.primitives.foreign_cid import CID_TEXT_CHARS_MAX, DAG_JSON, is_kept, split_cid
-from dds.wire.dagcbor import peek_dag_cbor
+from dds.wire.dagcbor import link_target, peek_dag_cbor
 
 BLOCK_LINKS_MAX: Final = 1 << 17
 
@@ -67,8 +67,8 @@ def optional_links(cid: bytes, block: bytes) -> frozenset[bytes]:
         return frozenset()
     if isinstance(kind := value.get("$type"), str) and kind.count(".") >= 2:  # such as app.bsky.feed.post
         return frozenset(block_links(cid, block))
-    if value.keys() >= {"did", "version", "data", "sig"} and isinstance(value.get("prev"), bytes):
-        return frozenset([value["prev"]] if value["prev"] != value["data"] else [])
+    if value.keys() >= {"did", "version", "data", "sig"} and (previous := link_target(value.get("prev"))):
+        return frozenset([previous] if value["prev"] != value["data"] else [])
     return frozenset()
 
 

@@ -3,9 +3,8 @@
 Supports only the kinds that manifests use: null, booleans, 64-bit integers, text, bytes, lists, and maps with text keys. Floats
 and links are refused; a CID in a manifest is plain bytes.
 
-libipld decodes, and refuses duplicate or unsorted keys, NaN and trailing bytes. The encoder is our own, because libipld's
-writes any bytes that parse as a CID as a link, which affects one random identifier in two thousand. Decoded values are encoded
-again and compared, so only the canonical encoding is accepted.
+libipld decodes, and refuses duplicate or unsorted keys, NaN and trailing bytes. The encoder is our own, and knows only
+these kinds. Decoded values are encoded again and compared, so only they are accepted, and only in the canonical encoding.
 """
 
 from __future__ import annotations
@@ -57,6 +56,11 @@ def peek_dag_cbor(raw: bytes) -> Any:
         return libipld.decode_dag_cbor(raw)
     except ValueError, RecursionError, OverflowError, TypeError:
         return None
+
+
+def link_target(value: Any) -> bytes | None:
+    """The binary CID of a link that `peek_dag_cbor` has returned; None for any other value."""
+    return bytes(value) if isinstance(value, libipld.CID) else None
 
 
 def _write(value: Any, out: list[bytes]) -> None:

@@ -159,6 +159,7 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             assert [(await first.upload(who, photo)).status for who in (SECOND, SECOND)] == [201, 200]
             assert (await first.upload(SECOND, b"a post")).status == 201 and paid.desk.replica.height == height
             assert (await first.upload(SECOND, b"")).status == 201 and (await first.get(f"/{digest(b'')}")).body == b""
+            assert (await first.upload(SECOND, b"a typo")).status == 201 and await first.delete(SECOND, b"a typo") == 200
             await lie(paid, blob_label(sha256(film).digest()), cid_of(page))
         async with gateway(paid, "stranger") as other:
             for data, answer in zip((page, photo, film), answers, strict=False):
@@ -179,7 +180,7 @@ async def test_blobs_and_their_owners_outlive_the_gateway_that_took_them(tmp_pat
             assert (await second.upload(FIRST, bytes(2 * MIB))).status == 429, "its quota is still used"
             assert [await second.delete(*each) for each in ((SECOND, film), (FIRST, photo), (FIRST, photo))] == [404, 200, 404]
             assert await second.delete(FIRST, film) == await second.delete(FIRST, own) == 200
-            assert await second.uploads.sweep() == 3, "the film, its label, and python-blossom's blob"
+            assert await second.uploads.sweep() == 3, "the film, its label, and the typo"
             assert [(await second.get(f"/{digest(each)}")).status for each in (photo, film)] == [200, 404]
             names = {row.content: row.name for row in (await second.client.contents(health=False)).contents}
             assert cid_of(photo) in names and parse_cid(json.loads(answers[2].body)["cid"]) not in names
