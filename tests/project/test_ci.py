@@ -28,9 +28,11 @@ def test_ci_installs_every_program_that_a_test_looks_for():
 
 
 def test_a_program_that_cannot_be_installed_fails_the_run(tmp_path):
-    (tmp_path / "programs").write_text("test bash bash\ntest absent its-package\nrelease other other\n")
+    (ci := tmp_path / ".ci").mkdir()
+    shutil.copy(REPOSITORY / ".python-version", tmp_path)
+    (ci / "programs").write_text("test bash bash\ntest absent its-package\nrelease other other\n")
     (tmp_path / "bash").symlink_to(shutil.which("bash"))
-    done = run(shutil.copy(CI / "install", tmp_path), "test", env={"PATH": str(tmp_path)})  # which has no apt-get
+    done = run(shutil.copy(CI / "install", ci), "test", env={"PATH": str(tmp_path)})  # which has no apt-get
     assert done.returncode == 1 and done.stderr.endswith("venv) absent\n")
 
 
