@@ -173,7 +173,7 @@ class Machine(RuleBasedStateMachine):
 def test_random_lives_of_segments_lose_no_unit_and_no_leaf() -> None:
     done.clear()
     quick = settings(
-        max_examples=50,
+        max_examples=100,
         stateful_step_count=60,
         deadline=None,
         derandomize=True,
