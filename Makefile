@@ -170,8 +170,13 @@ $(WINDOWS)/.ready: requirements/runtime.txt requirements/build.txt requirements/
 	@command -v micromamba >/dev/null || { echo "installing Windows' Python needs micromamba" >&2; exit 2; }
 	rm -rf $(@D)
 	micromamba create --quiet --yes --prefix "$(CURDIR)/$(@D)/python" --platform win-64 --override-channels --channel conda-forge python=$(PYTHON_VERSION) python-gil
-	sed -E '/^(opendht|pyeclib|uvloop)==/,/^ *# via/d' $^ > $(@D)/requirements.txt
+	sed -E '/^(fastcdc|opendht|pyeclib|uvloop)==/,/^ *# via/d' $^ > $(@D)/requirements.txt
 	$(PIP) --require-hashes --platform win_amd64 --python-version $(PYTHON_VERSION) --only-binary :all: --upgrade --target $(@D)/python/Lib/site-packages -r $(@D)/requirements.txt
+	sed -n '/^fastcdc==/,/^ *# via/p' $< > $(@D)/fastcdc.txt # it has no wheel: without a compiler, its source installs as pure Python
+	CC=no-compiler $(PIP) --require-hashes --no-cache-dir --target $(@D)/python/Lib/site-packages -r $(@D)/fastcdc.txt
+	@# Python does without WMI and CopyFile2, which Wine 8 lacks.
+	rm $(@D)/python/DLLs/_wmi.pyd
+	echo 'import _winapi; vars(_winapi).pop("CopyFile2", None)' > $(@D)/python/Lib/site-packages/wine.pth
 	ld -m i386pep --shared --entry 0 -o $(@D)/python/bcryptprimitives.dll tests/windows/bcryptprimitives.def
 	@touch $@
 

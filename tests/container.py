@@ -21,6 +21,7 @@ from tests.e2e.devnet_cli import Program, wait_until
 from tests.support.pages import REPOSITORY
 
 PYTHON = (REPOSITORY / ".python-version").read_text().strip()
+BUILDS_FASTCDC = "poetry-core", "setuptools", "wheel", "cython"
 USER_ID = 1000
 WAIT_S = 90
 DOMAIN = "gateway.test"
@@ -56,6 +57,7 @@ class Image:
         wheels = self.directory / "wheels"
         locks = [f"--requirement={REPOSITORY}/requirements/{name}.txt" for name in ("build", "runtime")]
         output(sys.executable, "-m", "pip", "download", "--no-deps", *locks, "--dest", wheels)
+        output(sys.executable, "-m", "pip", "download", *BUILDS_FASTCDC, "--dest", wheels)
         (wheels / "pip.conf").write_text("[global]\nno-index = true\nfind-links = /etc/xdg/pip\n")
         options = "--isolation=chroot", "--pull-never", "--build-arg=BASE=localhost/base", f"--volume={wheels}:/etc/xdg/pip:ro"
         subprocess.run([*self.buildah, "build", *options, "--layers", "--tag=dds", REPOSITORY], check=True)

@@ -36,9 +36,7 @@ def this_host() -> Host:
     name = socket.gethostname()
     if sys.platform == "darwin":  # its hostname follows the network that it is on
         return Host(name.partition(".")[0], (_hardware_uuid() or os.fsencode(name),))
-    if sys.platform == "win32":
-        return Host(name, (name.encode(), _machine_guid()))
-    return linux_host(name, Path("/"))
+    return Host(name, (name.encode(), _machine_guid())) if sys.platform == "win32" else linux_host(name, Path("/"))
 
 
 def linux_host(name: str, root: Path) -> Host:
