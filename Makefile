@@ -18,8 +18,8 @@ COMETBFT_STAMP := .tools/cometbft-$(COMETBFT)
 RESTIC := 0.18.1
 RESTIC_STAMP := .tools/restic/.ready-$(RESTIC)
 BLOSSOM_STAMP := .tools/blossom/.ready
-# For Tahoe-LAFS and python-blossom, whose libraries do not install on 3.14. They are run, never imported.
-OLDER_PYTHON := 3.13
+# For Tahoe-LAFS, which does not start on 3.13, and python-blossom, which does not install on 3.14. They are run, never imported.
+OLDER_PYTHON := 3.12
 TAHOE_STAMP := .tools/tahoe/.ready
 SETUPTOOLS_OUTPUT := build/lib* build/bdist*
 LOWEST := .tools/lowest
