@@ -68,21 +68,30 @@ def writable(directory_fd: int, *, overwrite: bool) -> Iterator[None]:
         yield
 
 
-def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> None:
+def appear(source: bytes, source_fd: int, name: bytes, directory_fd: int) -> bool:
     """Move an entry to a new name without ever replacing anything: a hard link refuses an existing name, where a rename would
-    not. A directory's rename refuses everything but an empty directory."""
+    not. A directory's rename refuses everything but an empty directory.
+
+    Returns False if the name is taken. Another writer may have done that since the caller looked, so the caller checks again.
+    """
     if not stat.S_ISDIR(platforms.lstat(source, dir_fd=source_fd).st_mode):
         try:
             platforms.link(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
         except OSError as error:
-            if error.errno not in _NO_LINKS:
+            if error.errno not in (errno.EEXIST, *_NO_LINKS):
                 raise
-            if mode_at(name, directory_fd) is not None:
-                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None
+            if error.errno == errno.EEXIST or mode_at(name, directory_fd) is not None:
+                return False
         else:
             platforms.unlink(source, dir_fd=source_fd)
-            return
-    platforms.replace(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
+            return True
+    try:
+        platforms.replace(source, name, src_dir_fd=source_fd, dst_dir_fd=directory_fd)
+    except OSError:  # each system has its own codes for a name that is taken
+        if mode_at(name, directory_fd) is None:
+            raise
+        return False
+    return True
 
 
 def sync_replacement(name: bytes, directory_fd: int) -> None:
@@ -298,12 +307,12 @@ class Overlay:
 
     def _place(self, name: bytes, mode: int) -> bool:
         """Move an entry into place. Returns True if it is a directory that exists on both sides and must be merged."""
-        there = _check_entry(self._target, self._where, name, mode, overwrite=self._overwrite)
-        if there is None:
+        if mode_at(name, self._target.fd) is None:
             with writable(self._target.fd, overwrite=self._overwrite):
-                appear(name, self._tree.fd, name, self._target.fd)
-                self._done.append(_Done(self._target.names, name, None))
-            return False
+                if appear(name, self._tree.fd, name, self._target.fd):
+                    self._done.append(_Done(self._target.names, name, None))
+                    return False
+        _check_entry(self._target, self._where, name, mode, overwrite=self._overwrite)
         if stat.S_ISDIR(mode):
             return True
         sync_replacement(name, self._tree.fd)

@@ -290,9 +290,9 @@ class TreeWriter:
             with self._writable():
                 made = os.fsencode(self._temporary.name)
                 if self.screen.checker is not None:
-                    self._target.merge(made, self._cwd, self._old)
+                    self._target.merge(made, self._cwd, self._old, self._target.base_fd)
                 elif not self._is_present:
-                    self._target.settle(made, self._cwd)
+                    self._target.settle(made, self._cwd, self._old)
             self._is_committed = True
             self._apply_patches()
             self.restorer.finish(

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import os
 import stat
-from contextlib import closing
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, contextmanager, suppress
 from pathlib import Path
 
 from dds import platforms
@@ -75,43 +76,60 @@ class Target:
         if self.is_directory and mode_at(self.name, self.base_fd) is not None:
             with closing(DirectoryCursor(self.base_fd)) as cursor:
                 cursor.check_spelling(self.name, where)
-        self._check_place(mode)
+        self._check_place(self.base, self.name, self.base_fd, mode)
 
-    def _check_place(self, mode: int) -> int | None:
-        """Check that the target may be replaced, and return its mode."""
-        there = mode_at(self.name, self.base_fd)
-        check_place(path_text(str(self.base), self.name), there, mode, overwrite=self._overwrite)
-        return there
+    def _check_place(self, directory: Path, name: bytes, directory_fd: int, mode: int) -> None:
+        check_place(path_text(str(directory), name), mode_at(name, directory_fd), mode, overwrite=self._overwrite)
 
-    def settle(self, made: bytes, directory_fd: int) -> None:
-        """Move the root into place in one step."""
+    def settle(self, made: bytes, directory_fd: int, old: Path) -> None:
+        """Move the root into place in one step. What another writer has put there meanwhile is treated as if it had been there
+        from the start: a directory is merged into, and a file is replaced only with `overwrite`. `old`: as for `merge`.
+        """
+        is_directory = stat.S_ISDIR(platforms.lstat(made, dir_fd=directory_fd).st_mode)
         if self._is_wrapped:
             self._settle_wrapped(made, directory_fd)
-        elif self._check_place(platforms.lstat(made, dir_fd=directory_fd).st_mode) is None:
-            appear(made, directory_fd, self.name, self.base_fd)
-        else:
-            sync_replacement(made, directory_fd)
-            platforms.replace(made, self.name, src_dir_fd=directory_fd, dst_dir_fd=self.base_fd)
+        elif not is_directory:
+            self._move_file(made, directory_fd, self.base, self.name, self.base_fd)
+        elif not appear(made, directory_fd, self.name, self.base_fd):
+            with self._root_directory() as root_fd:
+                self.merge(made, directory_fd, old, root_fd)
 
-    def _settle_wrapped(self, made: bytes, directory_fd: int) -> None:
-        platforms.mkdir(self.name, dir_fd=self.base_fd)
+    def _move_file(self, made: bytes, made_fd: int, directory: Path, name: bytes, directory_fd: int) -> None:
+        if not appear(made, made_fd, name, directory_fd):
+            self._check_place(directory, name, directory_fd, platforms.lstat(made, dir_fd=made_fd).st_mode)
+            sync_replacement(made, made_fd)
+            platforms.replace(made, name, src_dir_fd=made_fd, dst_dir_fd=directory_fd)
+
+    @contextmanager
+    def _root_directory(self) -> Iterator[int]:
+        self._check_place(self.base, self.name, self.base_fd, stat.S_IFDIR)
         fd = platforms.open(self.name, OPEN_DIRECTORY, dir_fd=self.base_fd)
         try:
-            appear(made, directory_fd, self._own_name, fd)
-            if self._fsync:
-                platforms.sync_file(fd)
-        except OSError:
-            platforms.rmdir(self.name, dir_fd=self.base_fd)
-            raise
+            yield fd
         finally:
             os.close(fd)
 
-    def merge(self, made: bytes, directory_fd: int, old: Path) -> None:
+    def _settle_wrapped(self, made: bytes, directory_fd: int) -> None:
+        with ExitStack() as undo:
+            with suppress(FileExistsError):
+                platforms.mkdir(self.name, dir_fd=self.base_fd)
+                undo.callback(self._remove_empty_root)
+            with self._root_directory() as root_fd:
+                self._move_file(made, directory_fd, self.path, self._own_name, root_fd)
+                if self._fsync:
+                    platforms.sync_file(root_fd)
+            undo.pop_all()
+
+    def _remove_empty_root(self) -> None:
+        with suppress(OSError):  # another writer has filled it
+            platforms.rmdir(self.name, dir_fd=self.base_fd)
+
+    def merge(self, made: bytes, directory_fd: int, old: Path, target_fd: int) -> None:
         """Move the root's entries into the target. `old`: an unused path in the base, for those that they replace."""
         platforms.mkdir(old.name, 0o700, dir_fd=self.base_fd)
         tree_fd = platforms.open(made, OPEN_DIRECTORY, dir_fd=directory_fd)
         old_fd = platforms.open(old.name, OPEN_DIRECTORY, dir_fd=self.base_fd)
-        overlay = Overlay(tree_fd, self.base_fd, old_fd, str(self.path), overwrite=self._overwrite, fsync=self._fsync)
+        overlay = Overlay(tree_fd, target_fd, old_fd, str(self.path), overwrite=self._overwrite, fsync=self._fsync)
         try:
             overlay.run()
         except (OSError, InputError) as error:
