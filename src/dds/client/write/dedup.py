@@ -2,8 +2,9 @@
 
 Looks blocks up in batches ahead of the packer, first in the home's catalog and then through deduplication fingerprints (hooks).
 A segment is reused only if it is healthy enough and as redundant as requested (client/write/stored_segments.py). Blocks
-encoded by another publisher are first read back and checked against their CIDs. client/discovery/fingerprints.py queries the
-DHT, client/discovery/pointers.py the provider index, and client/write/lookahead.py buffers the blocks.
+encoded by another publisher are first read back and checked against their CIDs, and their parity against their data.
+client/discovery/fingerprints.py queries the DHT, client/discovery/pointers.py the provider index, and
+client/write/lookahead.py buffers the blocks.
 
 Fingerprints are untrusted, so their cost is bounded: fruitless waiting, fruitless segments, and the time to load and read back
 each segment. When a bound is reached, the blocks are simply uploaded.
@@ -17,7 +18,7 @@ import contextlib
 import logging
 from array import array
 from collections.abc import Coroutine, Iterable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
 from dds.client.discovery.fingerprints import SEGMENTS_PER_BLOCK_MAX, Hooks
@@ -25,13 +26,14 @@ from dds.client.discovery.former_keys import is_own, is_trusted
 from dds.client.discovery.network import Network
 from dds.client.discovery.pointers import Pointer, PointerSearch, pointed_segment
 from dds.client.discovery.resolver import Resolver, own_manifest
-from dds.client.discovery.segments import Segment, open_segment
+from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.moved_segments import follow_move
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
+from dds.client.transfer.possession import check_parity
 from dds.client.write.borrowed import note_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
@@ -60,6 +62,7 @@ MODES: Final = (NETWORK, HOME, OFF)
 LEARN_TIMEOUT_S: Final = 5.0  # to load a segment's record, holders and index
 VERSION_TIMEOUT_S: Final = 10.0  # the manifest of the previous version
 READ_BACK_TIMEOUT_S: Final = 15.0  # without progress
+PARITY_TIMEOUT_S: Final = 5.0  # for a holder's proof of one batch; after that it counts as absent
 FIND_PATIENCE_S: Final = 0.06  # total time that unanswered lookups may delay a put,
 FIND_PATIENCE_SHARE: Final = 0.02  # plus this share of its duration
 VET_PATIENCE_S: Final = 2.0  # total time that useless answers may delay it
@@ -106,6 +109,7 @@ class _Known(_Usable):
     segment: Segment
     is_trusted: bool  # its blocks need no read-back
     verified: set[CID] = field(default_factory=set)  # blocks read back
+    checked_stripes: set[int] = field(default_factory=set)  # whose parity is right
     announcer: bytes = b""
     changed: bool = False  # not yet saved to the catalog
     given_up: bool = False
@@ -143,6 +147,7 @@ class Reuse:
         self._lookups: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._liars: set[bytes] = set()
+        self._parity_lock = asyncio.Lock()  # a holder queues only a few proofs
         self._at_end = False  # the last decided block ends a segment
         self._started = asyncio.get_running_loop().time()
         self._progressed = asyncio.Event()  # set when a lookup makes progress
@@ -333,9 +338,33 @@ class Reuse:
         if not segment.shunned.isdisjoint(known.stored.holders):
             self._give_up(known, "one of its holders sent corrupt data")
             return False
+        await self._check_parity(known, stripes_of(segment, {segment.by_cid[block] for block in blocks}))
+        if known.given_up:
+            return False
         known.verified.update(blocks)
         known.changed = True
         return True
+
+    async def _check_parity(self, known: _Known, stripes: set[int]) -> None:
+        """A read-back uses only k fragments. With wrong parity, the loss of one holder would lose the data."""
+        record = known.segment.record
+        async with self._parity_lock:
+            if known.given_up or not (stripes := stripes - known.checked_stripes):
+                return
+            holders = {index: node for index, node in enumerate(known.stored.holders) if node in known.stored.confirmed}
+            timeout_s = self._network.connections.wait_s(PARITY_TIMEOUT_S)
+            try:
+                unanswered = await check_parity(self._network.client, record, stripes, holders, timeout_s=timeout_s)
+            except DDSError as error:
+                self._notes.append(f"another publisher's copy is not reused: {error.message}")
+                self._give_up(known, error.message)
+                return
+            proven = frozenset(node for index, node in holders.items() if index not in unanswered)
+            known.stored = replace(known.stored, live=len(proven), confirmed=proven)
+            if known.stored.is_reusable(record.loss_tolerance):
+                known.checked_stripes |= stripes
+            else:
+                self._give_up(known, f"only {len(proven)} of its {known.stored.width} holders have proven their fragments")
 
     def _give_up(self, known: _Known, why: str) -> None:
         if not known.given_up:

@@ -20,6 +20,7 @@ from dds.client.maintenance.audit.room import RoomQuestions
 from dds.client.maintenance.repair.holdings import look_at
 from dds.client.maintenance.repair.places import assigned
 from dds.client.transfer.fragment import Downloader
+from dds.client.transfer.possession import by_geometry, request_proof
 from dds.erasure.fragment_tree import matches_record
 from dds.ledger import rent
 from dds.ledger.records import Segment, room_of
@@ -29,14 +30,11 @@ from dds.primitives.ids import ID_BYTES, NodeID, SegmentID
 from dds.proofs.possession import agreeing
 from dds.protocol.room_audit import Shown
 from dds.runtime.tasks import gather_all
-from dds.wire.fold import FOLD_MESSAGE_BYTES_MAX, FoldReply, FoldRequest, fold_seed
+from dds.wire.fold import FoldRequest, fold_seed
 from dds.wire.segment import EncodingRecord
 
-FOLD_TIMEOUT_S: Final = 60.0
 READ_TIMEOUT_S: Final = 20.0
-BUSY_PAUSES_S: Final = (1.0, 4.0, 16.0)  # before each retry of a busy holder
 READ_SHARES_AT_ONCE: Final = 4
-TOO_MANY: Final = 429
 
 
 class Found(StrEnum):
@@ -89,15 +87,12 @@ async def audit_segment(
         if (room := room_of(paid.entry)) is not None:
             return await _audit_room(RoomQuestions(network.client, network.name, segment_id, room), paid.entry, holders)
         holdings = await look_at(network, segment_id, holders.values(), encoding_hash=paid.entry.encoding_hash, wide=False)
-    kinds: dict[tuple[int, int], list[int]] = {}
-    for stripe, shape in enumerate(holdings.record.stripes):
-        if not released >> stripe & 1:
-            kinds.setdefault((shape.k, shape.m), []).append(stripe)
+    paid_stripes = (stripe for stripe in range(len(holdings.record.stripes)) if not released >> stripe & 1)
     rounds = []
-    for (k, m), stripes in kinds.items():
+    for (k, m), stripes in by_geometry(holdings.record, paid_stripes).items():
         there = {index: node for index, node in holders.items() if index < k + m and holdings.has(index, node)}
         found = {index: Found.SILENT if holders.get(index) in holdings.silent else Found.MISSING for index in range(k + m)}
-        rounds.append(_Round(network, holdings.record, tuple(stripes), there, found))
+        rounds.append(_Round(network, holdings.record, stripes, there, found))
         await rounds[-1].run(read=read)
     return _together(rounds, holders)
 
@@ -188,8 +183,9 @@ class _Round:
         """
         row = self._record.records[secrets.choice(self._stripes)][index]
         leaf = secrets.randbelow(row.leaf_count)
+        request = FoldRequest(self._record.segment_id, self._root, index, self._stripes, self._nonce)
         try:
-            fold = await self._fold(index)
+            fold = await request_proof(self._network.client, self._holders[index], request)
             shown = await leaves_of(self._network.client, self._holders[index], row.root, leaf, 1, timeout_s=READ_TIMEOUT_S)
         except DDSError as error:
             if _refusal(error) != "not-found":  # otherwise reading the share decides
@@ -197,21 +193,6 @@ class _Round:
         else:
             if are_proven(shown, row, leaf, 1):
                 self._claimed[index] = fold
-
-    async def _fold(self, index: int) -> bytes:
-        asked = FoldRequest(self._record.segment_id, self._root, index, self._stripes, self._nonce)
-        client, node, pauses_s = self._network.client, self._holders[index], list(BUSY_PAUSES_S)
-        while True:
-            try:
-                reply = await client.call(
-                    node, "/v1/folds", asked, FoldReply, max_bytes=FOLD_MESSAGE_BYTES_MAX, timeout_s=FOLD_TIMEOUT_S
-                )
-            except PeerRefused as error:
-                if error.status != TOO_MANY or not pauses_s:
-                    raise
-                await asyncio.sleep(pauses_s.pop(0))
-            else:
-                return reply.fold
 
     async def _read_all(self, indices: Iterable[int]) -> None:
         room = asyncio.Semaphore(READ_SHARES_AT_ONCE)

@@ -1,0 +1,72 @@
+"""A put relies on another publisher's segment only if its parity is right. The real programs, in virtual time."""
+
+import asyncio
+from unittest.mock import patch
+
+import pytest
+
+from dds.erasure import stripes
+from dds.node.keep import folds
+from dds.primitives.errors import LimitError
+from tests.sim.test_carrying_over import begin
+from tests.sim.test_restore import data
+from tests.support.virtual_time import play
+
+VIDEO = data(1, 3_000_000)
+
+
+def encoder_with_wrong(wrong):
+    encode = stripes.encode
+
+    def faulty(k, m, slots):
+        parity = [bytearray(fragment) for fragment in encode(k, m, slots)]
+        for fragment in parity[wrong]:
+            fragment[100] ^= 1
+        return [bytes(fragment) for fragment in parity]
+
+    return faulty
+
+
+async def put_after_a_stranger(world, encoder):
+    it, me = await begin(world, 5)
+    video = it.users.write({"video.mp4": VIDEO}, "desk") / "video.mp4"
+    with patch.object(stripes, "encode", encoder):
+        await it.dds(world.founder, "put", video, "--yes")
+    await asyncio.sleep(10)
+    return it, me, await it.dds(it.home, "put", video.parent, "--yes")  # a folder, so that the two segments differ
+
+
+async def the_parity_is_wrong(world, wrong):
+    it, me, put = await put_after_a_stranger(world, encoder_with_wrong(wrong))
+    assert put["sent_bytes"] > len(VIDEO) and any("parity does not match" in note for note in put["notes"])
+    await it.dds(it.home, "audit", put["content"])
+    for node in world.nodes:
+        await node.daemon.stop()
+        world.connect(reader := world.new_host(f"reader-of-{node.name}"))
+        assert await me.get(put["content"] + "/video.mp4", reader) == VIDEO
+        await world.start(node).started()
+        await asyncio.sleep(10)
+
+
+@pytest.mark.parametrize("wrong", [slice(None), slice(-1, None)], ids=["all", "last"])
+def test_a_segment_with_wrong_parity_is_stored_again(tmp_path, wrong):
+    play(the_parity_is_wrong, tmp_path, wrong)
+
+
+async def the_parity_is_right(world):
+    _, _, put = await put_after_a_stranger(world, stripes.encode)
+    assert put["sent_bytes"] < len(VIDEO) // 10
+
+
+def test_a_sound_segment_is_reused(tmp_path):
+    play(the_parity_is_right, tmp_path)
+
+
+async def the_holders_are_busy(world):
+    with patch.object(folds, "fold_share", side_effect=LimitError("busy")):
+        _, _, put = await put_after_a_stranger(world, encoder_with_wrong(slice(None)))
+    assert put["sent_bytes"] > len(VIDEO)
+
+
+def test_a_segment_whose_parity_stays_unknown_is_stored_again(tmp_path):
+    play(the_holders_are_busy, tmp_path)
