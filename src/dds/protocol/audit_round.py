@@ -99,11 +99,18 @@ class Unproven:
 
 
 @dataclass(frozen=True, slots=True)
+class WitnessesCalled:
+    """This witness has called others of the committee. It counts as isolated until one of them answers."""
+
+    is_answered: bool
+
+
+@dataclass(frozen=True, slots=True)
 class Close:
     """End the round; later messages are refused."""
 
 
-Event = MessageReceived | Derived | RecheckDue | Rechecked | FoundLost | Unproven | Close
+Event = MessageReceived | Derived | RecheckDue | Rechecked | FoundLost | Unproven | WitnessesCalled | Close
 
 
 # -- effects ----------------------------------------------------------------------------------------------------------------
@@ -224,7 +231,7 @@ class AuditRound:
         self._nodes = {node_id: _Node(number) for node_id, number in nodes.items()}
         self._waiting: list[MessageReceived] = []
         self._accused: set[bytes] = set()
-        self._late = self._closed = False
+        self._late = self._closed = self._is_isolated = False
 
     def restore(self, number: int, asked: int, proven: int) -> None:
         """Restore the progress that a `Keep` recorded before a restart."""
@@ -248,6 +255,9 @@ class AuditRound:
                 if not self._closed and event.node_id in self._nodes:
                     self._nodes[event.node_id].is_unproven = True
                 return ()
+            case WitnessesCalled():
+                self._is_isolated = not event.is_answered
+                return ()
             case Close():
                 return tuple(self._close())
             case _:
@@ -270,7 +280,8 @@ class AuditRound:
         return counts
 
     def is_cut_off(self, own: Collection[int]) -> bool:
-        """Whether this witness reached nodes that had their leaves, but nearly nobody reached it.
+        """Whether this witness reached nodes that had their leaves, but nearly nobody reached it; or whether it has had no
+        contact at all, as while the only relay is down.
 
         `own`: the numbers of its operator's nodes, which may share its router. The limit is a count and not a share, so that
         no crowd of silent nodes can make a witness abstain that honest nodes reach.
@@ -278,11 +289,17 @@ class AuditRound:
         others = [node for node in self._nodes.values() if node.number not in own]
         heard = sum(node.heard for node in others)
         unheard = sum(not node.heard and LeafOutcome.HELD in node.looked.values() for node in others)
-        return heard <= HEARD_WHILE_CUT_OFF_MAX and unheard > heard
+        return (heard <= HEARD_WHILE_CUT_OFF_MAX and unheard > heard) or (self._is_isolated and not heard)
 
     def has_unheard(self) -> bool:
-        """Whether some node had its leaves in the recheck, but sent no answer."""
-        return any(not node.heard and LeafOutcome.HELD in node.looked.values() for node in self._nodes.values())
+        """Whether some node has sent no answer."""
+        return not all(node.heard for node in self._nodes.values())
+
+    def may_be_cut_off(self) -> bool:
+        """Whether `is_cut_off` can be true, whichever nodes are its operator's."""
+        return self._is_isolated or any(
+            not node.heard and LeafOutcome.HELD in node.looked.values() for node in self._nodes.values()
+        )
 
     # -- answers
 

@@ -30,6 +30,7 @@ from dds.protocol.audit_round import (
     Refuse,
     Reply,
     Vote,
+    WitnessesCalled,
 )
 from dds.wire.audit import AuditReply
 from dds.wire.evidence import InvalidAnswer, decode_evidence
@@ -284,6 +285,18 @@ def test_a_witness_abstains_only_if_it_reaches_nodes_and_nearly_none_reaches_it(
         found = LeafOutcome.HELD if number < heard + reached else LeafOutcome.OFFLINE
         machine.step(Rechecked(bytes([number]), ((TARGETS[0], found),)))
     assert machine.is_cut_off(own) == abstains
+
+
+@pytest.mark.parametrize(("heard", "own", "abstains"), [(0, (), True), (1, (), False), (2, (0, 1), True)])
+def test_a_witness_that_reaches_no_other_abstains_unless_a_node_has_reached_it(heard, own, abstains):
+    machine = AuditRound(EPOCH, BEACON, {bytes([number]): number for number in range(10)})
+    for number in range(heard):
+        machine.restore(number, 3, 0b111)
+    assert not machine.is_cut_off(own)
+    machine.step(WitnessesCalled(is_answered=False))
+    assert machine.is_cut_off(own) == abstains
+    machine.step(WitnessesCalled(is_answered=True))
+    assert not machine.is_cut_off(own)
 
 
 def test_a_witness_learns_that_it_is_cut_off_also_from_a_challenge_without_leaves() -> None:

@@ -80,10 +80,12 @@ class NodeAudits(Part):
 
     def _make_witness(self, directory: Path) -> Witness:
         p = self._parts
-        look_at = Rechecker(p.client, p.learn).look_at
+        rechecker = Rechecker(p.client, p.learn)
         possession = Possession(p.client, p.learn, p.ledger, p.metrics)
         rooms, log = RoomAudits(p.client, p.learn, p.network, p.ledger, p.metrics), WitnessLog(directory / p.network)
-        return Witness(p.key, p.network, p.ledger, log, p.pool, look_at, p.metrics, possession, rooms)
+        return Witness(
+            p.key, p.network, p.ledger, log, p.pool, rechecker.look_at, p.metrics, possession, rooms, rechecker.greet
+        )
 
     def letting_go(self, store: FragmentStore, directory: Path) -> GarbageCollector | None:
         """Return the garbage collector, or None if the node stores nothing for others."""

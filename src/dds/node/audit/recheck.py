@@ -39,7 +39,7 @@ class Rechecker:
     async def look_at(self, asked: Asked, targets: tuple[Target, ...]) -> tuple[tuple[Target, LeafOutcome], ...]:
         """Check each target once. Skips the rest if the node is offline."""
         if targets == (NO_LEAF,):
-            return ((NO_LEAF, await self._greet(NodeID(asked.node_id))),)
+            return ((NO_LEAF, await self.greet(NodeID(asked.node_id))),)
         found: list[tuple[Target, LeafOutcome]] = []
         for target in targets:
             held = await self.look(NodeID(asked.node_id), target, asked.segments[target.segment_id])
@@ -48,7 +48,8 @@ class Rechecker:
                 break
         return tuple(found)
 
-    async def _greet(self, node: NodeID) -> LeafOutcome:
+    async def greet(self, node: NodeID) -> LeafOutcome:
+        """HELD if the node answers at all. Never raises."""
         try:
             await locate(self._learn, node)
             await self._client.get(node, PROBE_PATH, max_bytes=SIGNED_RECORD_BYTES_MAX, timeout_s=TIMEOUT_S)

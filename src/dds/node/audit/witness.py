@@ -16,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from concurrent.futures import Executor
 from dataclasses import dataclass, field, replace
 from functools import partial
@@ -32,7 +32,7 @@ from dds.node.audit.possession import REBUILD_PART, Possession
 from dds.node.audit.rooms import RoomAudits
 from dds.primitives.errors import DDSError, InputError, LedgerRefused, UnavailableError
 from dds.primitives.hashing import tagged_hash
-from dds.primitives.ids import id_text
+from dds.primitives.ids import NodeID, id_text
 from dds.primitives.keys import SigningKey
 from dds.proofs.audit import Asked
 from dds.proofs.challenge import Target
@@ -54,10 +54,11 @@ from dds.protocol.audit_round import (
     Refuse,
     Reply,
     Vote,
+    WitnessesCalled,
 )
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
-from dds.runtime.tasks import cancel_all
+from dds.runtime.tasks import cancel_all, gather_all
 from dds.storage.node_state.witness_log import REPORT_BYTES_MAX, WitnessLog
 from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.audit import AUDIT_MESSAGE_BYTES_MAX, AuditReply, claimed_epoch, open_message
@@ -71,8 +72,10 @@ GRACE_PART: Final = 0.05
 REPORT_UNTIL_PART: Final = 0.8  # of the next epoch; no attempt starts later
 REPORT_PAUSE_PART: Final = 0.02  # before the second attempt; doubled each time
 QUESTIONS_AT_ONCE: Final = 8
+CALLED_WITNESSES_MAX: Final = 8  # in an epoch in which some node is silent
 
 LookAt = Callable[[Asked, tuple[Target, ...]], Awaitable[tuple[tuple[Target, LeafOutcome], ...]]]  # recheck.py; never raises
+Greet = Callable[[NodeID], Awaitable[LeafOutcome]]  # likewise
 
 _log: Final = logging.getLogger("dds.witness")
 
@@ -83,6 +86,7 @@ class _Watch:
 
     machine: AuditRound
     challenges: Challenges
+    committee: Sequence[int] = ()  # node numbers
     replies: dict[int, asyncio.Future[AuditReply | ScanReply]] = field(default_factory=dict)
     tasks: set[asyncio.Task[None]] = field(default_factory=set)
     vote: Vote | None = None
@@ -103,11 +107,12 @@ class Witness:
         metrics: Registry,
         possession: Possession | None = None,
         rooms: RoomAudits | None = None,
+        greet: Greet | None = None,
     ) -> None:
         """`pool` runs the log's disk access, one call at a time."""
         self._key, self._network, self._ledger, self._pool = key, network, ledger, pool
         self._disk, self._look_at, self._clock = log, look_at, EpochClock(ledger)
-        self._possession, self._rooms = possession, rooms
+        self._possession, self._rooms, self._greet = possession, rooms, greet
         self._disk_turn = asyncio.Lock()
         self._watches: dict[int, _Watch] = {}
         self._node_ids = NodeKeys(ledger)
@@ -189,6 +194,8 @@ class Witness:
                 self._watches[epoch] = watch
                 await self._clock.until(epoch, LOOK_AGAIN_PART)
                 await self._happen(watch, RecheckDue())
+                if self._greet is not None and watch.machine.has_unheard():
+                    self._begin(watch, self._check_isolation(watch, self._greet))
             await self._clock.until(epoch + 1, GRACE_PART)
             if watch is not None:
                 await self._happen(watch, Close())
@@ -198,9 +205,25 @@ class Witness:
             await cancel_all(() if watch is None else watch.tasks)
         await self._report(epoch, None if watch is None else await self._vote(watch))
 
+    async def _check_isolation(self, watch: _Watch, greet: Greet) -> None:
+        """Silent nodes may all be off. Another witness that answers shows that the fault is not on this one's side."""
+        try:
+            others = [NodeID(node) for node in await self._by_id(list(watch.committee)) if node != self._key.public]
+        except DDSError as error:
+            event(_log, logging.WARNING, "the other witnesses cannot be looked up", epoch=watch.machine.epoch, error=error)
+            return
+
+        async def call(node: NodeID) -> None:
+            if await greet(node) is LeafOutcome.HELD:
+                await self._happen(watch, WitnessesCalled(is_answered=True))
+
+        if others:
+            await self._happen(watch, WitnessesCalled(is_answered=False))
+            await gather_all([call(node) for node in others[:CALLED_WITNESSES_MAX]])
+
     async def _vote(self, watch: _Watch) -> Vote | None:
         """A witness that the nodes cannot reach knows nothing of their proofs. The losses that it found itself still count."""
-        if watch.vote is None or not watch.machine.has_unheard():
+        if watch.vote is None or not watch.machine.may_be_cut_off():
             return watch.vote
         while True:  # a retry of the whole watch would be too late to vote
             try:
@@ -227,7 +250,7 @@ class Witness:
         machine = AuditRound(epoch, record.beacon, nodes, heard_all=heard_all)
         for number, (asked, proven) in (await self._on_disk(self._disk.proven, epoch)).items():
             machine.restore(number, asked, proven)
-        watch = _Watch(machine, Challenges(self._ledger, epoch, record.beacon, nodes))
+        watch = _Watch(machine, Challenges(self._ledger, epoch, record.beacon, nodes), record.committee)
         if self._possession is not None:
             turn, tell = spread(record.beacon, self._key.public), partial(self._happen, watch)
             self._begin(watch, self._possession.watch(self._clock, epoch, turn, machine.scanned, tell))

@@ -1,0 +1,33 @@
+"""The only relay of a young network is down, so its witnesses reach nobody. The real programs, in virtual time."""
+
+import asyncio
+
+from tests.sim.test_relayed_nodes import MINUTE_S, assert_whole, standings, stored, village
+from tests.support.virtual_time import play
+
+
+async def network_with_one_relay(w):
+    home = await village(w, 7)
+    for node in w.nodes[1:]:
+        await w.put_behind_nat(node, is_forwarded=False)
+    await asyncio.sleep(10 * MINUTE_S)
+    content = await stored(w, home)
+    await w.pass_epochs(2)
+    return content
+
+
+async def the_only_relay_is_down(w):
+    content = await network_with_one_relay(w)
+    await w.nodes[0].daemon.stop()
+    await w.pass_epochs(8)
+    during = await standings(w)
+    assert not any(each.missed_in_row or each.unreadable or each.refusing_ppm for each in during), during
+    await w.start(w.nodes[0]).started()
+    await w.pass_epochs(4)
+    after = await standings(w)
+    assert sum(now.passed > before.passed for now, before in zip(after, during, strict=True)) >= 6, after
+    await assert_whole(w, content)
+
+
+def test_no_node_is_penalized_by_witnesses_that_reach_nobody(tmp_path):
+    play(the_only_relay_is_down, tmp_path)
