@@ -27,7 +27,7 @@ from dds.runtime.ports import free_ports
 from dds.runtime.services import UNIT_VARIABLE, node_service, services_of
 from dds.storage.homes.home import Home
 from tests.e2e.test_way_out import written
-from tests.e2e.typist import ANY_QUESTION, Machine
+from tests.e2e.typist import ANY_QUESTION, NOTED, Machine
 
 pytestmark = pytest.mark.e2e
 
@@ -63,30 +63,33 @@ def states(machine):
     return {each["name"]: each["state"] for each in machine.dds.json("setup")["safeguards"]}
 
 
+def passphrase_in(shown):
+    return re.search(r"Write down its passphrase: (\S+)", shown)[1]
+
+
 def lose_and_follow(lost, shown, new, **words):
     """Take only what the terminal said to keep to a new machine, and type what it said to run there."""
     file = Path(re.search(r"1\. Copy (\S+) to another machine", shown)[1])
-    passphrase = re.search(r"Write down its passphrase: (\S+)", shown)[1]
     commands = re.findall(r"^  (dds .*)", shown.rpartition("If this machine is lost")[2], re.MULTILINE)
     shutil.copy(file, new.directory)
     lost.dds.attempt("service", "stop")
     shutil.rmtree(lost.directory)
     new.words |= words
-    new.type("\n".join(commands), {rb"passphrase: ": f"{passphrase}\n".encode()})
+    new.type("\n".join(commands), {rb"passphrase: ": f"{passphrase_in(shown)}\n".encode()})
     return written(new.directory / "restored")
 
 
 def test_a_member_who_presses_enter_gets_a_private_folder_back_after_losing_the_machine(machine):
     founder, friend, other, member = map(machine, ("founder", "friend", "other", "member"))
-    founded = founder.type(create(), ENTER)
+    founded = founder.type(create(), NOTED | ENTER)
     assert "not yet: a working key needs 3 storage nodes, and the network has 1" in founded
     other.dds.run("network", "join", invitation(founder, 200), "--node", "--yes", *address().split())
-    assert "warning" not in friend.type(f"dds network join {invitation(founder, 200)} --node {address()}", ENTER)
+    assert "warning" not in friend.type(f"dds network join {invitation(founder, 200)} --node {address()}", NOTED | ENTER)
     assert friend.dds.json("key", "status")["is_protected"] and friend.dds.json("node", "status")["paid"]["number"] == 2
     assert states(other)["key backup"] == "missing", "a script is offered nothing"
 
     shown = member.type(f"dds network join {invitation(founder, 10)}", ENTER)
-    assert states(member) == {"key backup": "later", "working key": "done", "automatic renewal": "done", "alerts": "missing"}
+    assert states(member) == {"key backup": "later", "working key": "later", "automatic renewal": "done", "alerts": "missing"}
     for name, data in FILES.items():
         (path := member.directory / "photos" / name).parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
@@ -96,7 +99,7 @@ def test_a_member_who_presses_enter_gets_a_private_folder_back_after_losing_the_
     assert lose_and_follow(member, shown, machine("new")) == {f"objects/photos/{name}": data for name, data in FILES.items()}
 
     founder.type("echo Minutes > minutes.txt; dds put --private minutes.txt")
-    founder.type("dds setup", ENTER)
+    founder.type("dds setup", {rb"passphrase: ": f"{passphrase_in(founded)}\n".encode()} | ENTER)
     assert states(founder)["working key"] == states(founder)["automatic renewal"] == "done"
     restored = lose_and_follow(founder, founded, machine("next"), INVITATION=other.dds.text("network", "invite"))
     assert restored == {"objects/minutes.txt": b"Minutes\n"}, "the ledger was lost with that machine"

@@ -20,7 +20,8 @@ from tests.support.pages import shell_blocks
 from tests.support.patience import HANG_S
 
 ANY_QUESTION = rb"\[[^\]\n]+\]: "  # that shows its default
-ANSWERS = {  # the first that matches counts
+NOTED = {rb"(?s)Write down its passphrase: (\S+).*from your note \[later\]: ": rb"\1\n"}
+ANSWERS = {  # the first that matches counts, and its answer may name groups of the question
     rb"\[y/N\]:\s*": b"y\n",
     rb"(?i)(passphrase|confirmation|the same again)( \[[^\]\n]+\])?: ": b"correct horse battery\n",
     ANY_QUESTION: b"\n",
@@ -81,9 +82,9 @@ def _converse(terminal: int, shell: subprocess.Popen[bytes], answers: Mapping[by
         while terminal in (ready := select.select([terminal, exited], [], [], HANG_S)[0]):
             shown += os.read(terminal, 1 << 16)
             for question, answer in answers.items():
-                if re.search(question + rb"\Z", shown[answered:]):
+                if asked := re.search(question + rb"\Z", shown[answered:]):
                     answered = len(shown)
-                    os.write(terminal, answer)
+                    os.write(terminal, asked.expand(answer))
                     break
     finally:
         os.close(exited)

@@ -60,8 +60,13 @@ class Laptop:
         self.directory.mkdir()
         self.questions = []
 
-    async def type(self, line, answer=lambda question: "", status=0):
-        """Returns what the terminal showed. By default, Enter is pressed at every question."""
+    async def type(self, line, answer=lambda question: "", status=0, *, notes=False):
+        """Returns what the terminal showed. By default, Enter is pressed at every question. `notes`: a generated passphrase is
+        typed back.
+        """
+
+        def reply(question):
+            return answer(question) or (passphrase_in(screen()) if notes and "from your note" in question else "")
 
         def screen():
             return program.process.stdout.getvalue() + program.process.stderr.getvalue()
@@ -69,7 +74,7 @@ class Laptop:
         # Simulated processes share one working directory.
         words = [self.directory / each if each.endswith((".age", "restored")) else each for each in line.split()[1:]]
         argv = [*map(str, words), "--home", str(self.host.home.root)]
-        keyboard = Keyboard(screen, answer)
+        keyboard = Keyboard(screen, reply)
         with (
             patch.dict(os.environ, HOME=str(self.directory), TERM="dumb"),
             patch.object(sys, "stdin", keyboard),
@@ -105,7 +110,7 @@ def saying(**answers):
 async def a_default_member_returns_after_two_years(world):
     it = await village(world, 4, with_content=False)
     old, new, careless = (Laptop(it, name) for name in ("old", "new", "careless"))
-    shown = await old.join()
+    shown = await old.join(notes=True)
     await careless.join(answer=saying(Renew=["n"]))
     folder = it.users.write({f"photos/{name}": raw for name, raw in FILES.items()}, "my") / "photos"
     for each in old, careless:
@@ -152,12 +157,13 @@ async def every_question_is_interrupted(world):
                 raise error
             return ""
 
-        shown = await laptop.join(answer=answer, status=status)
+        shown = await laptop.join(answer=answer, status=status, notes=True)
         assert "run: dds setup" in shown
         files = list(laptop.directory.glob("*.age"))
         assert bool(files) == ("Write down its passphrase" in shown), "no backup is left with an unknown passphrase"
-        is_last = "from your note" in laptop.questions[-1]
-        await laptop.type("dds setup")
+        is_last = "webhook" in laptop.questions[-1]
+        noted = [passphrase_in(shown)] if "has forgotten" in shown else []
+        await laptop.type("dds setup", saying(passphrase=noted), notes=True)
         assert len(list(laptop.directory.glob("*.age"))) == 1
         assert await laptop.states() == DEFAULT_STATES
         if is_last:
@@ -165,7 +171,7 @@ async def every_question_is_interrupted(world):
             return
 
 
-DEFAULT_STATES = {"key backup": "later", "working key": "done", "automatic renewal": "done", "alerts": "missing"}
+DEFAULT_STATES = {"key backup": "done", "working key": "done", "automatic renewal": "done", "alerts": "missing"}
 
 
 async def a_reader_gets_tokens_and_notes_the_passphrase(world):
@@ -173,7 +179,7 @@ async def a_reader_gets_tokens_and_notes_the_passphrase(world):
     laptop = Laptop(it, "reader")
     home = laptop.host.home
     passphrase = passphrase_in(await laptop.join(gift=0))
-    assert await laptop.states() == DEFAULT_STATES | {"working key": "later", "automatic renewal": "later"}
+    assert await laptop.states() == DEFAULT_STATES | dict.fromkeys(["key backup", "working key", "automatic renewal"], "later")
     await world.pay((await it.dds(laptop.host, "wallet show"))["account"])
     world.power_off(world.nodes[2])
     shown = await laptop.type("dds setup", saying(note=[passphrase[:-1], passphrase]))
@@ -191,7 +197,7 @@ async def a_reader_gets_tokens_and_notes_the_passphrase(world):
     assert (await laptop.states())["working key"] == "missing"
     file.rename(stick := world.root / "stick.age")
     await laptop.type("dds setup", saying(Where=[str(stick)], passphrase=[passphrase]))
-    assert await laptop.states() == DEFAULT_STATES | {"key backup": "done"}, "the working key has inherited the renewal"
+    assert await laptop.states() == DEFAULT_STATES, "the working key has inherited the renewal"
     await it.dds(laptop.host, "renew", "--auto", "off")
     await laptop.type("dds setup")
     assert len(laptop.questions) == 2 and (await laptop.states())["automatic renewal"] == "missing"
@@ -209,14 +215,14 @@ async def bad_answers_are_asked_again(world):
     for problem in "already exists", "inside the home", "not a directory", "too easy", "differ", "not a valid URL":
         assert problem in shown
     assert [each.name for each in stick.iterdir()] == ["dds-keys-simulated.age"] and mine not in shown
-    assert await laptop.states() == DEFAULT_STATES | {"key backup": "done"}
+    assert await laptop.states() == DEFAULT_STATES
     assert 8.9 * TOKEN < (await it.dds(laptop.host, "wallet show"))["balance"] <= 9 * TOKEN
 
 
 async def a_revocation_is_mistyped_and_declined(world):
     it = await village(world, 3, with_content=False)
     old, new = Laptop(it, "old"), Laptop(it, "new")
-    passphrase = passphrase_in(await old.join())
+    passphrase = passphrase_in(await old.join(notes=True))
     file = Path(shutil.copy(next(old.directory.glob("*.age")), new.directory)).name
     for line in "key revoke m@in --unused", "key fund m@in 1", "key add m@in":
         assert "not a name for a key" in await old.type(f"dds {line} --backup {file}", status=exits.BAD_INPUT)
@@ -230,7 +236,7 @@ async def a_revocation_is_mistyped_and_declined(world):
     assert "has no key yet" in await new.type("dds list", status=exits.BAD_INPUT)
     assert not new.host.home.identity_file.exists()
     await new.type(f"{revoke} --yes", saying(passphrase=[passphrase]))
-    assert await new.states() == DEFAULT_STATES | {"key backup": "done"}
+    assert await new.states() == DEFAULT_STATES
 
 
 def test_a_default_member_gets_a_folder_back_two_years_after_losing_the_machine(tmp_path):

@@ -74,6 +74,7 @@ def _missing(home: Home, *, is_root_reported: bool, has_tokens: bool) -> Iterato
         yield _warn(NO_ALERTS, found, "name a webhook, such as an ntfy topic: dds alerts --url URL")
     if (note := read_backup_note(home)) is not None and note.passphrase:
         found = f"your key backup {note.file} and its passphrase may exist only on this machine"
+        found += "; a thief of it would get the root key, which cannot be revoked" * (working_key_of(home) is not None)
         yield _warn(BACKUP_NOT_MOVED, found, "copy the file elsewhere; to see and confirm the passphrase: dds setup")
     if working_key_of(home) is not None:
         if unsaved := [each.name for each in uncovered_keys(home)]:

@@ -43,6 +43,7 @@ from dds.primitives.money import TOKEN
 from dds.protocol.inheriting import backups_in
 from dds.runtime.dates import date_text, iso_text
 from dds.storage.disk.read_only import has_rows
+from dds.storage.homes.backup_note import keeps_passphrase
 from dds.storage.homes.build_home import BuildSecret
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import set_aside
@@ -73,6 +74,7 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = DE
     name = key_name(name)
     if home.identity().public != root.public:
         raise InputError("the backup does not hold this home's identity", hint="make one that does: dds key backup FILE")
+    _require_no_passphrase(home)
     async with as_root(home, root) as (network, ledger):
         ring = await current_ring(home, network, ledger, name)
         if ring.heir:
@@ -88,9 +90,18 @@ async def protect(home: Home, root: SigningKey, name: str, options: Options = DE
 
 async def require_protectable(home: Home) -> None:
     """Raises the DDSError with which `protect` would refuse to begin in this home, which has its root."""
+    _require_no_passphrase(home)
     async with as_root(home, home.identity()) as (network, ledger):
         if not (await read_ring(ledger, network.key.public)).heir:
             await _require_means(network, ledger)
+
+
+def _require_no_passphrase(home: Home) -> None:
+    """With it, a thief of the machine would get the root from the backup, and no revocation would help."""
+    if keeps_passphrase(home):
+        raise InputError(
+            "this home still keeps the passphrase of your key backup", hint="write it down and type it back: dds setup"
+        )
 
 
 async def _require_means(network: Network, ledger: LedgerClient) -> None:

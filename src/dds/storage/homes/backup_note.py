@@ -1,7 +1,7 @@
 """Where a home's last key backup was written: the file `key-backup.json`. Source: docs/manual/keys.md.
 
 A passphrase that DDS has generated is kept there too, until its owner has typed it back. Forgetting it earlier could lose
-the root for good, and keeping it exposes no more than an unprotected home does.
+the root for good. Meanwhile the home and the file together give the root, so the home gets no working key.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from dds.storage.disk.fileops import write_atomic
+from dds.storage.disk.fileops import disk_errors, write_atomic
 from dds.storage.homes.home import Home
 from dds.storage.homes.working_key import working_key_of
 
@@ -47,3 +47,19 @@ def read_backup_note(home: Home) -> BackupNote | None:
 def write_backup_note(home: Home, note: BackupNote) -> None:
     """Raises ConfigError."""
     write_atomic(home.root / NOTE_FILE, msgspec.json.encode(note))
+
+
+def keeps_passphrase(home: Home) -> bool:
+    """Whether the passphrase of the key backup is on this disk, and perhaps nowhere else."""
+    return (note := read_backup_note(home)) is not None and bool(note.passphrase)
+
+
+def forget_passphrase(home: Home, typed: str) -> bool:
+    """Delete the kept passphrase if its owner has typed it; returns whether so. Raises ConfigError, StorageError."""
+    if (note := read_backup_note(home)) is None or not typed or typed != note.passphrase:
+        return False
+    with disk_errors(f"cleaning {home.root}"):
+        for leftover in home.root.glob(f".{NOTE_FILE}.*"):  # of a killed write
+            leftover.unlink()
+    write_backup_note(home, msgspec.structs.replace(note, passphrase=""))
+    return True

@@ -6,7 +6,7 @@ Each offer runs the command that scripts use. Source: docs/manual/network.md, "S
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 
 import typer
@@ -56,8 +56,10 @@ def offer_safeguards(session: Session) -> bool:
             standing = _examined(offer)
             if standing is not None and standing.state == "missing":
                 session.say("")
-                has_worked &= _made(offer)
+                has_worked &= _made(offer, offer.make)
                 standing = _examined(offer)
+            if offer is backup:
+                has_worked &= _made(offer, backup.hand_over)
             if standing is not None:
                 found[offer.name] = standing
     except (KeyboardInterrupt, exits.Interrupted, typer.Abort) as error:
@@ -69,13 +71,12 @@ def offer_safeguards(session: Session) -> bool:
             session.say(hint)
             raise
         raise exits.Interrupted(hint) from None
-    if standing := _examined(backup):  # the working key may have needed a new one
+    if standing := _examined(backup):  # it may have been handed over, or replaced for the working key
         found[backup.name] = standing
     for line in "", *_table(found).splitlines():
         session.say(line)
     if any(each.state != "done" for each in found.values()):
         session.say(f"to be asked again about what is left, run: {again}")
-    backup.hand_over()
     return has_worked
 
 
@@ -92,9 +93,9 @@ def _examined(offer: Offer) -> Standing | None:
         return Standing("later", f"cannot tell: {error.message}")
 
 
-def _made(offer: Offer) -> bool:
+def _made(offer: Offer, step: Callable[[], object]) -> bool:
     try:
-        offer.make()
+        step()
     except DDSError as error:
         offer.session.say(f"warning: {offer.name}: {error.message}" + (f"; {error.hint}" if error.hint else ""))
         return False

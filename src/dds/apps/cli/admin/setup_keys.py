@@ -33,18 +33,14 @@ class KeyBackup:
     def __init__(self, session: Session) -> None:
         self.session = session
         self.home = session.open_home()
-        self._passphrase = ""  # of the backup that this run has written
+        self.passphrase = ""  # of the noted file, if this run has written that, or the owner has typed it back
+        self._has_told = False
 
     @property
     def note(self) -> BackupNote | None:
         from dds.storage.homes.backup_note import read_backup_note
 
         return read_backup_note(self.home)
-
-    @property
-    def passphrase(self) -> str:
-        """That of the noted file, if it need not be asked for."""
-        return self._passphrase or ("" if (note := self.note) is None else note.passphrase)
 
     def examine(self) -> Standing | None:
         from dds.client.checks.safeguards import keys_to_back_up
@@ -76,7 +72,7 @@ class KeyBackup:
         kept = "" if (note := self.note) is None else note.passphrase  # its owner may have written it down already
         passphrase = chosen or kept or generated_passphrase()
         write_backup(self.home, file, passphrase, is_generated=not chosen)
-        self._passphrase = passphrase
+        self.passphrase, self._has_told = passphrase, False
         self.session.say(f"wrote {file}")
         after_backup(self.session)
 
@@ -119,8 +115,9 @@ class KeyBackup:
         """For a new backup, and for one whose passphrase has not been typed back."""
         from dds.runtime.services import ledger_service
 
-        if (note := self.note) is None or not self.passphrase:
+        if (note := self.note) is None or not (self.passphrase or note.passphrase) or self._has_told:
             return
+        self._has_told = True
         ledger = ledger_service(self.home)
         lines = [
             "",
@@ -136,30 +133,29 @@ class KeyBackup:
         for line in lines:
             self.session.say(line)
 
-    def hand_over(self) -> None:
-        """Forget a generated passphrase, but only once its owner has shown that they have it."""
-        from msgspec.structs import replace
-
-        from dds.storage.homes.backup_note import write_backup_note
+    def hand_over(self) -> bool:
+        """Forget a generated passphrase, but only once its owner has shown that they have it. Returns whether none is kept."""
+        from dds.storage.homes.backup_note import forget_passphrase, keeps_passphrase
 
         self.tell_what_to_keep()
-        if (note := self.note) is None or not note.passphrase:
-            return
+        if not keeps_passphrase(self.home):
+            return True
         later = (
             "until you have typed it, this home keeps the passphrase, and a thief of the machine could open the backup; "
             f"to see it again and finish, run: {command_hint('setup', self.session)}"
         )
         try:
             while typed := ask_text("When both are done, type the passphrase from your note", "later"):
-                if typed == note.passphrase:
-                    write_backup_note(self.home, replace(note, passphrase=""))
+                if forget_passphrase(self.home, typed):
+                    self.passphrase = typed
                     self.session.say("that is right; this home has forgotten the passphrase")
-                    return
+                    return True
                 self.session.say("that is not the passphrase above; correct your note")
         except exits.Interrupted, typer.Abort:
             self.session.say(later)
             raise
         self.session.say(later)
+        return False
 
 
 class WorkingKey:
@@ -172,12 +168,15 @@ class WorkingKey:
 
     def examine(self) -> Standing | None:
         from dds.client.keys.procedure import require_protectable
+        from dds.storage.homes.backup_note import keeps_passphrase
         from dds.storage.homes.build_home import build_site_of
         from dds.storage.homes.working_key import working_key_of
 
         if build_site_of(self._home) or not self._home.client_config().ledger:
             return None
         if (info := working_key_of(self._home)) is not None:
+            if keeps_passphrase(self._home):  # release 0.4 moved to a working key first
+                return Standing("later", f"{info.name}, but it protects nothing while this home keeps the backup's passphrase")
             return Standing("done", f"{info.name}; if this machine is stolen, see: dds key revoke --help")
         if not self._home.is_backed_up():
             return Standing("later", "not yet: it needs a key backup")
@@ -198,7 +197,9 @@ class WorkingKey:
             self.session.say("Stop this home's gateway and S3 server first: they cannot go on with the root key.")
         if not ask_yes("Use a working key? It costs a small fraction of a token", default=not is_serving):
             return
-        file, passphrase = self._choose_backup()
+        if (chosen := self._choose_backup()) is None:
+            return
+        file, passphrase = chosen
         # The file is about to be the root's only copy, so the root is read from it, and not from the home.
         root = open_backup(file, [passphrase]).identity if passphrase else root_key(self.session, file, None)
         if root is None:
@@ -216,14 +217,18 @@ class WorkingKey:
         has_s3 = (self._home.root / KEYS_DIRECTORY).exists() and is_served(self._home)
         return has_s3 or bool(servers_of(self._home)) or gateway_node(self._home) is not None
 
-    def _choose_backup(self) -> tuple[Path, str]:
-        """The file, and its passphrase if that is known. An earlier backup stays valid beside a new one."""
+    def _choose_backup(self) -> tuple[Path, str] | None:
+        """The file, and its passphrase if that is known. An earlier backup stays valid beside a new one. None if the passphrase
+        of a new one is not typed back.
+        """
         note = self._backup.note
         if note is None or not note.file.is_file():
             if typed := ask_text("It needs your key backup on this machine. Where is it?", "make another"):
                 require_outside(self._home, file := Path(os.path.expanduser(typed)))
                 return file, ""
             self._backup.write()
+            if not self._backup.hand_over():
+                return None
             note = self._backup.note
             if note is None:
                 raise InputError(f"cannot write to {self._home.root}")

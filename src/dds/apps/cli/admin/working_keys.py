@@ -60,7 +60,7 @@ def protect(
     home = session.open_home()
     if (info := working_key_of(home)) is not None:
         costs = list[int]()
-        root = None if backup is None else root_key(session, backup, passphrase_file)
+        root = None if backup is None else root_key(session, backup, passphrase_file, forgets=True)
         if root is not None and run_async(registration.register_again(home, root, info, costs.append)):
             session.say(f"the ledger had forgotten this key, and knows it again; now run: {command_hint('recover', session)}")
         data = {"name": info.name, "account": info.account, "cost": sum(costs)}
@@ -74,9 +74,11 @@ def protect(
         )
     require_outside(home, backup)
     name = key_name(name)
-    root = root_key(session, backup, passphrase_file)
+    root = root_key(session, backup, passphrase_file, forgets=True)
     move_to_working_key(session, backup, root, name, budget, gives_up=give_up_unreachable, yes=yes)
     session.say(f"keep copies of {backup} away from this machine, and delete older copies of {home.identity_file.name}")
+    if passphrase_file is not None:
+        session.say(f"keep the passphrase elsewhere too, and delete {passphrase_file}: with the backup, it gives the root")
 
 
 def require_outside(home: Home, backup: Path) -> None:

@@ -49,9 +49,9 @@ def read_backup(session: Session, file: Path, passphrase_file: Path | None) -> B
     return backup
 
 
-def root_key(session: Session, file: Path | None, passphrase_file: Path | None) -> SigningKey:
-    """A home without a network gets the backup's."""
-    from dds.storage.homes.backup_note import read_backup_note
+def root_key(session: Session, file: Path | None, passphrase_file: Path | None, *, forgets: bool = False) -> SigningKey:
+    """A home without a network gets the backup's. `forgets`: delete the home's copy of the passphrase, now that it is given."""
+    from dds.storage.homes.backup_note import forget_passphrase, read_backup_note
     from dds.storage.homes.working_key import working_key_of
 
     home = session.open_home(create=True)
@@ -69,4 +69,6 @@ def root_key(session: Session, file: Path | None, passphrase_file: Path | None) 
     if not home.config_file.exists():
         home.expect_identity()
     backup.connect(home)
+    if forgets:
+        forget_passphrase(home, backup.passphrase)
     return root
