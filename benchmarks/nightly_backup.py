@@ -52,6 +52,8 @@ def run(files: int = FILES, nights: int = NIGHTS, per_directory: int = FILES_PER
     with running_devnet("embedded", EPOCH_MS, production=True, nodes=NODES) as bench:
         folder = make_folder(bench.scratch / "folder", files, per_directory)
         usage(["restic", "init"], environment(bench.scratch))
+        (words := bench.scratch / "words").write_text("a long passphrase")
+        usage([DDS, "key", "backup", bench.scratch / "keys.age", "--passphrase-file", words], environment(bench.scratch))
         _back_up(bench, warm_up_folder(bench.scratch))
         yield from _rows(f"{files:,} files, first backup", _back_up(bench, folder), None)
         costs = []

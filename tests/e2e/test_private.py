@@ -73,9 +73,13 @@ def album(tmp_path_factory):
 
 
 @pytest.fixture(scope="module")
-def link(dds, album):
+def key_backup(dds):
     (dds.home.parent / "words").write_text("a long passphrase")
     dds.run("key", "backup", dds.home.parent / "backup", "--passphrase-file", dds.home.parent / "words")
+
+
+@pytest.fixture(scope="module")
+def link(dds, key_backup, album):
     return dds.text("put", "--private", album)
 
 
@@ -498,7 +502,7 @@ async def test_a_person_shares_a_photo_on_the_page_and_erases_it(dds, link, albu
 # -- histories ----------------------------------------------------------------------------------------------------------------
 
 
-async def test_a_history_is_one_row_that_opens_into_its_versions(dds, port, page, tmp_path):
+async def test_a_history_is_one_row_that_opens_into_its_versions(dds, key_backup, port, page, tmp_path):
     (diary := tmp_path / "diary").mkdir()
     for night in range(10):
         (diary / "today.txt").write_text(f"night {night}")

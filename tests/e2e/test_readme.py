@@ -8,7 +8,7 @@ import pytest
 
 from dds.devnet.guard import guard
 from dds.runtime.ports import free_ports
-from tests.e2e.typist import ANY_QUESTION, Machine, Page
+from tests.e2e.typist import ANY_QUESTION, NOTED, Machine, Page
 from tests.support.pages import REPOSITORY, shell_blocks
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
@@ -46,7 +46,7 @@ def test_the_readmes_founder_and_member_need_only_its_commands_and_enter(tmp_pat
             machine(f"friend-{number}", gift).type(joining, enter)
         member = machine("member", founder.dds.text("network", "invite", "--gift", 10, "--yes"))
         member.type("mkdir photos public; echo Beach > photos/beach.txt; echo Hello > public/index.html")
-        shown = member.type(publishing, {rb"\[y/N\]:\s*": b"y\n"} | enter)
+        shown = member.type(publishing, {rb"\[y/N\]:\s*": b"y\n"} | NOTED | enter)
         assert member.dds.text("get", "photos/beach.txt", "-o", "-") == "Beach"
         address = re.search(r"/ipns/k51\w+", shown)[0]
         assert founder.dds.text("get", f"{address}/index.html", "-o", "-") == "Hello"

@@ -163,7 +163,7 @@ class Backups(Objects):
         return self._new_folder(user)
 
     def _user(self) -> User:
-        """A backup turns the shared catalog on, which the oracle does not expect of a user without a key backup."""
+        """The first backup needs a key backup."""
         return self._random.choice([each for each in self._users.all if each.is_backed_up] or self._users.all[:1])
 
     def _new_folder(self, user: User) -> Folder:

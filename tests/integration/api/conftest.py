@@ -15,6 +15,7 @@ from dds.api.filesystem import DDSFileSystem
 from dds.api.loop_thread import LoopThread
 from dds.primitives.ids import id_text
 from dds.storage.homes.home import ClientConfig, Home, write_client_config
+from dds.storage.homes.key_backup import back_up_keys
 from tests.support.network.discovery_samples import NETWORK
 from tests.support.network.node_sites import Site, sites
 
@@ -48,3 +49,11 @@ def world(tmp_path_factory: pytest.TempPathFactory) -> Iterator[World]:
         DDSFileSystem.clear_instance_cache()
         thread.run(stack.aclose())
         thread.close()
+
+
+@pytest.fixture(scope="module")
+def key_backup(world: World) -> None:
+    """The owner has one, as its first backup requires."""
+    directory = world.reader.parent
+    back_up_keys(directory / "owner", directory / "keys.age", "a long passphrase")
+    Home(directory / "owner").note_backed_up()

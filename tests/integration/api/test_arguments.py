@@ -110,7 +110,7 @@ def test_the_file_system(world, tmp_path):
             call()
 
 
-def test_results_can_be_passed_back(world, tmp_path):
+def test_results_can_be_passed_back(world, key_backup, tmp_path):
     client = world.owner
     (folder := tmp_path / "passed back").mkdir()
     (folder / "index.html").write_text("<p>passed back")

@@ -14,6 +14,8 @@ from tests.support.network.node_sites import UNPAID_DDS
 SMALL = "--class", "custom", "-k", "1", "-m", "2"
 WITHOUT_ROOTS_POWER = ["setpriv", "--bounding-set=-dac_override,-dac_read_search"] if os.geteuid() == 0 else []
 
+pytestmark = pytest.mark.usefixtures("key_backup")
+
 
 @pytest.fixture
 def home(world):
@@ -97,7 +99,7 @@ def test_a_folder_that_fails_does_not_stop_the_others(home, tmp_path, capsys):
     assert run(["backup", *words]) == 2
     stored, said = capsys.readouterr()
     assert stored.startswith("baf") and "#" not in stored + said
-    assert "missing was not backed up" in said and "dds key backup" in said
+    assert "missing was not backed up" in said
     for wrong in (("--keep-last", "0"), ("--keep-within", "2w"), ("--name", "both"), ("--accept", "--dry-run")):
         assert run(["backup", *words, *wrong]) == 2
         assert not capsys.readouterr().out

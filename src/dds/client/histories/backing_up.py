@@ -44,6 +44,7 @@ from dds.protocol.verdict import Finding
 from dds.runtime.dates import date_text
 from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.sources import source_of
+from dds.storage.homes.backup_note import keeps_passphrase
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import is_stream
 from dds.wire.histories import Retention, Run, Settings, VersionNote
@@ -104,11 +105,15 @@ async def back_up(
 
     Raises:
         As `ClientSession.put`. Nothing has been removed then, and running it again is safe.
+        InputError: also if it would be the first backup, and its only key is on this disk.
     """
     async with reporting(client, request.source, is_unattended=request.is_unattended):
         await confirm_clock(client.network)
         await _share_catalog(client)
         found = await _history_for(client, request)
+        if (refusal := await asyncio.to_thread(_unsaved_key, client, found)) is not None:
+            client.network.require_ledger()  # a key backup would not help then
+            raise refusal
         before = found.own
         options, on_patterns = await in_stoppable_thread(_options, request, before, client.network.now_ms())
         renewals, problems = list[RenewalResult](), list[str]()
@@ -155,7 +160,8 @@ async def preview(client: ClientSession, request: Request) -> Preview:
     history = found.history
     options, on_patterns = await in_stoppable_thread(_options, request, found.own, client.network.now_ms())
     put = await client.explain(request.source, options)
-    put = replace(put, notes=(*put.notes, *on_patterns))
+    refusal = await asyncio.to_thread(_unsaved_key, client, found)
+    put = replace(put, notes=(*put.notes, *on_patterns, *([_with_hint(refusal)] if refusal else [])))
     listed = history and await asyncio.to_thread(client.catalog.histories.get, history.id)  # without its removed versions
     if listed is None or options.retention is None or _keeps_claim(request, found.own):
         return Preview(history, options, put, [])
@@ -199,6 +205,26 @@ async def _history_for(client: ClientSession, request: Request) -> Continuing:
         hint = "its key is already backed up" if client.home.is_backed_up() else "keep its key with: dds key backup FILE"
         raise InputError(f"{request.source} is the DDS home, which a backup skips", hint=hint)
     return await client.history_for(request.source, request.name, is_backup=True)
+
+
+def _unsaved_key(client: ClientSession, found: Continuing) -> InputError | None:
+    """A backup whose only key is on this disk would be lost with it. But an identity that has backups goes on making them,
+    because a refusal would only stop a nightly job. Blocks.
+    """
+    is_backed_up = client.home.is_backed_up()
+    if is_backed_up and not keeps_passphrase(client.home):
+        return None
+    if (found.history is not None and found.history.retention is not None) or client.catalog.histories.backups():
+        return None
+    if is_backed_up:
+        return InputError(
+            "the first backup needs a key backup that outlasts this disk, but its passphrase may exist only here",
+            hint="copy the key backup elsewhere, write its passphrase down, and type that back: dds setup",
+        )
+    return InputError(
+        "the first backup needs a key backup, because only this disk has the key that would open it",
+        hint="run 'dds key backup FILE', in a script with --passphrase-file, and copy FILE to another machine",
+    )
 
 
 def _options(request: Request, history: History | None, now_ms: int) -> tuple[PutOptions, list[str]]:
