@@ -221,8 +221,10 @@ async def _start(
         if predecessor is not None:
             await predecessor.release()  # first, or taking over would fail its uploads in progress
         await writing.start()
-    if (writing is None or writing.keeper.current is None) and catalog_mode(client.home).is_on:
-        await _read_takedowns(client, admission)
+    if writing is None or writing.keeper.current is None:
+        await client.catalog_sync.discover()
+        if catalog_mode(client.home).is_on:
+            await _read_takedowns(client, admission)
     if writing is None and predecessor is not None:
         await predecessor.release()
     admission.is_ready.set()

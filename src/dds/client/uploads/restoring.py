@@ -12,6 +12,8 @@ from dds.client.session import ClientSession
 from dds.client.uploads.reader import read_uploads
 from dds.client.uploads.store import ROOM_BYTES, ROWS_AT_ONCE, in_own_terms
 from dds.primitives.cid import CID
+from dds.primitives.errors import ConfigError, UnavailableError
+from dds.primitives.text import counted
 from dds.protocol.buckets.changes import Transaction
 from dds.protocol.references import Role
 from dds.protocol.uploads import STORE_NAME, Changes, Upload
@@ -24,7 +26,8 @@ async def find_lost(client: ClientSession, at_ms: int) -> list[LostBlob]:
     """Return the blobs that had owners in the restore points from that moment on, have no row now, and are still stored.
 
     Raises:
-        UnavailableError: a point cannot be read, and may record a deletion. As `open_store`.
+        UnavailableError: a point cannot be read, and may record a deletion; or the catalog cannot, and may list a blob.
+        ConfigError: the catalog is not on the network, or this home has turned it off. As `open_store`.
     """
     lost: dict[str, LostBlob] = {}
     with in_own_terms():
@@ -47,8 +50,19 @@ async def find_lost(client: ClientSession, at_ms: int) -> list[LostBlob]:
         """A sweep has removed a deleted blob from the catalog, even if the record of the deletion is lost."""
         return any(each.role == Role.UPLOAD for each in client.catalog.references(CID(blob[0][1].blob.content)))
 
-    await client.refresh_catalog(to_list=True)
-    return await asyncio.to_thread(lambda: [*filter(is_stored, lost.values())])
+    if not lost:
+        return []
+    is_shared = await client.catalog_sync.is_on()
+    doubts = await client.refresh_catalog(to_list=True)
+    stored = await asyncio.to_thread(lambda: [*filter(is_stored, lost.values())])
+    if len(stored) < len(lost):  # only the current catalog shows that a blob is gone
+        problem = f"cannot tell whether {counted(len(lost) - len(stored), 'upload')} can be restored"
+        if not is_shared:
+            hint = "run 'dds catalog sync' in the gateway's home, and then in this one"
+            raise ConfigError(f"{problem} without the catalog on the network", hint=hint)
+        if doubts:
+            raise UnavailableError(f"{problem}: {doubts[0]}", hint="nothing has changed; try again later")
+    return stored
 
 
 async def restore_owners(client: ClientSession, lost: Sequence[LostBlob]) -> None:

@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from dds.client.session import ClientSession
     from dds.primitives.time_span import Span
     from dds.storage.client_state.catalog import Catalog
+    from dds.storage.homes.home import Home
 
 AT_HELP: Final = "Use a name's version of that time: a date from 'dds versions', 'yesterday 18:00' or '3 days ago'."
 
@@ -58,6 +59,9 @@ def refresh_catalog(session: Session) -> None:
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 
     home = session.open_home()
+    if catalog_mode(home) == CatalogMode.UNSET and home.identity_file.exists() and home.config_file.exists():
+        with suppress(DDSError):  # the command reports a damaged key or configuration
+            run_async(_look_for_catalog(home), verbose=session.verbose)
     if not catalog_mode(home).is_on:
         return
     try:
@@ -68,6 +72,19 @@ def refresh_catalog(session: Session) -> None:
         return
     for note in notes:
         session.say(f"note: {note}")
+
+
+async def _look_for_catalog(home: Home) -> None:
+    """It needs only the ledger, so a home without a catalog on the network looks up its names without any node."""
+    if not (config := home.client_config()).ledger:
+        return
+    from dds.client.replicated.heads.keys import derive_key
+    from dds.client.stores.catalog.finding import look_for_catalog
+    from dds.client.stores.catalog.reading import LABEL
+    from dds.ledger_client.client import open_ledger
+
+    async with open_ledger(config.ledger_access, network=config.network) as ledger:
+        await look_for_catalog(home, derive_key(home.identity(), config.network, LABEL), ledger)
 
 
 def span_of(text: str | None) -> Span | None:

@@ -28,7 +28,7 @@ from dds.client.objects.settling import settle, settle_unshared
 from dds.client.payment.dependency_offers import CATALOG_WORK
 from dds.client.replicated.expired import unanswered, writing_off
 from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
-from dds.client.replicated.heads.holders import ledger_group
+from dds.client.stores.catalog.finding import is_catalog_on, look_for_catalog
 from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
 from dds.client.stores.catalog.points import CatalogPoints
 from dds.client.stores.catalog.reading import LABEL, CatalogReader
@@ -94,12 +94,16 @@ class CatalogSync:
         self._give_up_unreachable = False  # in the running rebuild
 
     async def is_on(self) -> bool:
-        """Whether the catalog is on the network. An undecided home asks the ledger, and turns it on if its identity has one."""
-        mode, ledger = catalog_mode(self._home), self._network.configured_ledger()
-        if mode == CatalogMode.UNSET and ledger is not None and await ledger_group(ledger, self._key.anchor.segment):
-            mode = CatalogMode.RESTORING
-            await asyncio.to_thread(set_catalog_mode, self._home, mode)
-        return mode.is_on
+        """See `is_catalog_on`."""
+        return await is_catalog_on(self._home, self._key, self._network.configured_ledger())
+
+    async def discover(self) -> list[str]:
+        """See `look_for_catalog`. Returns a note if it cannot tell and this home lists nothing, as with a key just copied."""
+        ledger = self._network.configured_ledger()
+        if self._catalog.refusal or not (why := await look_for_catalog(self._home, self._key, ledger)):
+            return []
+        is_empty = not await asyncio.to_thread(lambda: self._catalog.contents(limit=1) or self._catalog.posts.unpacked(1))
+        return [f"what other homes of this key have stored may be missing: {why}"] * is_empty
 
     async def pending(self) -> int:
         """Count the changes that only this home has."""
