@@ -41,7 +41,7 @@ from dds.primitives.text import counted
 from dds.runtime.tasks import within
 from dds.storage.client_state.selection import EVERYTHING, Selection, select
 from dds.storage.homes.addresses import no_ledger
-from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
+from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 
 if TYPE_CHECKING:
@@ -270,10 +270,6 @@ class ClientSession(ContentWriter):
         notes = await self.refresh_catalog(to_list=True)
         only = await asyncio.to_thread(select, self._catalog, selection)
         seen = await self.look(health=health, only=only, summed=summed)
-        is_empty = not (seen.terms.notes or seen.terms.funded)
-        is_new = is_empty and not self._catalog.refusal and catalog_mode(self._home) == CatalogMode.UNSET
-        if is_new and seen.terms.books is not None and await self.catalog_sync.is_on():  # its key was copied by hand
-            return await self.contents(selection, health=health, summed=summed)
         found = await self.rows_of(seen)  # the catalog's own objects count for the dates, but not for the sizes
         seen.terms.notes = [note for note in seen.terms.notes if not note.holds_catalog]
         if only is None and not seen.terms.alike:  # it reads the manifest of every object

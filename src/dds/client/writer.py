@@ -207,7 +207,8 @@ class ContentWriter(Reader):
         Raises:
             DDSError: with `to_list`, if a restored home has never read it and no holder answers. An empty list would mislead.
         """
-        notes = await self._log.refresh() if to_list else []  # first, so that what left the log is in the pulled catalog
+        notes = await self.catalog_sync.discover() if catalog_mode(self._home) == CatalogMode.UNSET else []
+        notes += await self._log.refresh() if to_list else []  # first, so that what left the log is in the pulled catalog
         try:
             if catalog_mode(self._home).is_on and not self._catalog.refusal:
                 await self.catalog_sync.pull()

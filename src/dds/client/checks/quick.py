@@ -27,6 +27,9 @@ from dds.client.objects.health import look
 from dds.client.objects.home_terms import HomeTerms, noted_terms, terms_of
 from dds.client.objects.listing import scope
 from dds.client.own_node import fresh_health, verdict_of
+from dds.client.replicated.heads.keys import derive_key
+from dds.client.stores.catalog.finding import look_for_catalog
+from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
 from dds.client.write.local_puts import held_here
 from dds.ledger_client.client import LedgerClient, open_ledger
 from dds.primitives.errors import DDSError
@@ -38,7 +41,7 @@ from dds.runtime.services import ledger_service, node_service, servers_of
 from dds.runtime.tasks import cancel_all, gather_all, within
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.clock import wall_clock_ms
-from dds.storage.homes.catalog_mode import catalog_mode
+from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import EXPECTED_NAME, ClientConfig, Home, NodeHome, load_node_config
 from dds.storage.homes.keyfile import load_key
 from dds.storage.homes.known_nodes import load_known_nodes
@@ -220,6 +223,8 @@ async def _nodes(found: Findings, home: Home, config: ClientConfig, network: Net
 async def _contents(found: Findings, home: Home, key: SigningKey, network: Network | None, ledger: LedgerClient | None) -> None:
     now_ms = found.records.now_ms
     try:
+        if network is not None and catalog_mode(home) == CatalogMode.UNSET:
+            await look_for_catalog(home, derive_key(key, network.name, CATALOG_LABEL), ledger)
         if not (home.catalog_file.exists() or catalog_mode(home).is_on or held_here(home)):
             found.is_listed = True
             return

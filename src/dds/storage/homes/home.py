@@ -350,7 +350,7 @@ class Home:
         return self.root / "catalog-sync"
 
     def note_backed_up(self) -> None:
-        """Only advice depends on it, so a failure is ignored."""
+        """A failure is ignored: a home on a full or read-only disk needs its key backup most."""
         with suppress(OSError, DDSError):
             write_atomic(self.root / BACKED_UP_NAME, self.identity().public)
 
