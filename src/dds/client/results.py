@@ -31,7 +31,7 @@ class PutOptions:
     k: int | None = None  # with class "custom"
     m: int | None = None
     chunker: str = "fixed"
-    hidden: bool = False
+    hidden: bool | None = None  # include names that start with a dot; None: only if it is private
     follow_symlinks: bool = False
     ack: str = "all"  # "fast" returns at k + ceil(2m/3) receipts, "local" before any; both need this home's running daemon
     dedup: str = "network"  # where to look for existing blocks: "network", "home" (this home's puts only) or "off"
@@ -71,6 +71,10 @@ class PutOptions:
     reads_ignore_files: bool = True
     backup_ms: int = 0  # when it began, which decides the unchanged files that it reads
     failed: dict[bytes, str] = field(default_factory=dict, compare=False)  # as in `SourceOptions`; shared by all its walks
+
+    @property
+    def is_private(self) -> bool:
+        return bool(self.private) or self.key_of is not None
 
 
 def noted_class(options: PutOptions, stored_as: str) -> str:

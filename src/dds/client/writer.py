@@ -66,6 +66,12 @@ def _with_key_choice(options: PutOptions) -> PutOptions:
     return replace(options, private=True)
 
 
+def _with_defaults(options: PutOptions | None) -> PutOptions:
+    """Hidden files are left out only to keep them from the public."""
+    options = _with_key_choice(options or PutOptions())
+    return replace(options, hidden=options.is_private) if options.hidden is None else options
+
+
 def _is_groupable(path: Path) -> bool:
     from dds.client.stores.posts.choice import GROUPED_BYTES_MAX
     from dds.client.write.preview import is_small_file
@@ -259,7 +265,7 @@ class ContentWriter(Reader):
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
 
-        options = _with_key_choice(options or PutOptions())
+        options = _with_defaults(options)
         if options.retention is None:
             await check_exclusions(source, options)
         if options.chunker == FASTCDC:
@@ -463,7 +469,7 @@ class ContentWriter(Reader):
         from dds.client.write.class_choice import check_exclusions
         from dds.client.write.continuing import begin_version
 
-        options = _with_key_choice(options or PutOptions())
+        options = _with_defaults(options)
         await check_exclusions(source, options)
         if isinstance(source, Path) and self._has_history(source, options):
             found = await self.history_for(source, options.name, is_backup=options.retention is not None)

@@ -113,7 +113,7 @@ class OriginClient:
             options.k,
             options.m,
             options.chunker,
-            options.hidden,
+            bool(options.hidden),
             options.follow_symlinks,
             options.dedup,
             options.term,

@@ -41,7 +41,7 @@ class SourceOptions:
     def of(cls, chosen: Chosen) -> SourceOptions:
         return cls(
             chosen.chunker,
-            chosen.hidden,
+            bool(chosen.hidden),
             chosen.follow_symlinks,
             tuple(chosen.exclude),
             chosen.preserve_mode,
@@ -68,7 +68,7 @@ class Chosen(Protocol):
     @property
     def chunker(self) -> str: ...
     @property
-    def hidden(self) -> bool: ...
+    def hidden(self) -> bool | None: ...
     @property
     def follow_symlinks(self) -> bool: ...
     @property

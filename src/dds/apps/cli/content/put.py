@@ -22,7 +22,6 @@ from dds.apps.cli.content.cid import (
     ChunkerOption,
     ExcludeOption,
     FollowOption,
-    HiddenOption,
     ModeOption,
     MtimeOption,
     QuietOption,
@@ -112,7 +111,10 @@ def put(
         Literal["network", "home", "off"],
         typer.Option(help="Skip data that is already stored: by anyone (network), by this home (home), or never (off)."),
     ] = "network",
-    hidden: HiddenOption = False,
+    hidden: Annotated[
+        bool | None,
+        typer.Option("--hidden/--no-hidden", help="Include files whose names start with a dot. [default: only if private]"),
+    ] = None,
     follow_symlinks: FollowOption = False,
     exclude: ExcludeOption = None,
     term: TermOption = "",
@@ -326,7 +328,7 @@ def _with_log(options: PutOptions, paths: list[str], segment: bool | None) -> Pu
 
 
 def put_options(
-    class_name: str, k: int | None, m: int | None, chunker: Chunker, ack: str, *, hidden: bool, dedup: str
+    class_name: str, k: int | None, m: int | None, chunker: Chunker, ack: str, *, hidden: bool | None, dedup: str
 ) -> PutOptions:
     """
     Raises:
