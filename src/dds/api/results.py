@@ -41,13 +41,17 @@ class Quote:
     class_name: str
     days: float | None  # the paid term; None on an unpaid network
     warning: str = ""  # if the put would get a weaker geometry than usual, or use the room for repair
+    private: bool = False  # False: anyone could read it
 
     def __str__(self) -> str:
+        from dds.client.payment.offers import readers_text
+
+        readers = readers_text(self.private)
         stored = f"{human_bytes(self.stored_bytes)} on the nodes"
         if self.days is None:
-            return f"free on this network: {stored}"
+            return f"free on this network: {stored}; {readers}"
         days = f"{self.days:{'.3g' if self.days < 100 else ',.0f'}} days"
-        return "; ".join(filter(None, (f"at most {format_tokens(self.cost)} for {stored}, {days}", self.warning)))
+        return "; ".join(filter(None, (f"at most {format_tokens(self.cost)} for {stored}, {days}", readers, self.warning)))
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,6 +72,7 @@ class Stored:
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
     vanished: list[str] = field(default_factory=list)  # entries that were gone when their turn came, and are not stored
     unreadable: list[str] = field(default_factory=list)  # entries that a backup could not read, and has left out
+    private: bool = False  # False: anyone can read it
 
 
 class PartlyStoredError(SourceChangedError):
@@ -275,7 +280,7 @@ def quote_of(found: Explanation) -> Quote:
     offer = found.offer
     days = None if offer is None else offer.quote.term_epochs * offer.epoch_ms / 86_400_000
     cost = 0 if offer is None else offer.quote.total
-    return Quote(cost, found.content_bytes, found.stored_bytes, found.class_name, days, found.warning)
+    return Quote(cost, found.content_bytes, found.stored_bytes, found.class_name, days, found.warning, found.private)
 
 
 def published_of(done: Publication) -> Published:
@@ -301,6 +306,7 @@ def stored_of(result: core.PutResult) -> Stored:
         changed=result.changed,
         vanished=result.vanished,
         unreadable=result.unreadable,
+        private=result.private is not False,
     )
 
 

@@ -39,7 +39,7 @@ class PutOptions:
     price_max: int | None = None  # per MiB-epoch; None: twice the quoted price
     archive_after_days: int | None = None  # idle days before 'dds tier' archives it; set by a policy rule
     exclude: tuple[str, ...] = ()  # patterns to leave out, in .gitignore syntax
-    private: bool | None = None  # encrypted here; None: public, but refused if its name was private
+    private: bool | None = None  # encrypted here; None: public, but refused if its name or folder was private
     key_of: CID | None = None  # private, sharing the key of that object of this home
     sealed: bool = False  # each holder keeps and proves a unique copy; costs more
     until_ms_min: int = 0  # Unix time that the term is extended to reach; only with ack "all"
@@ -143,6 +143,7 @@ class PutResult:
     history: bytes = b""  # the id of the history that has this version; empty for a stream
     unreadable: list[str] = field(default_factory=list)  # entries that a backup could not read, and has left out
     reasons: dict[str, str] = field(default_factory=dict)  # for each of those
+    private: bool | None = None  # False: anyone can read it; None: the put has not decided that
 
     @property
     def warnings(self) -> list[str]:

@@ -262,10 +262,12 @@ class ContentWriter(Reader):
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.write.class_choice import check_exclusions
+        from dds.client.write.consent import informed
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
 
         options = _with_defaults(options)
+        confirm = informed(confirm, options)
         if options.retention is None:
             await check_exclusions(source, options)
         if options.chunker == FASTCDC:
@@ -281,7 +283,7 @@ class ContentWriter(Reader):
             else:
                 attempt, is_grouped = await self._route(opened, options, progress, total_bytes, salt)
                 result = await attempt(confirm)
-        return await self._after_put(result, is_grouped=is_grouped)
+        return await self._after_put(replace(result, private=options.is_private), is_grouped=is_grouped)
 
     async def _route(
         self,
@@ -340,6 +342,7 @@ class ContentWriter(Reader):
     ) -> tuple[PutResult, bool]:
         """Put a file or folder as a job. Unless it belongs to a site or a store, it becomes a version in its history."""
         from dds.client.write.class_choice import check_exclusions
+        from dds.client.write.consent import check_readers
         from dds.client.write.continuing import begin_version, kept_key
         from dds.client.write.job import Job
         from dds.client.write.preserving import note_preserved
@@ -355,6 +358,7 @@ class ContentWriter(Reader):
             options = await _look_up(path, partial(begin_version, catalog, found, path, options))
             last_key = await _look_up(path, partial(kept_key, catalog, found))
             note_preserved(catalog, path, options)
+        await _look_up(path, partial(check_readers, catalog, path, options))
         attempt, is_grouped = await self._route(path, options, progress, total_bytes, salt)
         job = Job(catalog.jobs, path, options, last_key)
         result = await job.run(self.keys, confirm, attempt)
@@ -405,7 +409,13 @@ class ContentWriter(Reader):
         """Like `put` of a file with this name, from memory, if this session has the log of posts open and the log takes it.
         Otherwise returns None, and the caller uses `put`.
         """
-        return await self.posting.put_bytes(name, data, options, confirm) if "posting" in vars(self) else None
+        from dds.client.write.consent import informed
+        from dds.storage.homes.key_texts import has_key
+
+        if "posting" not in vars(self) or has_key(name, data):
+            return None
+        posted = await self.posting.put_bytes(name, data, options, informed(confirm, options))
+        return posted and replace(posted, private=False)
 
     async def put_small(self, name: str, block: Blocks, size: int, options: PutOptions) -> PutResult:
         """Put an object of one block under any name, through the log of posts if possible, without a quote. Raises as `put`."""
@@ -495,10 +505,13 @@ class ContentWriter(Reader):
             InputError: blocks are missing, or the file names no root. FormatError: it is not a CAR, or is damaged.
             Otherwise as `put`.
         """
-        roots = self.storing.import_car(source, options or PutOptions(), progress, confirm, gaps=partial)
+        from dds.client.write.consent import informed
+
+        options = options or PutOptions()
+        roots = self.storing.import_car(source, options, progress, informed(confirm, options), gaps=partial)
         async with aclosing(roots):
             async for root in roots:
-                yield replace(root, result=await self._tiered(self._changed(root.result)))
+                yield replace(root, result=await self._tiered(self._changed(replace(root.result, private=False))))
 
     @upkeep
     async def index(self, content: CID, *, again: bool = False) -> int:

@@ -169,7 +169,7 @@ def test_a_pattern_that_is_right_as_it_stands_leaves_out_nothing_more(tree: Path
 
 def test_patterns_that_miss_are_reported_and_stop_a_publication_of_what_they_aim_at(tree: Path) -> None:
     def told(*patterns: str, path: Path = tree, is_public: bool = True) -> str:
-        return "\n".join(check_patterns(path, SourceOptions(exclude=patterns), is_public=is_public))
+        return "\n".join(check_patterns(path, SourceOptions(exclude=patterns), is_public=is_public, is_confirmed=True))
 
     (tree / ".git").mkdir()
     (tree / "deep" / "C.TXT").touch()
@@ -252,6 +252,8 @@ def test_a_right_file_is_not_mentioned_and_a_mistyped_name_is(tree: Path, capsys
 )
 def test_a_file_of_patterns_that_does_not_apply_is_reported(tree: Path, file: str, path: str, said: str) -> None:
     (tree / file).write_text("keep\n")
-    (line,) = check_patterns(tree / path, SourceOptions(), is_public=True)
+    with pytest.raises(InputError, match=said):
+        check_patterns(tree / path, SourceOptions(), is_public=True)
+    (line,) = check_patterns(tree / path, SourceOptions(), is_public=True, is_confirmed=True)
     assert said in line
     assert check_patterns(tree / "deep", SourceOptions(), is_public=True) == []

@@ -35,6 +35,7 @@ class Offer:
     shortens_others: str = ""  # a sentence, if the put may make other objects end earlier
     for_catalog: int = field(default=0, kw_only=True)  # the part of the total that keeps the catalog as long as the put
     is_extension: bool = field(default=False, kw_only=True)  # of a running put: a new term for what is stored, and the rest
+    private: bool | None = field(default=None, kw_only=True)  # False: anyone can read it; None: the quote does not decide that
 
     @property
     def total(self) -> int:
@@ -95,6 +96,10 @@ class Declined(InputError):
     def warn(self, warning: str) -> None:
         if warning:
             self.fields["warning"] = joined_warnings(warning, str(self.fields.get("warning", "")))
+
+
+def readers_text(private: bool) -> str:
+    return "only those with its key can read it" if private else "anyone can read it"
 
 
 def joined_warnings(*warnings: str) -> str:

@@ -11,6 +11,7 @@ import logging
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -145,13 +146,14 @@ class Explanation:
     no_offer: str = ""  # why a paid network gave no quote
     notes: tuple[str, ...] = ()  # parts of the source that would not be stored
     warning: str = ""  # that the put's quote would have about its geometry or the room for repair
+    private: bool = False
 
 
 async def check_exclusions(source: Path | BinaryIO, options: PutOptions) -> None:
     """Warn of patterns that miss. Raises InputError if that would publish what one was aimed at."""
     if isinstance(source, Path) and may_have_patterns(source, SourceOptions.of(options)):
-        is_public = not options.private and options.key_of is None
-        for line in await in_stoppable_thread(check_patterns, source, SourceOptions.of(options), is_public=is_public):
+        check = partial(check_patterns, is_public=not options.is_private, is_confirmed=options.private is False)
+        for line in await in_stoppable_thread(check, source, SourceOptions.of(options)):
             logging.getLogger(TOLD).warning("%s", line)
 
 
@@ -337,6 +339,7 @@ async def explain_put(source: Path | BinaryIO, choice: Choice) -> Explanation:
         loss_chances=loss_chances(geometry, widths),
         assumption=ASSUMPTION,
         notes=(*filter(None, [choice.sized]), *choice.said),
+        private=options.is_private,
     )
 
 

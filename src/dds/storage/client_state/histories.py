@@ -121,6 +121,17 @@ class Histories:
             if each.name == name or any(place.path == spelled for _, note in each.versions for place in note.places)
         ]
 
+    def private_paths_around(self, path: str) -> list[str]:
+        """The sources of private versions that are this path, contain it, or lie in it; all as `source_of` spells them."""
+        own = [os.fsencode(each) for each in (Path(path), *Path(path).parents)]
+        below = os.fsencode(os.path.join(path, ""))
+        query = (
+            f"SELECT DISTINCT path FROM versions WHERE (path IN ({','.join('?' * len(own))}) OR (path > ? AND path < ?)) "  # noqa: S608
+            "AND (is_backup OR cid IN (SELECT cid FROM privates)) ORDER BY path"
+        )
+        values = *own, below, below[:-1] + bytes([below[-1] + 1])
+        return self._db.run("looking up versions", lambda: [os.fsdecode(each) for (each,) in self._db.execute(query, values)])
+
     def of(self, contents: Iterable[CID]) -> dict[CID, set[bytes]]:
         """The ids of each object's histories, also if it was removed. Identical content can be in several."""
         return {content: {each.history for each in notes} for content, notes in self.notes(contents).items()}

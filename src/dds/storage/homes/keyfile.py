@@ -93,17 +93,6 @@ def load_or_create_key(path: Path, filled: Path | None = None) -> SigningKey:
     return load_key(path)
 
 
-def is_key(name: str, size: int, fd: int) -> bool:
-    """Return whether an open file that is about to be published is a key, judging by its name and content."""
-    if KEY_SUFFIX not in name.lower() or not 2 * SEED_BYTES <= size <= _FILE_BYTES_MAX:
-        return False
-    try:
-        parse_seed(Path(name), platforms.pread(fd, _FILE_BYTES_MAX, 0))
-    except ConfigError:
-        return False
-    return True
-
-
 def _check_private(path: Path, status: os.stat_result) -> None:
     if not stat.S_ISREG(status.st_mode):
         raise ConfigError(f"the key file {path} is not a regular file")

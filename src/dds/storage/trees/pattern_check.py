@@ -45,6 +45,7 @@ class Miss:
 
     message: str
     remedy: str = ""  # set if it matches nothing, and was plainly aimed at something that would be stored
+    exposes: bool = False  # something may be stored that a pattern was meant to leave out
 
 
 @dataclass(slots=True, eq=False)
@@ -137,9 +138,10 @@ class PatternUse:
         for file, way, rules, missed in self._above:
             if missed.count or _leaves_out(rules, way, self._root.is_dir()):
                 what = f"{missed} in {root}" if missed.count else root
-                yield Miss(f"{printable(str(file))} does not leave out {what}: it applies only when its own directory is put")
+                why = "it applies only when its own directory is put"
+                yield Miss(f"{printable(str(file))} does not leave out {what}: {why}", exposes=True)
         if self._misnamed.count and self._reads_ignore_files:
-            yield Miss(f"no patterns are read from {self._misnamed} in {root}: name the file {IGNORE_NAME}")
+            yield Miss(f"no patterns are read from {self._misnamed} in {root}: name the file {IGNORE_NAME}", exposes=True)
 
     def _typed_misses(self, root: str) -> Iterator[Miss]:
         own = _text(self._root.as_posix()).lstrip("/")
@@ -176,7 +178,7 @@ def _file_misses(file: str, uses: Sequence[_Use], root: str) -> Iterator[Miss]:
 
 def _near_miss(what: str, use: _Use, root: str, exception: str) -> Miss:
     remedy = "" if use.has_matched else f"correct the pattern; or, to publish such an entry, add {exception}"
-    return Miss(f"{what} does not leave out {use.missed} in {root}: {use.why}", remedy)
+    return Miss(f"{what} does not leave out {use.missed} in {root}: {use.why}", remedy, exposes=True)
 
 
 def _use(pattern: str, rules: Sequence[Rule], directory: Path) -> _Use:

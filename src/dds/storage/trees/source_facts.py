@@ -55,11 +55,12 @@ def measure_source(path: Path, options: SourceOptions) -> tuple[Facts, MeasuredT
     return Facts(name, "file", content_type(name), tree.content_bytes), tree
 
 
-def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> list[str]:
+def check_patterns(path: Path, options: SourceOptions, *, is_public: bool, is_confirmed: bool = False) -> list[str]:
     """Warnings about patterns that may not do what was meant, to be shown before anything is uploaded.
+    `is_confirmed`: the user has said that it is public, so only a plain mistake stops it.
 
     Raises:
-        InputError: a pattern misses what it was plainly aimed at, and that would be published. As `facts_of`.
+        InputError: a pattern misses what it was aimed at, and that would be published. As `facts_of`.
     """
     if not may_have_patterns(path, options) or is_stream(path):
         return []
@@ -69,6 +70,9 @@ def check_patterns(path: Path, options: SourceOptions, *, is_public: bool) -> li
     misses = list(use.misses())
     if is_public and (grave := [miss for miss in misses if miss.remedy]):
         raise InputError("; ".join(miss.message for miss in grave[:EXAMPLES_MAX]), hint=grave[0].remedy)
+    if is_public and not is_confirmed and (doubts := [miss.message for miss in misses if miss.exposes]):
+        hint = "correct the patterns; or, to let anyone read that, pass --public (in Python: private=False)"
+        raise InputError("; ".join(doubts[:EXAMPLES_MAX]), hint=hint)
     return [*lines, *(miss.message for miss in misses)]
 
 

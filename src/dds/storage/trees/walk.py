@@ -35,7 +35,8 @@ from dds.content.unixfs import NO_METADATA, SYMLINK_TARGET_BYTES_MAX, Metadata
 from dds.platforms.mounts import is_mount_point
 from dds.primitives.errors import DDSError, InputError, LimitError, SourceChangedError
 from dds.primitives.text import printable
-from dds.storage.homes.keyfile import KEY_SUFFIX, is_key
+from dds.storage.homes.key_texts import SEARCHED_BYTES_MAX, has_key
+from dds.storage.homes.keyfile import KEY_SUFFIX
 from dds.storage.trees.caveats import HEADERS_FILE, Caveats, leaves_content
 from dds.storage.trees.file_cache import PATH_BYTES_MAX, FileCache
 from dds.storage.trees.file_reader import FileReader
@@ -230,10 +231,12 @@ class Walk:
             status = os.fstat(fd)
             if not stat.S_ISREG(status.st_mode):
                 raise _Gone
-            if is_special:
+            if is_inspected := is_special or not self._frames:
                 self._inspect(fd, name, status.st_size)
             if may_skip and (built := self._reader.without_reading(path, status, self._exists, fd)):
                 return built, status
+            if not is_inspected:  # the size is known without opening a file, so only now is the search cheap
+                self._inspect(fd, name, status.st_size)
             if (limit := self._options.file_bytes_max) is not None and status.st_size > limit:
                 raise LimitError(f"{self._where(name)} has more than {limit} bytes")
             built, is_intact = self._reader.read(
@@ -280,16 +283,20 @@ class Walk:
         """Whether such a file is inspected in every walk. A backup is never published."""
         if self._options.is_backup:
             return False
-        return name in (RULES_NAME, HEADERS_FILE) or name.lower().find(_KEY_SUFFIX) >= 0  # `in` is slow for bytes
+        may_be_key = name.startswith(b".env") or name.lower().find(_KEY_SUFFIX) >= 0  # `in` is slow for bytes
+        return may_be_key or name in (RULES_NAME, HEADERS_FILE)
 
     def _inspect(self, fd: int, name: bytes, size_bytes: int) -> None:
-        if is_key(os.path.basename(os.fsdecode(name)), size_bytes, fd):
+        if self._options.is_backup:
+            return
+        is_small = 0 < size_bytes <= SEARCHED_BYTES_MAX
+        if is_small and has_key(os.path.basename(os.fsdecode(name)), platforms.pread(fd, size_bytes, 0)):
             from dds.storage.trees.pattern_check import literal_pattern
 
             pattern = printable(shlex.quote(literal_pattern("/" + os.fsdecode(self._inside(name)))))
             leave_out = f"leave it out with --exclude {pattern}, or " if self._frames else ""
             raise InputError(
-                f"{self._where(name)} is a private key: anyone who reads it gains control of its account",
+                f"{self._where(name)} is a private key, or contains one: anyone who reads it gains control of its account",
                 hint=f"{leave_out}store it privately with: dds backup",
             )
         if name in (RULES_NAME, HEADERS_FILE) and len(self._frames) == 1:

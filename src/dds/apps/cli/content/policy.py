@@ -100,6 +100,8 @@ def explain_puts(session: Session, paths: list[str], options: PutOptions) -> Non
 
 def describe(found: Explanation) -> list[str]:
     """An explanation for people, one fact per line."""
+    from dds.client.payment.offers import readers_text
+
     chances = [
         f"             {row.node_loss:.0%} of nodes: {row.segment:.1e} per segment, {row.content:.1e} for any loss"
         for row in found.loss_chances
@@ -112,6 +114,7 @@ def describe(found: Explanation) -> list[str]:
         *_fact_lines(found.facts),
         *_passed_lines(found.passed_over),
         f"class        {found.class_name}, {'by' if found.rules and found.rule else 'because'} {by}",
+        f"readers      {readers_text(found.private)}",
         f"geometry     {counted(found.segments, 'segment')} on {found.nodes_per_segment} nodes each; class {found.k}+{found.m}",
         f"may lose     any {counted(found.losses_survived, 'node')} of each segment",
         f"loss of data if {found.assumption}:",

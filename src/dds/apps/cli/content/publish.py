@@ -68,7 +68,9 @@ def publish(
     hidden: HiddenOption = False,
     follow_symlinks: FollowOption = False,
     exclude: ExcludeOption = None,
-    public: Annotated[bool, typer.Option("--public", help="Publish it although DIR was stored privately before.")] = False,
+    public: Annotated[
+        bool, typer.Option("--public", help="Publish it although it overlaps a private source, or an exclusion misses.")
+    ] = False,
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
     quiet: QuietOption = False,
     index: IndexOption = False,

@@ -127,7 +127,9 @@ def put(
     private: Annotated[
         bool | None,
         typer.Option(
-            "--private/--public", help="With --private, encrypt the content on this machine and print a link, CONTENTID#KEY."
+            "--private/--public",
+            help="With --private, encrypt the content on this machine and print a link, CONTENTID#KEY. "
+            "With --public, anyone can read it. [default: public, but refused if PATH or its folder was stored privately]",
         ),
     ] = None,
     key_of: Annotated[
@@ -399,18 +401,24 @@ def quote_lines(offer: Offer) -> list[str]:
         label, otherwise = "quote to keep all that the earlier copy has", "; the copy that is dropped is refunded"
     if offer.is_extension:
         return [f"quote to keep what is stored for {length} from now, and go on: at most {short_tokens(quote.total, up=True)}"]
+    readers = _readers(offer.private)
     if offer.per_gib:
-        return [
-            f"quote: at most {short_tokens(offer.per_gib, up=True)} per GiB for {length}; a stream is paid for as it is read"
-        ]
+        price = short_tokens(offer.per_gib, up=True)
+        return [f"quote: at most {price} per GiB for {length}; a stream is paid for as it is read{readers}"]
     return [
         f"{label}: at most {short_tokens(quote.total, up=True)} for {length} ({human_bytes(quote.stored_bytes)} "
-        f"with redundancy{', sealed' if offer.sealed else ''}){otherwise}",
+        f"with redundancy{', sealed' if offer.sealed else ''}){readers}{otherwise}",
         f"       rent {short_tokens(quote.rent)}, fee "
         f"{short_tokens(quote.fee)}, repair reserve {short_tokens(quote.reserve)} (refunded if unused)",
         f"       current price {short_tokens(price_per_tib_month(offer.price))} per TiB for {month_text(offer.epoch_ms)}; "
         f"{short_tokens(quote.total)} from your account",
     ]
+
+
+def _readers(private: bool | None) -> str:
+    from dds.client.payment.offers import readers_text
+
+    return "" if private is None else f"; {readers_text(private)}"
 
 
 def paid(payment: Payment, until: str | None = None, *, is_logged: bool = False) -> str:
@@ -465,9 +473,10 @@ def _here_only(result: PutResult) -> list[str]:
     """The summary of a put that only the home's daemon has so far."""
     from dds.runtime.dates import date_text
 
-    readers = "others can read it while the daemon runs"
+    who = "those with its key" if result.private else "anyone"
+    readers = f"{who} can read it while the daemon runs"
     if not result.origin_reachable:
-        readers = "others can read it after the upload, because the daemon is not known to be reachable"
+        readers = f"{who} can read it after the upload, because the daemon is not known to be reachable"
     when = "uploading now" if result.sent_by_ms is None else f"queued for upload by {date_text(result.sent_by_ms)}"
     return [
         f"saved {human_bytes(result.content_bytes)} on this machine only; {readers}",
@@ -484,7 +493,7 @@ def summary(result: PutResult, *, verbose: bool = False, until: str | None = Non
     reused = ""
     if result.reused_bytes:
         reused = f" ({human_bytes(result.reused_bytes) if result.encoded_bytes else 'all of it'} was already on the network)"
-    lines = [f"stored {files}{human_bytes(result.content_bytes)} in {result.seconds:.1f} s{reused}"]
+    lines = [f"stored {files}{human_bytes(result.content_bytes)} in {result.seconds:.1f} s{reused}{_readers(result.private)}"]
     if result.nodes:
         lines.append(_durability(result))
     if result.payment is not None:

@@ -1,0 +1,41 @@
+"""What a put needs from its user besides the price. Source: docs/manual/private.md, "Who can read it"."""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from dds.client.payment.offers import Confirm, Offer, accept
+from dds.client.results import PutOptions
+from dds.primitives.errors import InputError
+from dds.primitives.text import printable, valid_name
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sources import source_of
+
+
+def check_readers(catalog: Catalog, path: Path, options: PutOptions) -> None:
+    """Raises InputError if the put would be public only by default, and overlaps a private source. Blocks."""
+    if options.private is not None or options.is_private:
+        return
+    own = source_of(path)
+    for source in catalog.histories.private_paths_around(own):
+        is_inside = len(source) < len(own)
+        if is_inside or os.path.lexists(source):
+            what = printable(valid_name(str(path)))
+            if source != own:
+                what += f" {'is in' if is_inside else 'contains'} {printable(valid_name(source))}, which"
+            raise InputError(
+                f"{what} was private when it was last stored",
+                hint="to let anyone read it, pass --public (in Python: private=False)"
+                + ("" if options.version_name else "; to encrypt it, --private (private=True)"),
+            )
+
+
+def informed(confirm: Confirm, options: PutOptions) -> Confirm:
+    """Wrap a user's `confirm`, so that each quote says who can read the content."""
+
+    def ask(offer: Offer) -> bool:
+        return confirm(replace(offer, private=options.is_private))
+
+    return confirm if confirm is accept else ask
