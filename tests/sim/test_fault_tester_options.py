@@ -15,7 +15,7 @@ from tests.sim.test_fault_tester import READ_ONLY, driven, named
 ANYWHERE = {
     "it changes only what is shown": "--json --quiet --verbose --help --dry-run",
     "it chooses who acts, or how fast": "--home --wallet --limit-rate",
-    "it answers a question": "--yes",
+    "it answers a question": "--yes --allow-degraded",
 }
 LEFT_OUT = {
     "it decides only when a run starts; test_scheduled_backups.py runs it": {"backup": "--every --at --schedules --wait"},

@@ -51,15 +51,15 @@ async def small_disks_beside_large_ones(world, is_owner_away):
 
     archive = v.photos(16, "archive")
     explained = await v.dds(v.home, "put", archive, "--explain")
-    asked = await world.dds(v.home, "put", archive)
+    asked = await world.dds(v.home, "put", archive, "--yes")
     assert (explained["k"], explained["m"]) == (1, 2) and "too little space" in explained["warning"]
     assert not asked.ok and "too little space" in asked.stderr
-    put = await v.dds(v.home, "put", archive, "--yes")
+    put = await v.dds(v.home, "put", archive, "--yes", "--allow-degraded")
     assert await geometries(v, put) == {(1, 3)} and says(put, "at its usual 2+4 fragments, so it is stored at 1+2")
 
     # The small disks have some room left, but less than a stream reserves.
     with patch("sys.stdin", io.TextIOWrapper(io.BytesIO(Random(1).randbytes(MB)))):
-        assert says(await v.dds(v.home, "put", "-", "--yes"), "stored at 1+2")
+        assert says(await v.dds(v.home, "put", "-", "--yes", "--allow-degraded"), "stored at 1+2")
 
     for host in world.nodes[4:]:
         await v.dds(host, "node set", "--capacity", "200MB")
@@ -92,16 +92,17 @@ async def a_network_fills_up(world):
     assert not says(await v.dds(v.home, "put", archive, "--yes"), "kept for repairs")
     stream = io.TextIOWrapper(io.BytesIO(Random(1).randbytes(3 * MB)))
     with patch("sys.stdin", stream), patch("dds.protocol.quote.STRIPES_PER_SEGMENT_MAX", 2):  # it reserves whole segments
-        assert says(await v.dds(v.home, "put", "-", "--yes"), "kept for repairs")
+        streamed = await world.dds(v.home, "put", "-", "--yes")
+    assert streamed.status == 1 and says(streamed.results[0], "kept for repairs")
     more = v.photos(1, "more")
-    asked = await world.dds(v.home, "put", more)
+    asked = await world.dds(v.home, "put", more, "--yes")
     assert not asked.ok and "kept for repairs" in asked.stderr
-    assert says(await v.dds(v.home, "put", more, "--yes"), "kept for repairs")
+    assert says(await v.dds(v.home, "put", more, "--yes", "--allow-degraded"), "kept for repairs")
 
     # Only what is new needs space, even if the folder has another name by now.
     await asyncio.to_thread(shutil.move, archive, moved := world.root / "moved")
     (moved / "caption.txt").write_text("At the lake")
-    await v.dds(v.home, "put", moved, "--yes")
+    await v.dds(v.home, "put", moved, "--yes", "--allow-degraded")
 
 
 def test_a_put_that_cannot_fit_pays_nothing_and_one_that_takes_the_room_for_repair_says_so(tmp_path):

@@ -201,6 +201,7 @@ class Buckets:
             *self._users.any_class(),
             "--term",
             "2y",
+            "--public",
             "--yes",
             is_valid=is_valid,
         )

@@ -29,7 +29,7 @@ from harness.sim.tester.preludes.stage import expect
 from harness.sim.tester.reading import Reading
 from harness.sim.tester.repertoire import Step
 from harness.sim.tester.small_segments import SEGMENT_BYTES
-from harness.sim.tester.users import UNFINISHED, User, Users, require
+from harness.sim.tester.users import ALLOW_DEGRADED, UNFINISHED, User, Users, require
 from harness.sim.tester.world import DAY_S, HOUR_S, Answer, Host
 from harness.sim.virtual.system import patch
 
@@ -146,9 +146,13 @@ class Filling(Objects):
         balance = await self._balance()
         paid = set(self._world.history.payers)
         answer = await self._world.dds(self._home, "put", path, *LONG_TERM, "--yes")
+        if is_asked := ALLOW_DEGRADED in answer.stderr:
+            expect(not shown.is_ample, f"a put that fits at the usual geometry is refused: {answer.error}")
+            expect(balance == await self._balance(), "a put has paid before it asked for consent")
+            answer = await self._world.dds(self._home, "put", path, *LONG_TERM, "--yes", ALLOW_DEGRADED)
         if answer.ok:
             self._stored(self._filler, stored, write, self._home, answer)
-            self._check_told(answer, shown)
+            self._check_told(answer, shown, is_asked=is_asked)
             self._repairable += [stored] * (shown.safe_bytes is not None)
             return True
         write.withdraw()
@@ -160,16 +164,18 @@ class Filling(Objects):
         self._counts["puts refused for space"] += 1
         return False
 
-    def _check_told(self, answer: Answer, shown: Layout) -> None:
+    def _check_told(self, answer: Answer, shown: Layout, *, is_asked: bool) -> None:
         result = answer.results[0]
         told = "\n".join([*result["notes"], answer.stderr])
         if TOOK_REPAIR_ROOM.search(told):
+            expect(is_asked, "--yes has accepted the use of the room for repair")
             self._has_repair_room = False
             self._counts["puts into the room for repair"] += 1
         else:
             expect(not shown.needs_repair_room, "a put takes the room for repair, and does not say so")
         if result["parity"] is not None and result["parity"] < shown.usual.m:
             expect(bool(TOOK_WEAKER.search(told)), f"a put gets less parity than {shown.usual}, and does not say so")
+            expect(is_asked or shown.fitting == shown.usual, "--yes has accepted lastingly less parity")
             self._counts["puts with a weaker geometry"] += 1
 
     async def _balance(self) -> int:
@@ -200,7 +206,7 @@ class Filling(Objects):
         paid = set(self._world.history.payers)
         stdin = sys.stdin
         patch(sys, stdin=io.TextIOWrapper(io.BytesIO(self._draws.randbytes(self._too_many_bytes()))))
-        answer = await self._world.dds(self._home, "put", "-", *LONG_TERM, "--yes")
+        answer = await self._world.dds(self._home, "put", "-", *LONG_TERM, "--yes", ALLOW_DEGRADED)
         patch(sys, stdin=stdin)
         expect(not answer.ok, "a stream is stored that is far larger than the free space")
         await self._require_freed(self._paid_since(paid), "a stream has failed")
@@ -211,7 +217,7 @@ class Filling(Objects):
             return
         paid = set(world.history.payers)
         path = self._users.write({"": self._draws.randbytes(size)}, "bulk")
-        put = world.launch(self._home, "put", path, *LONG_TERM, "--yes")
+        put = world.launch(self._home, "put", path, *LONG_TERM, "--yes", ALLOW_DEGRADED)
         while put.is_alive and len(self._paid_since(paid)) < JOB_SEGMENTS:
             await asyncio.wait([put.exited], timeout=POLL_S)
         await world.finish(put, 0)

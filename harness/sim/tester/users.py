@@ -33,6 +33,7 @@ KILL_S_MAX: Final = 1.5  # most commands are over by then
 KEY_NAME: Final = "laptop"  # of a protected user's working key
 UNKNOWN_SEGMENTS: Final = "that this home does not know"
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
+ALLOW_DEGRADED: Final = "--allow-degraded"
 UNFINISHED: Final = (UNSYNCHRONIZED, "the catalog may expire", "the ledger may not match")  # each says what to run
 OVER_QUOTE: Final = ('"over-limit"', "costs more than the quote")  # such a put stops halfway, with the status of bad input
 
@@ -177,8 +178,10 @@ class Users:
         if not answer.ok and any(home in user.outdated_homes() for user in self.all):
             self.interrupted(home)
         answer = await self.world.heed(home, command, words, answer)
+        if ALLOW_DEGRADED in answer.stderr and answer.status == exits.BAD_INPUT:  # filling.py checks when that is due
+            answer = await self.world.dds(home, command, *words, ALLOW_DEGRADED)
         if (
-            answer.status not in (exits.OK, exits.BAD_INPUT)
+            (answer.status not in (exits.OK, exits.BAD_INPUT) and not _is_only_degraded(answer))
             or any(each in answer.stderr + str(answer.results) for each in UNFINISHED)
             or any(each in answer.stderr for each in OVER_QUOTE)
         ):
@@ -187,7 +190,12 @@ class Users:
             UNKNOWN_SEGMENTS in answer.error or "another home of this key may have stored" in answer.error
         ):  # true after an interruption, or without a shared catalog
             is_valid &= all(user.is_tidy and not user.is_split for user in self.all if home in user.homes)
-        if is_valid and not answer.ok and self.stayed(calm) and not self.lacks_space(command, words, answer.error):
+        if (
+            is_valid
+            and not (answer.ok or _is_only_degraded(answer))
+            and self.stayed(calm)
+            and not self.lacks_space(command, words, answer.error)
+        ):
             check_refusal(command, answer.error or f"{answer.stderr} {answer.results}")
         return answer
 
@@ -276,6 +284,12 @@ class Users:
 
 def account_of(home: Host) -> str:
     return id_text(home.home.identity().public)
+
+
+def _is_only_degraded(answer: Answer) -> bool:
+    """Whether a backup has done all its work, and fails because the network lacks the space for the usual safety."""
+    result = answer.results[0] if answer.results and answer.status == exits.FAILED else {}
+    return bool(result.get("degraded")) and not any(map(result.get, ("problems", "changed", "vanished", "unreadable")))
 
 
 def require(answer: Answer) -> Answer:

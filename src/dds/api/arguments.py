@@ -38,12 +38,13 @@ class Options(TypedDict, total=False):
     reread: bool
     preserve_mode: bool
     preserve_mtime: bool
+    allow_degraded: bool
 
 
 _OPTION_TYPES: Final[dict[str, tuple[type, str]]] = {
     **dict.fromkeys(("class_name", "chunker", "ack", "dedup", "key_of"), (str, "a string")),
     **dict.fromkeys(("k", "m"), (Integral, "an integer")),
-    "keep_key": (bool, "True or False"),
+    **dict.fromkeys(("keep_key", "allow_degraded"), (bool, "True or False")),
     "exclude": (Iterable, "a list of patterns"),
 }
 

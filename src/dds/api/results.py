@@ -76,10 +76,14 @@ class Stored:
 
 
 class PartlyStoredError(SourceChangedError):
-    """A folder is stored, but the entries in `stored.changed` may be torn, and `vanished` and `unreadable` are left out."""
+    """A folder is stored, but the entries in `stored.changed` may be torn, and `vanished` and `unreadable` are left out.
+    Or a backup is stored, but with lastingly less parity or in the room for repair, as `stored.notes` say.
+    """
 
     def __init__(self, message: str, stored: Stored) -> None:
-        super().__init__(message, hint="the rest is stored (see this error's `stored`); keep the source and put it again")
+        hint = "the rest is stored (see this error's `stored`); keep the source and put it again"
+        is_whole = not (stored.changed or stored.vanished or stored.unreadable)
+        super().__init__(message, hint="it is stored (see this error's `stored`); add space" if is_whole else hint)
         self.stored = stored  # not among the fields, which may be logged: its link has the key
 
 
@@ -299,7 +303,7 @@ def stored_of(result: core.PutResult) -> Stored:
         cost=0 if payment is None else payment.total,
         paid_until=None if payment is None else moment(payment.until_ms),
         on_network=result.on_network,
-        notes=[*result.notes, *result.warnings],
+        notes=[*dict.fromkeys([*result.notes, *result.warnings])],
         link=result.link,
         nines=result.nines,
         unread_files=result.unread_files,

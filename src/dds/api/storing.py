@@ -68,7 +68,7 @@ class Storing(Reading):
                 a paid put needs accept_quotes in config.toml.
 
         Raises:
-            InputError: the source or an option is invalid, or the price is not accepted.
+            InputError: the source or an option is invalid, the price is not accepted, or the put needs `allow_degraded`.
             NotEnoughNodes: too few nodes accepted their fragments. Repeat the put to resume it.
             PartlyStoredError: files of a folder changed or vanished. The rest is stored, and the error has the result.
         """
@@ -94,6 +94,7 @@ class Storing(Reading):
         dedup: str = "network",
         term: str = "",
         partial: bool = False,
+        allow_degraded: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = silent,
     ) -> Sequence[Stored]:
@@ -106,7 +107,9 @@ class Storing(Reading):
         client, _ = self._opened()
         if not files:
             raise InputError("no CAR file is given")
-        options = put_options({"class_name": class_name, "k": k, "m": m, "dedup": dedup, "term": term})
+        options = put_options(
+            {"class_name": class_name, "k": k, "m": m, "dedup": dedup, "term": term, "allow_degraded": allow_degraded}
+        )
         async with (
             self._paying(max_cost, "importing") as confirm,
             aclosing(
@@ -128,7 +131,8 @@ class Storing(Reading):
         Check the result's `warnings`. `max_cost` includes the extension of earlier versions.
 
         Raises:
-            PartlyStoredError: as in `put`. After any other error of `put`, no version has been stored.
+            PartlyStoredError: as in `put`, or the network lacks the space for the usual safety. After any other error of `put`,
+                no version has been stored.
         """
         from dds.client.histories.backing_up import back_up
 

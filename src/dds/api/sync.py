@@ -165,6 +165,7 @@ class SyncClient:
         dedup: str = "network",
         term: str = "",
         partial: bool = False,
+        allow_degraded: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda progress: None,
     ) -> Sequence[Stored]:
@@ -177,6 +178,7 @@ class SyncClient:
             dedup=dedup,
             term=term,
             partial=partial,
+            allow_degraded=allow_degraded,
             max_cost=max_cost,
             progress=progress,
         )

@@ -61,6 +61,7 @@ class PutOptions:
     is_part: bool = False  # of an upload that is not finished, so it stays a draft; only for a bucket's pack
     name: str = ""  # of the history that a path's put continues or starts; empty: found from the path. Only with ack "all"
     allow_empty: bool = False  # an empty source may follow a version with data
+    allow_degraded: bool = False  # the user accepts lastingly less parity, and the use of the room for repair
     retention: Retention | None = None  # makes it a backup, and is recorded with the version; the put itself removes nothing
     follows: CID | None = None  # set by the put: the history's newest version
     # Only for a backup:
@@ -144,14 +145,16 @@ class PutResult:
     unreadable: list[str] = field(default_factory=list)  # entries that a backup could not read, and has left out
     reasons: dict[str, str] = field(default_factory=dict)  # for each of those
     private: bool | None = None  # False: anyone can read it; None: the put has not decided that
+    degraded: list[str] = field(default_factory=list)  # the notes that `allow_degraded` would have accepted
 
     @property
     def warnings(self) -> list[str]:
-        """One line for each entry that is not stored as it was."""
+        """One line for each entry that is not stored as it was, and for each lasting loss of safety."""
         return [
             *(f"{printable(path)} changed while it was read, so its stored copy may be inconsistent" for path in self.changed),
             *(f"{printable(path)} vanished before it was read, and is not stored" for path in self.vanished),
             *(f"{printable(path)} is not stored: {why}; make it readable, or exclude it" for path, why in self.reasons.items()),
+            *self.degraded,
         ]
 
 

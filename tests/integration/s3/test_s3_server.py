@@ -411,7 +411,7 @@ def test_commands_warn_before_they_expose_or_delete_buckets(
     monkeypatch.setattr("dds.client.buckets.store.open_store", partial(open_store, room_bytes=MIB))
     for key, acl in {"a": "private", "b": "private", "c": "public-read", "d/": "private"}.items():
         site.s3.put_object(Bucket=bucket, Key=key, ACL=acl)
-    assert "unencrypted copy that anyone can read, and includes 2 objects" in refusal("s3", "publish", bucket)
+    assert "unencrypted copy that anyone can read, and includes 2 objects" in refusal("s3", "publish", bucket, "--yes")
     assert "pays for your S3 buckets" in refusal("contract", "cancel", "custom-2-1")
     site.wait(site.hosted.store.maintain())
     assert run(["--home", str(site.hosted.store._client.home.root), "list", "--no-health"]) == 0

@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.payment.offers import NoSpace
+from dds.client.payment.offers import REPAIR_ROOM_USED, NoSpace
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions
 from dds.erasure.geometry import Geometry, class_geometry
@@ -25,7 +25,7 @@ from dds.protocol.space import Layout, holds, reachable_space, safe_space
 
 STREAM_BYTES_MIN: Final = MIB  # a stream does not start with less space than this
 REPAIR_ROOM_NOTE: Final = (
-    "this put uses the space that is kept for repairs: if a node is lost, the others cannot rebuild all that it held until "
+    f"{REPAIR_ROOM_USED}: if a node is lost, the others cannot rebuild all that it held until "
     "somebody adds a disk or removes content. 'dds top' shows whose disk is the limit"
 )
 MORE_SPACE_HINT: Final = "store less, remove content, or add space: 'dds top' shows whose disk is the limit"

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from dds.client.discovery.network import Network
+from dds.client.payment.offers import WEAKER_ARCHIVE_NOTE
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions, on_network
@@ -46,10 +47,10 @@ async def choose_with_archive(
         choice = replace(choice, options=_fitted(choice.options, config, disks, data_bytes))
         if disks is not None and choice.geometry != (usual := usual_archive_geometry(disks, data_bytes)):
             sized = (
-                f"the archive nodes lack the space for {usual} fragments, so it is stored at {choice.geometry}: it survives "
+                f"{WEAKER_ARCHIVE_NOTE} {usual} fragments, so it is stored at {choice.geometry}: it survives "
                 f"the loss of any {choice.geometry.m} nodes. When there is room, 'dds tier move --to archive' widens it"
             )
-            choice = replace(choice, sized=sized, is_narrowed=True)
+            choice = replace(choice, sized=sized, weaker=sized, is_narrowed=True)
         if is_named or len(network.candidates(ARCHIVE_CLASS)) >= choice.geometry.n:
             return choice
     return await choose_class(source, options, policy, has_archive=False)

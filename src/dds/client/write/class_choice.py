@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from dds.client.payment.offers import Confirm, Offer, accept, joined_warnings
+from dds.client.payment.offers import WEAKER_NOTE, Confirm, Offer, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.results import PutOptions
 from dds.client.write.private import encrypted_dag_max, name_of
@@ -51,7 +51,6 @@ from dds.storage.trees.source_types import SourceOptions
 NODE_LOSSES: Final = (0.01, 0.05, 0.10)  # node failure rates for which `--explain` shows the chance of data loss
 SMALL_NOTE: Final = f"class {SMALL_CLASS}, because the network has"  # summaries know these two notes by their beginnings
 NARROWED_NOTE: Final = "some nodes cannot take data now, so new data is spread over fewer than usual"
-WEAKER_NOTE: Final = "the network has too little space for this put at its usual"
 ASSUMPTION: Final = "nodes fail independently with this probability, and nothing is repaired"
 
 
@@ -66,6 +65,7 @@ class Choice:
     said: tuple[str, ...] = ()  # notes about parts of the source that will be left out
     sized: str = ""  # the durability, if the network's size determined the geometry
     is_narrowed: bool = False  # below the network's default
+    weaker: str = ""  # the part of `sized` that is due to a lack of space
     has_narrower: bool = False  # a smaller network's default that may still give way to another
     lacks_nodes: bool = False  # a survey found too few even for this geometry
     tree: MeasuredTree | None = None  # a path's sizes under the fixed chunker
@@ -238,7 +238,7 @@ def _laid_out(choice: Choice, found: Layout) -> Choice:
             f"{found.fitting.m} nodes, with {nines} nines a year instead of {usual_nines}. 'dds top' shows whose disk is the "
             "limit. When there is room, the home's daemon or 'dds tier upgrade' spreads it further"
         )
-        choice = replace(choice, sized=sized, is_narrowed=True)
+        choice = replace(choice, sized=sized, weaker=sized, is_narrowed=True)
     elif name == SMALL_CLASS and nodes < STANDARD_NODES_MIN:
         sized = (
             f"{SMALL_NOTE} {nodes} nodes and class standard needs {STANDARD_NODES_MIN}: new data survives the loss of any "
@@ -280,7 +280,7 @@ def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -
         f"{NARROWED_NOTE}: at {geometry} instead of {usual} fragments it survives the loss of any {geometry.m} "
         f"nodes, and a full segment has {nines} nines a year instead of {usual_nines}"
     )
-    return replace(choice, sized=sized, is_narrowed=True)
+    return replace(choice, sized=joined_warnings(choice.weaker, sized), is_narrowed=True)
 
 
 def _width(source: Path | BinaryIO | Facts, choice: Choice, geometry: Geometry) -> int | None:

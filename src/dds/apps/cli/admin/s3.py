@@ -20,7 +20,16 @@ from dds.apps.cli.common.ledger_text import table
 from dds.apps.cli.common.session import Session, command, fields, group, with_client
 from dds.apps.cli.content.auto_renew import parse_limit, set_limit
 from dds.apps.cli.content.publish import run_publication
-from dds.apps.cli.content.put import ClassName, MaxPriceOption, TermOption, parse_price_max, put_options, quote_prompt
+from dds.apps.cli.content.put import (
+    ClassName,
+    DegradedOption,
+    MaxPriceOption,
+    TermOption,
+    is_asked,
+    parse_price_max,
+    put_options,
+    quote_prompt,
+)
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens
@@ -276,9 +285,9 @@ def publish(
     class_name: ClassOption = "auto",
     k: KOption = None,
     m: MOption = None,
-    yes: Annotated[
-        bool, typer.Option("--yes", "-y", help="Publish private objects and accept the quote without asking.")
-    ] = False,
+    public: Annotated[bool, typer.Option("--public", help="Publish private objects too, without asking.")] = False,
+    allow_degraded: DegradedOption = False,
+    yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
 ) -> None:
     """Publish a snapshot of a bucket as a site.
 
@@ -286,6 +295,10 @@ def publish(
     public-read. A running server is not disturbed. See also: dds site --help.
     """
     options = _options(class_name, k, m, term, max_price)
+    if public and public_only:
+        raise InputError("--public cannot be combined with --public-only", hint="remove one of the two options")
+    options = replace(options, private=False if public else None)
+    options = replace(options, allow_degraded=allow_degraded or is_asked(session, accept=yes))
     confirm = quote_prompt(session, accept=yes, question="Publish it for anyone to read?", even_if_free=True)
 
     async def work(client: ClientSession) -> Publication:
@@ -299,7 +312,7 @@ def publish(
                 if public_only
                 else sum(not is_public(store, bucket, *each) for each in files_of(store, bucket, prefix))
             ):
-                _confirm_private(session, private, yes=yes)
+                _confirm_private(session, private, public=public)
             return await publish_bucket(
                 client,
                 store,
@@ -314,12 +327,12 @@ def publish(
     run_publication(session, work)
 
 
-def _confirm_private(session: Session, count: int, *, yes: bool) -> None:
+def _confirm_private(session: Session, count: int, *, public: bool) -> None:
     text = f"the site is an unencrypted copy that anyone can read, and includes {counted(count, 'object')} without public-read"
-    if not yes and (session.json or not sys.stdin.isatty()):
-        raise InputError(text, hint="pass --yes to publish everything, or --public-only to leave those out")
+    if not public and (session.json or not sys.stdin.isatty()):
+        raise InputError(text, hint="pass --public to publish everything, or --public-only to leave those out")
     session.say(f"warning: {text}")
-    if not yes:
+    if not public:
         ask_yes(f"Publish {counted(count, 'private object')}?", abort=True)
 
 

@@ -168,7 +168,8 @@ def backup(
     --keep-last 3 --keep-daily 7 --keep-weekly 5 --keep-monthly 12. The last version from each machine and path always stays.
     Later runs, in any home, repeat the options. Any --keep option replaces all the earlier ones.
 
-    If a version is partial, much smaller or largely rewritten, the one before it stays until you pass --accept.
+    If a version is partial, much smaller or largely rewritten, the one before it stays until you pass --accept. If the
+    network lacks the space for the usual safety, the version is stored with less, and the run exits with status 1.
     """
     own = locals()
     from dds.client.histories.backing_up import Request

@@ -18,8 +18,10 @@ from dds.apps.cli.content.cid import STDIN, QuietOption, check_paths
 from dds.apps.cli.content.get import STDOUT
 from dds.apps.cli.content.put import (
     ClassName,
+    DegradedOption,
     MaxPriceOption,
     TermOption,
+    is_asked,
     parse_price_max,
     put_options,
     puts_until,
@@ -65,6 +67,7 @@ def import_(
     term: TermOption = "",
     max_price: MaxPriceOption = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quote without asking.")] = False,
+    allow_degraded: DegradedOption = False,
     quiet: QuietOption = False,
     partial: Annotated[bool, typer.Option("--partial", help="Store the available blocks even if some are missing.")] = False,
 ) -> None:
@@ -77,6 +80,7 @@ def import_(
     options = replace(options, term=term, price_max=parse_price_max(max_price))
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
+    options = replace(options, allow_degraded=allow_degraded or is_asked(session, accept=yes))
     confirm = quote_prompt(session, accept=yes)
 
     async def work(client: ClientSession) -> None:

@@ -16,9 +16,11 @@ from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
 from dds.apps.cli.content.put import (
     ClassName,
+    DegradedOption,
     IndexOption,
     RereadOption,
     dates_to_show,
+    is_asked,
     parse_price_max,
     put_options,
     quote_prompt,
@@ -75,6 +77,7 @@ def publish(
     quiet: QuietOption = False,
     index: IndexOption = False,
     allow_empty: Annotated[bool, typer.Option("--allow-empty", help="Replace the site even if DIR is empty.")] = False,
+    allow_degraded: DegradedOption = False,
     reread: RereadOption = False,
     give_up_unreachable: GiveUpOption = False,
 ) -> None:
@@ -88,6 +91,7 @@ def publish(
     options = replace(options, term=term, price_max=parse_price_max(max_price), reread=reread)
     ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
     session = with_build_key(replace(session, quiet=quiet))
+    options = replace(options, allow_degraded=allow_degraded or is_asked(session, accept=yes))
     confirm = quote_prompt(session, accept=yes, question="Publish it?")
 
     async def work(client: ClientSession) -> Publication:

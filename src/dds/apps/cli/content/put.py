@@ -71,6 +71,12 @@ NameOption = Annotated[
 AllowEmptyOption = Annotated[
     bool, typer.Option("--allow-empty", help="Store PATH even if it is empty and its last version was not.")
 ]
+DegradedOption = Annotated[
+    bool,
+    typer.Option(
+        "--allow-degraded", help="Store it even with lastingly less parity, or in the room for repair. --yes accepts neither."
+    ),
+]
 PRIVATE_NOTE: Final = "private: anyone with this link can read it, and that cannot be revoked; 'dds key list' shows it again"
 BACKUP_ADVICE: Final = ". One 'dds key backup' covers all links, even later ones"
 EXTENSION_ANSWER_S: Final = 60.0  # the upload stands still during a question, while its term runs out
@@ -170,6 +176,7 @@ def put(
     ] = None,
     name: NameOption = "",
     allow_empty: AllowEmptyOption = False,
+    allow_degraded: DegradedOption = False,
 ) -> None:
     """Store files or directories and print their ContentIDs.
 
@@ -186,7 +193,9 @@ def put(
         raise InputError("--name needs one file or directory", hint="put each by itself")
     if name and (ack not in (None, "all") or segment is False):
         raise InputError("--name cannot be combined with --ack fast, --ack local or --append-log", hint="omit that option")
-    options = replace(options, name=name, allow_empty=allow_empty)
+    options = replace(
+        options, name=name, allow_empty=allow_empty, allow_degraded=allow_degraded or is_asked(session, accept=yes)
+    )
     if key_of is not None:
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
@@ -269,7 +278,7 @@ def put(
         spent = with_client(session, work, is_put=True)
     if is_first:
         offer_auto_renewal(session, spent, yes=yes)
-    if any(each.changed or each.vanished for each in stored):
+    if any(each.warnings for each in stored):
         from typer import Exit
 
         raise Exit(exits.FAILED)
@@ -358,6 +367,11 @@ def parse_price_max(text: str) -> int | None:
     return price_per_mib_epoch(parse_tokens(text)) if text else None
 
 
+def is_asked(session: Session, *, accept: bool) -> bool:
+    """Whether the user sees a quote with its warnings, and answers it."""
+    return not (accept or session.json) and sys.stdin.isatty() and not session.open_home().client_config().accept_quotes
+
+
 def quote_prompt(
     session: Session, *, accept: bool, question: str = "Store it?", even_if_free: bool = False
 ) -> Callable[[Offer], bool]:
@@ -368,8 +382,8 @@ def quote_prompt(
     def confirm(offer: Offer) -> bool:
         if offer.is_free and not (accept or even_if_free):
             return True
-        is_asked = not (accept or session.json) and sys.stdin.isatty()
-        teller = replace(session, quiet=session.quiet and not is_asked)
+        asks = is_asked(session, accept=accept)
+        teller = replace(session, quiet=session.quiet and not asks)
         for line in quote_lines(offer)[: None if session.verbose else 0 if accept else 1]:
             teller.say(line)
         if offer.for_catalog and not accept:
@@ -379,7 +393,7 @@ def quote_prompt(
             teller.say(f"note: {offer.narrowed}")
         if offer.shortens_others and not accept:  # otherwise the summary says it
             teller.say(f"note: {offer.shortens_others}")
-        if not is_asked:
+        if not asks:
             return accept
         if offer.is_extension:
             return ask_yes("Extend it?", within_s=EXTENSION_ANSWER_S)
@@ -486,7 +500,8 @@ def _here_only(result: PutResult) -> list[str]:
 
 def summary(result: PutResult, *, verbose: bool = False, until: str | None = None) -> list[str]:
     """Size, durability, and cost with the end date, one line each; then details and notes."""
-    notes = payment_notes(result.payment, result.notes if verbose else _brief(result.notes))
+    own = [each for each in result.notes if each not in result.degraded]  # those are warnings
+    notes = payment_notes(result.payment, own if verbose else _brief(own))
     if not result.on_network:
         return [*_here_only(result), *notes]
     files = f"{counted(result.files, 'file')}, " if result.kind == "directory" else ""
