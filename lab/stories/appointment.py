@@ -57,7 +57,7 @@ def run(lab: Lab) -> None:
     expect(_balance(bob) == balances[1], "a home that was idle to keep its balance")
     for host in (bob, founder):
         expect([row["address"] for row in shown(host)["hosts"]] == [address], f"{host.name} to follow the new host")
-    founder.dds("wallet", "send", bob.json("wallet", "show")["account"], 1, "--yes")
+    founder.dds("wallet", "send", bob.json("wallet", "show")["account_checked"], 1, "--yes")
     expect(_balance(bob) > balances[1] and ann.json("ledger", "verify", "--all")["holds"], "one ledger, which verifies")
     lab.say("the old host has returned, and points to the new one")
 

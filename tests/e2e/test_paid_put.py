@@ -24,7 +24,7 @@ from dds.ledger_client.client import open_ledger
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import sha256
-from dds.primitives.ids import SegmentID, id_text, parse_id
+from dds.primitives.ids import SegmentID, account_text, id_text, parse_id
 from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.runtime import processes
@@ -258,7 +258,7 @@ def test_reused_chunks_of_another_publisher_are_sponsored_stripe_by_stripe_and_s
     segment = SegmentID(parse_id(dds.json("stat", first)["segments"][0]["segment"]))
     before = sponsors_of(dds, segment)
     reader = other_home(dds, tmp_path / "reader")
-    dds.run("wallet", "send", reader.json("wallet", "new")["account"], "1000", "--yes")
+    dds.run("wallet", "send", reader.json("wallet", "new")["account_checked"], "1000", "--yes")
     mine = tmp_path / "mine"
     mine.write_bytes(theirs.read_bytes()[: 4 * MIB] + write_random(tmp_path / "own", MIB, seed=32).read_bytes())
     told = asyncio.run(put_with_patience(reader, mine))
@@ -281,7 +281,7 @@ def test_nine_publishers_of_one_file_share_its_segment(dds: Program, tmp_path: P
     content = put(dds, source)["content"]
     for number in range(PUBLISHERS - 1):
         publisher = other_home(dds, tmp_path / f"publisher-{number}")
-        dds.run("wallet", "send", id_text(Home(publisher.home).identity().public), 1, "--yes")
+        dds.run("wallet", "send", account_text(Home(publisher.home).identity().public), 1, "--yes")
         assert put(publisher, source)["content"] == content
     assert [segment["sponsors"] for segment in dds.json("stat", content)["segments"]] == [PUBLISHERS]
 
@@ -291,7 +291,7 @@ def test_a_reader_without_the_files_keeps_what_somebody_else_has_published(dds: 
     content = put(dds, path, "--term", "12h")["content"]
     before = dds.json("stat", content)
     reader = other_home(dds, tmp_path / "lover")
-    dds.run("wallet", "send", reader.json("wallet", "new")["account"], "1000", "--yes")
+    dds.run("wallet", "send", reader.json("wallet", "new")["account_checked"], "1000", "--yes")
     (row,) = reader.json("renew", content, "--term", "5y", "--yes")["contents"]
     assert row["problem"] is None and row["adopted"]
     assert row["after_ms"] >= time.time() * 1000 + 5 * 365 * 86_400_000 - 60_000  # from now: the rest is others' to pay
@@ -311,7 +311,7 @@ def test_who_was_cut_off_before_paying_for_anothers_content_goes_on(
 ) -> None:
     content = put(dds, write_random(tmp_path / "begun", 50_000, seed=42), "--term", "12h")["content"]
     reader = other_home(dds, tmp_path / "reader")
-    dds.run("wallet", "send", reader.json("wallet", "new")["account"], "10", "--yes")
+    dds.run("wallet", "send", reader.json("wallet", "new")["account_checked"], "10", "--yes")
 
     async def cut_off(*_: object) -> None:
         raise KeyboardInterrupt

@@ -17,7 +17,7 @@ from dds import NotFoundError, SyncClient
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.registered_nodes import assigned_holders
 from dds.node.reads.meter import BOOK_FILE
-from dds.primitives.ids import SegmentID, id_text, parse_id
+from dds.primitives.ids import SegmentID, account_text, id_text, parse_id
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import KIB, MIB
 from dds.storage.client_state.payment_channels import ChannelStore
@@ -63,7 +63,7 @@ def stranger(dds: Program, home: Path, *, tokens: int = 0, **settings: object) -
     own = load_client_config(Home(dds.home).config_file)
     write_client_config(Home(home).config_file, dataclasses.replace(own, reading_deposit=0, **settings))
     if tokens:
-        dds.run("wallet", "send", id_text(Home(home).identity().public), tokens, "--yes")
+        dds.run("wallet", "send", account_text(Home(home).identity().public), tokens, "--yes")
     return Program(home)
 
 

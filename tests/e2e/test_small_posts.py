@@ -117,7 +117,7 @@ def test_the_daemons_posts_cost_the_ledger_one_segment_and_each_lives_by_itself(
 
     # Another publisher puts the same post, and pays for it: what the first one does no longer matters to it.
     friend = other_home(dds, tmp_path / "friend")
-    dds.run("wallet", "send", friend.json("wallet", "new")["account"], "1000", "--yes")
+    dds.run("wallet", "send", friend.json("wallet", "new")["account_checked"], "1000", "--yes")
     theirs = friend.json("put", "--yes", *CLASS, posts[removed])
     assert theirs["content"] == removed and theirs["payment"]["rent"] > 0
 
@@ -131,7 +131,7 @@ def test_the_daemons_posts_cost_the_ledger_one_segment_and_each_lives_by_itself(
 
 def test_killing_the_writer_and_all_nodes_loses_no_acknowledged_post(dds: Program, tmp_path: Path) -> None:
     writer, restored = other_home(dds, tmp_path / "writer"), other_home(dds, tmp_path / "restored")
-    dds.run("wallet", "send", writer.json("wallet", "new")["account"], "1000", "--yes")
+    dds.run("wallet", "send", writer.json("wallet", "new")["account_checked"], "1000", "--yes")
     files = [write_random(tmp_path / f"post-{number}", 8 * KIB, seed=number) for number in range(12)]
     os.mkfifo(tmp_path / "never")  # the put cannot end before it is killed
     with writer.start("--json", "put", "--yes", *files, tmp_path / "never") as put:

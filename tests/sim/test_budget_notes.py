@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text
 from dds.primitives.money import format_tokens
 from tests.integration.client.test_unattended import set_limit
 from tests.sim.test_carrying_over import begin, say
@@ -13,7 +13,7 @@ from tests.sim.test_own_terms import balance, days, fund, put
 from tests.support.virtual_time import play
 
 NOTE = "other objects may end earlier"
-NOBODY = id_text(bytes(32))
+NOBODY = account_text(bytes(32))
 
 
 async def with_budget(world, limit="1"):

@@ -10,7 +10,7 @@ from dds.ledger.records import STANDINGS, number_key
 from dds.ledger_client.client import open_ledger
 from dds.node.peers.dialback import ask_self_test
 from dds.node.peers.relay import Relay
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.storage.homes.keyfile import load_key
 from dds.transport.client import PeerClient
 from dds.wire.dialback import SelfTestRequest
@@ -31,7 +31,7 @@ async def village(w, nodes):
     await w.found(nodes)
     w.connect(home := w.new_host("owner"))
     await asyncio.sleep(1)
-    await ok(w, w.founder, "wallet send", id_text(home.home.identity().public), 10, "--yes")
+    await ok(w, w.founder, "wallet send", account_text(home.home.identity().public), 10, "--yes")
     return home
 
 

@@ -10,7 +10,7 @@ from dds.client.payment.put_payment import PutPayment
 from dds.client.write.dedup import Reuse
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.primitives.errors import LinkDown
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.storage.trees.source import compute_cid
@@ -67,7 +67,7 @@ async def money_for_one_photo_is_enough(world, **network):
     whole = await album.put()
     assert await album.put() < whole // 100
     gift = format_tokens(await balance(album.it) - whole // 8).split()[0].replace(",", "")
-    await album.it.dds(album.it.home, "wallet send", id_text(SigningKey(bytes(32)).public), gift, "--yes")
+    await album.it.dds(album.it.home, "wallet send", account_text(SigningKey(bytes(32)).public), gift, "--yes")
     album.add("new.jpg")
     assert await album.put() < whole // 8
     assert sum(reads) < 1.1 * PHOTO_BYTES

@@ -9,7 +9,7 @@ from dds.api.client import Client
 from dds.client.keys import objects
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.primitives.errors import InputError, InsufficientBalance, UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text
 from harness.sim.tester.faults import ROLLBACK_NOTICED_S
 from harness.sim.tester.uploads import KEYS
 from harness.sim.tester.world import HOUR_S
@@ -167,7 +167,7 @@ async def a_new_home_was_used_before_the_revocation(world):
 
     world.connect(funded := world.new_host("friend"))
     own = funded.home.identity().public
-    await it.dds(it.home, "wallet send", id_text(own), 1, "--yes")
+    await it.dds(it.home, "wallet send", account_text(own), 1, "--yes")
     it.home = funded
     assert "dds key restore FILE --name laptop" in await say(it, "key revoke laptop --unused", *backup, "--yes")
     assert funded.home.identity().public == own

@@ -27,7 +27,7 @@ from dds.ledger_host import daemon as ledger_daemon
 from dds.node import daemon as node_daemon
 from dds.platforms.shielding import shielded
 from dds.primitives.errors import UnavailableError
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text, parse_account
 from dds.primitives.units import GIB
 from dds.protocol.ask_price import default_range
 from dds.storage.disk.clock import wall_clock_ms
@@ -209,7 +209,7 @@ class World:
 
     async def pay(self, account: str) -> Answer:
         """Send enough tokens for a node's stake, or for all that a user stores."""
-        return await self.dds(self.founder, "wallet send", account, GIFT_TOKENS, "--yes")
+        return await self.dds(self.founder, "wallet send", account_text(parse_account(account)), GIFT_TOKENS, "--yes")
 
     def new_node(self) -> Member:
         number = len(self.nodes)

@@ -53,7 +53,7 @@ from dds.ledger_client.node_standing import NodeStanding, check_offer, check_wit
 from dds.primitives.amounts import duration_text
 from dds.primitives.errors import FormatError, InputError, PeerUnreachable
 from dds.primitives.hashing import sha256
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import AMOUNT_MAX, TOKEN, about_tokens, short_tokens
 from dds.primitives.units import GIB, MIB
 from dds.protocol.ledger_words import ppm_text, price_text, span_text
@@ -82,7 +82,8 @@ from tests.support.ledger.ledger_desk import (
 
 Capture = pytest.CaptureFixture[str]
 HOUR = Params()
-TO = id_text(STRANGER.public)
+TO = account_text(STRANGER.public)
+BARE = id_text(STRANGER.public)
 CONTRACT, OTHER, SEGMENT = b"c" * 32, b"o" * 32, b"s" * 32
 
 
@@ -349,7 +350,7 @@ def test_a_new_wallet_is_private_never_shown_and_never_replaced(tmp_path: Path, 
     path = tmp_path / "home" / "wallets" / "savings.key"
     seed = path.read_text().strip()
     assert stat.S_IMODE(path.stat().st_mode) == 0o600 and stat.S_IMODE(path.parent.stat().st_mode) == 0o700
-    assert len(said.out.strip()) == 52 and seed not in said.out + said.err
+    assert len(said.out.strip()) == 60 and seed not in said.out + said.err
     assert dds("wallet", "new", "--wallet", "savings") == exits.BAD_INPUT
     assert path.read_text().strip() == seed
     assert dds("wallet", "new") == exits.OK
@@ -358,7 +359,7 @@ def test_a_new_wallet_is_private_never_shown_and_never_replaced(tmp_path: Path, 
     assert dds("wallet", "list", "--json") == exits.OK
     listed = json_of(capsys)["wallets"]
     assert [entry["name"] for entry in listed] == ["identity", "savings"]
-    assert listed[1]["account"] == said.out.strip()
+    assert listed[1]["account_checked"] == said.out.strip()
 
 
 @pytest.mark.parametrize("name", ["../identity", "a/b", "", ".", "-x", "a" * 64, "ä", "a\n"])
@@ -402,16 +403,16 @@ def test_send_moves_what_it_says_from_the_wallet_it_names(desk: LedgerDesk, caps
 def test_an_account_that_the_ledger_never_saw_is_named_before_money_goes_there(
     desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    send = ("wallet", "send", TO, "5")
+    send = ("wallet", "send", BARE, "5")
     with monkeypatch.context() as patch:
         patch.setattr("sys.stdin", Terminal("\n"))
         assert desk.run(*send) != exits.OK  # no is what is meant where nothing is said
     out, err = capsys.readouterr()
-    assert f"never seen the account {TO}" in err and "[y/N]" in err and out == ""
+    assert f"never seen the account {BARE}" in err and "[y/N]" in err and out == ""
     assert balance_of(desk, STRANGER.public) == 0
-    assert desk.run(*send, "--yes") == exits.OK
-    assert f"warning: the ledger has never seen the account {TO}" in capsys.readouterr().err
-    for to, is_unseen in ((TO, False), (id_text(NODES[0].public), False), (id_text(b"\x07" * 32), True)):
+    assert desk.run(*send, "--yes") == exits.BAD_INPUT
+    assert "has no check digits" in capsys.readouterr().err and balance_of(desk, STRANGER.public) == 0
+    for to, is_unseen in ((TO, True), (BARE, False), (id_text(NODES[0].public), False)):
         assert desk.run("wallet", "send", to, "5", "--yes", "--json") == exits.OK
         assert json_of(capsys)["to_unseen"] is is_unseen
     assert desk.run("wallet", "new", "--wallet", "own") == exits.OK
@@ -476,7 +477,7 @@ def test_bad_words_are_refused_in_one_line_before_anything_is_sent(
 
 
 def test_what_is_not_there_is_not_found(idle_desk: LedgerDesk, capsys: Capture) -> None:
-    for argv in (["contract", "show", "standard"], ["stake", "show"], ["stake", "fund", "7", "1", "-y"], ["explain", TO]):
+    for argv in (["contract", "show", "standard"], ["stake", "show"], ["stake", "fund", "7", "1", "-y"], ["explain", BARE]):
         assert idle_desk.run(*argv) == exits.NOT_FOUND
         assert "hint: " in capsys.readouterr().err
 
@@ -497,7 +498,7 @@ ASKING += [["endow", "--show"], ["ledger", "status"], ["ledger", "verify"], ["ex
 
 def test_the_hosts_of_a_dead_ledger_are_shown_and_the_command_fails(tmp_path: Path, capsys: Capture) -> None:
     home, (port,) = Home.open(tmp_path / "home"), free_ports(1)
-    write_client_config(home.config_file, ClientConfig("n", ledger=f"{TO}@127.0.0.1:{port}"))
+    write_client_config(home.config_file, ClientConfig("n", ledger=f"{BARE}@127.0.0.1:{port}"))
     assert run(["--home", str(home.root), "ledger", "hosts"]) == exits.UNAVAILABLE
     assert "dds ledger appoint" in capsys.readouterr().out
 

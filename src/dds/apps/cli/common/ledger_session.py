@@ -149,6 +149,16 @@ class LedgerSession:
 
         return len(text) == ID_TEXT_CHARS and await self.client.find(ACCOUNTS, account) is None
 
+    async def recipient(self, text: str) -> bytes:
+        """Like `account`, for one that gets tokens. Raises InputError if nothing shows that it is typed correctly."""
+        account = self.account(text)
+        if await self.is_unseen(text, account):
+            raise InputError(
+                f"the account {text} has no check digits, and the ledger has never seen it: {UNSEEN}",
+                hint="use the form with check digits, which its owner sees with: dds wallet show (in JSON: account_checked)",
+            )
+        return account
+
     async def staker(self, account: bytes | None = None) -> bytes:
         """The operator in whose name an account stakes, by default the wallet's: itself, or a key that it has replaced."""
         from dds.ledger_client.heirs import staking_account
@@ -157,12 +167,7 @@ class LedgerSession:
 
     async def payout(self, text: str | None) -> bytes:
         """Resolve the account that a node's pay goes to; the default is the operator."""
-        if text is None:
-            return self.key.public
-        account = self.account(text)
-        if await self.is_unseen(text, account):
-            self.session.say(f"warning: the ledger has never seen the account {id_text(account)}: {UNSEEN}")
-        return account
+        return self.key.public if text is None else await self.recipient(text)
 
     async def node(self, text: str, *, any_name: bool = False) -> Node:
         """Resolve a node by its NodeID or the start of it, its number on the ledger, its name in this home's devnet, or its

@@ -74,8 +74,7 @@ def propose(
 
     async def work(desk: LedgerSession) -> None:
         await read_poll(desk.client)
-        if await desk.is_unseen(to, target := desk.account(to)):
-            session.say(f"warning: the ledger has never seen the account {id_text(target)}; check that it is typed correctly")
+        target = await desk.recipient(to)
         confirm(session, f"Vote to pay {format_tokens(units)} from the fund to {account_text(target)}?", yes=yes)
         done, identifier = (
             await desk.send(ProposePayout(target, units, purpose)),

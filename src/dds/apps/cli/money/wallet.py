@@ -85,11 +85,7 @@ def new(session: Session, wallet: WalletOption = None) -> None:
     key = create_key(path)
     checked = account_text(key.public)
     data = {"account": key.public, "account_checked": checked, "file": str(path)}
-    if sys.stdout.isatty():
-        session.result(data, checked)
-    else:  # a script may compare it with JSON
-        session.result(data, id_text(key.public))
-        session.say(f"the account with check digits: {checked}")
+    session.result(data, checked)
     if sync_further_keys(session):
         session.say(f"your key backup covers this wallet; anyone with {path} can spend its tokens")
     else:
@@ -170,26 +166,26 @@ def send(
 ) -> None:
     """Send tokens to another account.
 
-    A transfer cannot be undone.
+    A transfer cannot be undone. So with --yes, an account that is new to the ledger needs its check digits.
     """
+    from dds.ledger.records import ACCOUNTS
     from dds.wire.ledger import Transfer
 
     units = positive_tokens(amount)
 
     async def work(desk: LedgerSession) -> None:
-        target = desk.account(to)
+        is_asked = not (yes or session.json) and sys.stdin.isatty()
+        target = desk.account(to) if is_asked else await desk.recipient(to)
         if target == desk.key.public:
             raise InputError("the sender and the recipient are the same account")
-        is_unseen = await desk.is_unseen(to, target)
+        is_new = await desk.client.find(ACCOUNTS, target) is None
         question = f"Send {format_tokens(units)} from {account_text(desk.key.public)} to {account_text(target)}?"
-        if is_unseen:
+        if is_new and await desk.is_unseen(to, target):
             question = f"The ledger has never seen the account {id_text(target)}: {UNSEEN}. Send {format_tokens(units)} to it?"
         await desk.warn_of_draining(units)
         confirm(session, question, yes=yes)
-        if is_unseen and yes:
-            session.say(f"warning: the ledger has never seen the account {id_text(target)}: {UNSEEN}")
         done = await desk.send(Transfer(target, units))
-        data = {"to": id_text(target), "amount": units, "to_unseen": is_unseen}
+        data = {"to": id_text(target), "amount": units, "to_unseen": is_new}
         told(session, done, f"sent {format_tokens(units)} to {account_text(target)}", **data)
 
     with_ledger(session, work, wallet=wallet)
