@@ -115,7 +115,7 @@ def publish(village: Village, founder: Machine) -> Machine:
     laptop = village.machine("laptop", INVITATION=gift)
     laptop.words["topup standard"] = "topup small-1-2"  # as the guide says for small networks
     page.follow(laptop, "Connect to a network")
-    founder.words["ACCOUNT"] = laptop.dds.json("wallet", "show")["account"]
+    founder.words["ACCOUNT"] = laptop.dds.json("wallet", "show")["account_checked"]
     founding.follow(founder, "Manage tokens")
     assert 58.9 * TOKEN < laptop.dds.json("wallet", "show")["balance"] <= 59 * TOKEN  # the root keeps a tenth of the gift
 

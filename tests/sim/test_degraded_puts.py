@@ -50,6 +50,8 @@ async def backups(world):
     v = await unequal(world)
     done = await world.dds(v.home, "backup", photos := v.photos(20, "photos"), "--max-cost", 1, "--quiet")
     assert done.status == 1 and WEAKER in done.results[0]["degraded"][0] and v.alerts() == ["weak-parity"]
+    refused = await world.dds(v.home, "share", photos.name, "--yes")
+    assert refused.status == 2 and "--allow-degraded" in refused.stderr, refused
     await v.dds(v.home, "get", photos.name, "-o", out := world.root / "out")
     assert (out / "7.jpg").read_bytes() == (photos / "7.jpg").read_bytes()
 

@@ -95,7 +95,7 @@ async def theft(world):
     await it.dds(it.home, "rm blog new --erase --force --yes")
     await wait_days(world, 13)
     it.home = world.new_host("new-laptop")
-    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--erased", "--yes")
     await wait_days(world, 2)
     assert [await shown(it, each) for each in (blog, new)] == ["two", "new"]
     assert await years(it) == {"blog": 5, "new": 2}

@@ -114,6 +114,8 @@ async def the_owner_has_worked_since(world, choice):
     await me.rm("blog", "--erase", "--force")
     before = {row["content"]: row["paid_until_ms"] for row in await me.rows() if not row["room"]}
     limit = (await it.dds(it.home, "list"))["renew_limit"]
+    undecided = await world.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    assert undecided.status == 2 and "--no-erased" in undecided.stderr
     done = await revoke(it, me, since, backup, *choice)
     is_back = "--no-erased" not in choice
     assert done["erased"] == ["blog.site.head", "erased", "site/blog"]
@@ -146,7 +148,7 @@ async def the_owner_has_worked_since(world, choice):
     assert (await it.dds(it.home, *shlex.split(hint), "--yes"))["notice_ms"] == 60 * 86_400_000
 
 
-@pytest.mark.parametrize("choice", [(), ("--no-erased",)])
+@pytest.mark.parametrize("choice", [("--erased",), ("--no-erased",)])
 def test_each_later_change_is_kept_and_named_and_the_owner_decides_on_erasures(tmp_path, choice):
     play(the_owner_has_worked_since, tmp_path, choice)
 

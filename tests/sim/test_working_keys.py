@@ -181,7 +181,7 @@ async def a_laptop_is_stolen(world, is_wiped):
         await world.embed(it.home, "thief").call(with_client(it.home, catalog.attack))
     await wait_days(world, 13)
     it.home = me.home = world.new_host("new-laptop")
-    done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--erased", "--yes")
     await wait_days(world, 10)
     assert await me.names() == (["first", "second"] if is_wiped else ["first", "late", "second"]), done
     assert is_wiped or [(each["name"], each["content"]) for each in done["differences"]] == [("late", late["content"])]

@@ -206,6 +206,7 @@ class Storing(Reading):
         *,
         at: When | None = None,
         term: str = "",
+        allow_degraded: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = silent,
     ) -> Shared:
@@ -237,6 +238,7 @@ class Storing(Reading):
                 key=link.key,
                 asked=asked,
                 term=term,
+                allow_degraded=allow_degraded,
                 confirm=confirm,
                 consent=consent,
                 progress=progress,

@@ -229,11 +229,14 @@ class SyncClient:
         *,
         at: When | None = None,
         term: str = "",
+        allow_degraded: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda _: None,
     ) -> Shared:
         """As `Client.share`; `progress` is called in another thread."""
-        return self._run(self._client.share(content, at=at, term=term, max_cost=max_cost, progress=progress))
+        return self._run(
+            self._client.share(content, at=at, term=term, allow_degraded=allow_degraded, max_cost=max_cost, progress=progress)
+        )
 
     def shares(self, source: str = "") -> list[Shared]:
         """As `Client.shares`."""

@@ -26,6 +26,7 @@ from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
 from dds.client.shared_version import UNNAMED, Asked, SharedVersion, checked_version
 from dds.client.typed_names import stored_name
+from dds.client.write.consent import informed
 from dds.client.write.private import encrypted_dag_max
 from dds.client.write.put_source import KeptSource
 from dds.client.write.share_source import Counts, ShareSource
@@ -72,6 +73,7 @@ async def share(
     asked: Asked = UNNAMED,
     term: str = "",
     price_max: int | None = None,
+    allow_degraded: bool = False,
     confirm: Confirm = accept,
     consent: ReadConsent | None = None,
     progress: Callable[[Progress], None] = silent,
@@ -104,6 +106,7 @@ async def share(
         origin = await _origin(client, content, path, asked.name)
         await quoter.expect(part.tsize)
         options = PutOptions(term=term, price_max=price_max, dedup="home")  # nobody else can have these blocks
+        confirm = informed(confirm, PutOptions(private=True, allow_degraded=allow_degraded))
         inner_name = names[-1] if names else plain.table.name
         stored = await _copy(client, plain, part, inner_name, origin, options, confirm, progress)
     client.batching.changed()

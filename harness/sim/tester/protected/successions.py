@@ -34,12 +34,12 @@ Attempt = Callable[[float | None], Awaitable[Answer]]  # is given when to kill i
 @dataclass(frozen=True, slots=True)
 class Revocation:
     since: str  # "": nobody else has used the key
-    with_erased: bool | None  # None: as by default, which brings it back
+    with_erased: bool | None  # None: as True
 
     def arguments(self) -> tuple[str, ...]:
         if not self.since:
             return ("--unused",)
-        return "--since", self.since, *{None: (), True: ("--erased",), False: ("--no-erased",)}[self.with_erased]
+        return "--since", self.since, "--no-erased" if self.with_erased is False else "--erased"
 
 
 class Successions:

@@ -13,13 +13,14 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, Protocol, TypeVar
 
+from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.network import Network
 from dds.client.discovery.pinging import SURVEY_EVERY_S, Survey
 from dds.client.payment.headroom import Purpose, purpose
 from dds.client.payment.offers import Declined, NoSpace
 from dds.client.payment.put_payment import NO_NODES, PutPayment
 from dds.client.payment.registry import NodeCounts
-from dds.client.payment.space import STREAM_BYTES_MIN, OtherGeometry
+from dds.client.payment.space import MORE_SPACE_HINT, STREAM_BYTES_MIN, OtherGeometry
 from dds.client.results import PutOptions
 from dds.client.write.archive_choice import choose_with_archive
 from dds.client.write.class_choice import Choice, fit_network, narrow, widen
@@ -38,6 +39,7 @@ from dds.placement.sizing import (
     last_resort,
 )
 from dds.primitives.errors import DDSError, LedgerRefused, NotEnoughNodes
+from dds.primitives.text import counted
 from dds.primitives.units import GIB
 from dds.protocol.quote import fragment_bytes_max
 from dds.protocol.references import Role
@@ -55,6 +57,7 @@ WIDE_HINT: Final = "repeat the put when more nodes are online, or use fewer of t
 NARROWER_HINT: Final = "repeat the put: it then uses only the nodes that answer"
 
 NO_ROOM_HINT: Final = "some nodes are full: repeat the put, which then fits the data into the space that is left"
+WEAK_PARITY: Final = "weak-parity"  # the alert's code
 CHOICES_MAX: Final = 6
 CONTENT_ROLES: Final = (None, Role.PUT, Role.VERSION, Role.UPLOAD, Role.PACK)  # the others must work on a full network
 STREAM_BYTES: Final = GIB  # a stream cannot change its geometry, so it takes one with this much room,
@@ -160,7 +163,15 @@ class Fitting:
         is_hurried: bool = False,
     ) -> T:
         """Choose a class and store. A default that finds too few nodes or too little space before paying anything is retried
-        with another geometry."""
+        with another geometry. A server or a backup asks nobody before it takes less parity, so that raises an alert."""
+
+        async def alerting(choice: Choice) -> T:
+            stored = await store(choice)
+            if choice.weaker and not (choice.options.allow_degraded or is_upkeep(choice.options)):
+                found = f"the network lacks space, so new data survives the loss of only {counted(choice.geometry.m, 'node')}"
+                await asyncio.to_thread(leave_notice, self._home, WEAK_PARITY, found, MORE_SPACE_HINT, self.network.now_ms())
+            return stored
+
         new_bytes = 0
         for _ in range(CHOICES_MAX):
             choice = await choose()
@@ -168,7 +179,7 @@ class Fitting:
                 choice = replace(choice, options=replace(choice.options, sized_for=new_bytes))
             is_watched = is_hurried and choice.is_default
             try:
-                return await (self._watched(store(choice), choice, choose) if is_watched else store(choice))
+                return await (self._watched(alerting(choice), choice, choose) if is_watched else alerting(choice))
             except _TooWide:
                 continue
             except Declined as error:
@@ -195,7 +206,7 @@ class Fitting:
                 if not is_repeatable or error.fields.get("segments_paid"):
                     error.hint = NARROWER_HINT if choice.has_narrower else WIDE_HINT
                     raise
-        return await store(await choose())
+        return await alerting(await choose())
 
     def _lacked_room(self, found: Layout, error: DDSError) -> bool:
         """Whether a reservation failed because disks were full, or their remainders too small. The next choice knows that."""

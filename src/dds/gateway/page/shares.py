@@ -53,7 +53,10 @@ async def share(client: ClientSession, content: CID, path: str, term: str, conse
     if client.network.configured_ledger() is None:  # there will be no quote
         await client.open(content, path, client.keys.key_of)
         consent.require(Proposal(0, effects, []))
-    made = await sharing.share(client, content, path, term=term, confirm=confirm, progress=consent.progress)
+    # The proposal shows each warning.
+    made = await sharing.share(
+        client, content, path, term=term, allow_degraded=True, confirm=confirm, progress=consent.progress
+    )
     if made.stored is None:
         return [f"Note: {sharing.PUBLIC_NOTE}."]
     consent.link = made.link

@@ -127,7 +127,7 @@ def revoke(
     erased: Annotated[
         bool | None,
         typer.Option(
-            "--erased/--no-erased", help="Whether what was erased since then comes back. [default: ask; with --yes, it does]"
+            "--erased/--no-erased", help="Whether what was erased since then comes back. [default: ask; --yes is no answer]"
         ),
     ] = None,
 ) -> None:
@@ -203,10 +203,13 @@ class _Asking:
         some = ", ".join(names[:DIFFERENCES_SHOWN_MAX]) + ", ..." * (len(names) > DIFFERENCES_SHOWN_MAX)
         self.session.say(printable(f"erased since then: {some}"))
         if self.erased is None and self.yes:
-            self.session.say("a thief may have erased that, so it comes back; if you did, repeat: dds rm NAME --erase")
-        elif self.erased is None:
+            raise InputError(
+                "the key is frozen, but --yes does not say whether what was erased since then comes back",
+                hint="repeat the command with --erased if a thief has erased it, or with --no-erased if you have",
+            )
+        if self.erased is None:
             return not ask_yes("Did you erase all of that yourself, and should it stay erased?")
-        return self.erased is not False
+        return self.erased
 
     def confirm(self, plan: Plan) -> bool:
         self.show(plan)

@@ -14,8 +14,10 @@ from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
 from dds.apps.cli.content.put import (
     BACKUP_ADVICE,
+    DegradedOption,
     MaxPriceOption,
     TermOption,
+    is_asked,
     parse_price_max,
     puts_until,
     quote_prompt,
@@ -47,6 +49,7 @@ def share(
     term: TermOption = "",
     max_price: MaxPriceOption = "",
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quotes without asking.")] = False,
+    allow_degraded: DegradedOption = False,
     quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the link and errors.")] = False,
     listing: Annotated[
         bool, typer.Option("--list", help="List your shares with their links: all, or those of NAME[/PATH].")
@@ -88,6 +91,7 @@ def share(
                 asked=Asked(typed, content, span_of(at), confirm_difference),
                 term=term,
                 price_max=price_max,
+                allow_degraded=allow_degraded or is_asked(session, accept=yes),
                 confirm=confirm,
                 consent=read_prompt(session, yes=yes),
                 progress=report,
