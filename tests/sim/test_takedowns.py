@@ -90,6 +90,8 @@ async def a_site_is_refused(world):
         assert not await refuse(address, "--remove")
     assert await refuse("https://blog.test/index.html") == {cid_text(cid_of(data(seed, 2000))) for seed in (1, 2, 3)}
     await refuse(versions[2], home=world.founder)
+    assert versions[1] not in await refuse(address, home=world.founder), "only the owner knows the earlier versions"
+    await it.dds(it.home, "site set blog --history public")
     assert await refuse(address, home=world.founder) > set(versions[1:])
     await publish(it, 4)
     assert await refuse(address, "--remove", home=world.founder) == {versions[2]}

@@ -28,6 +28,7 @@ from dds.primitives.errors import DDSError, InputError, NoEntryError, NotFoundEr
 from dds.primitives.time_span import Span
 from dds.primitives.units import MIB
 from dds.protocol.histories import source_text
+from dds.protocol.references import ADDRESS_PREFIX, Role
 from dds.runtime.tasks import gather_all
 from dds.wire.site_history import History
 
@@ -111,9 +112,16 @@ async def _of_site(client: ClientSession, name: str) -> Named:
 
 
 async def _of_address(client: ClientSession, address: str) -> Named:
-    from dds.client.sites.reading import site_at
+    """A private history has only its live version, unless the site is this key's."""
+    from dds.client.sites.reading import site_at, site_named
 
     state = await site_at(client.heads, address, address)
+    if state.value.sealed_note and not state.gaps:
+        await client.refresh_catalog()
+        references = await asyncio.to_thread(client.catalog.references, state.value.anchors[0])
+        for name in (each.owner for each in references if each.role == Role.ADDRESS):
+            if not name.startswith(ADDRESS_PREFIX):
+                state = await site_named(client, name)
     for gap in state.gaps:
         raise gap.error
     if not state.value.history.versions:

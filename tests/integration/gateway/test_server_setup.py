@@ -17,7 +17,7 @@ import pytest
 
 from dds.apps.cli.admin.doctor_servers import examine_servers
 from dds.apps.cli.main import run
-from dds.client.keys.build_keys import create_build_key
+from dds.client.keys.build_keys import create_build_key, set_history_access
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites.sites import publish
@@ -90,6 +90,7 @@ async def test_only_the_names_of_listed_publishers_are_served_and_get_certificat
             old = await published(friend.client, tmp_path / "old", "old")
             post = cid_text((await friend.client.put(io.BytesIO(b"a post"), PutOptions())).content)
             assert (await friend.upload(FIRST, b"an upload")).status == 201
+            await set_history_access(friend.client, "blog", is_public=True)  # so its address stands for the old version too
             await create_build_key(friend.client, "blog", TOKEN, friend.client.home.client_config(), tmp_path / "ci")
         async with open_client(Home(tmp_path / "ci")) as builder:
             address = (await published(builder, tmp_path / "new", "new")).site.address

@@ -34,6 +34,11 @@ def note_former(catalog: Catalog, keys: Iterable[bytes], root: bytes) -> None:
     catalog.secrets.put({_PREFIX + each: _ROOT if each == root else b"revoked" for each in keys})
 
 
+def formers_among(secret_names: Iterable[bytes]) -> list[bytes]:
+    """The keys that `note_former` has put among a catalog's secrets."""
+    return [name.removeprefix(_PREFIX) for name in secret_names if name.startswith(_PREFIX)]
+
+
 def is_own(network: Network, catalog: Catalog, signer: bytes) -> bool:
     return signer == network.key.public or bool(catalog.secrets.get(_PREFIX + signer))
 

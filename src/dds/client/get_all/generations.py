@@ -21,7 +21,6 @@ from dds.client.keys.registration import ROOT_HEIR
 from dds.client.keys.ring import generation_of, read_ring, salt_of
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.stores.state import Gap
-from dds.content.private import Keys
 from dds.ledger.records import KEY_RINGS, WORKING_KEYS
 from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
 from dds.primitives.keys import SigningKey
@@ -109,7 +108,7 @@ class Generations:
         if stores is None or any(each.holdings and each.holdings.has_catalog for each in read):
             return []
         keys = [*(each.key for each in self.all), *formers]
-        holdings = Holdings(await sessions.of(read[0].key), [Keys(each.seed) for each in keys])
+        holdings = Holdings(await sessions.of(read[0].key), keys)
 
         def take() -> None:
             accounts = {each.public for each in keys}

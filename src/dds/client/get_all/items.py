@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from dds.client.buckets.reader import Index, read_store
+from dds.client.discovery.former_keys import formers_among
 from dds.client.get_all.selection import Choice, Rank, choose_versions
 from dds.client.links import link_text
 from dds.client.objects.shares import origin_of
@@ -25,6 +26,7 @@ from dds.client.replicated.heads.holders import Poll
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import LeftOut, Progress
 from dds.client.session import ClientSession
+from dds.client.sites.history_access import unseal_own_site
 from dds.client.sites.reading import Site, site_at
 from dds.client.sites.site_head import is_site_name, label_of
 from dds.client.stores.posts.reading import WHOLE as POSTS_LOG
@@ -34,9 +36,10 @@ from dds.client.uploads.reader import read_uploads
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES
 from dds.content.private import Keys
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, NotFoundError, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key, key_text
+from dds.primitives.keys import SigningKey
 from dds.primitives.units import CID_BYTES
 from dds.protocol.catalog import merge, promised_ms, references_of
 from dds.protocol.histories import Version
@@ -48,6 +51,7 @@ from dds.runtime.dates import exact_text, iso_text
 from dds.runtime.tasks import finished
 from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.disk.fileops import disk_errors
+from dds.storage.homes.home import Home
 from dds.storage.trees.portable_names import split_ending
 from dds.wire.catalog import CONTENT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry, decode_entry
 from dds.wire.heads import ANCHOR_BYTES
@@ -106,7 +110,9 @@ class Holdings:
     """Call `read`, then `items`. `formers`: other keys of the identity, whose private content this one may have inherited."""
 
     client: ClientSession
-    formers: Sequence[Keys] = ()
+    formers: Sequence[SigningKey] = ()
+    home: Home | None = None  # the user's, which is not the session's
+    all_versions: bool = False  # the earlier versions of sites are wanted too
     gaps: list[Gap] = field(default_factory=list)
     doubts: list[Gap] = field(default_factory=list)
     has_catalog: bool = False
@@ -247,6 +253,12 @@ class Holdings:
         states = [await site_at(self.client.heads, each, name) for each in sorted(names)]
         best = max(states, key=lambda each: (each.value.live is not None, len(each.value.names)), default=State(Site()))
         self.sites[name] = self._noting(best)
+        if not name.startswith(ADDRESS_PREFIX):
+            accounts = formers_among(self.secrets)
+            try:
+                self.sites[name] = await unseal_own_site(self.client, name, best.value, self.formers, accounts, self.home)
+            except FormatError as error:
+                (self.gaps if self.all_versions else self.doubts).append(Gap(f"the earlier versions of the site {name}", error))
         if best.value.live is None and not best.unreadable:
             self.doubts.append(Gap(f"the versions of the site {name}", NotFoundError("no holder of its address was found")))
 
@@ -385,7 +397,8 @@ class Holdings:
 
     def _key_of(self, salt: bytes) -> bytes:
         own = Keys(self.client.network.key.seed, lambda name: self.secrets.get(name, b""))
-        return next(filter(None, (each.key_of(salt) for each in (own, *self.formers))), b"")
+        formers = (Keys(each.seed) for each in self.formers)
+        return next(filter(None, (each.key_of(salt) for each in (own, *formers))), b"")
 
 
 def _is_blob(content: CID, subject: str) -> bool:

@@ -22,7 +22,6 @@ from dds.client.payment.read_quoter import ReadConsent
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.stores.state import Gap
-from dds.content.private import Keys
 from dds.primitives.errors import ConfigError, InputError, NotFoundError
 from dds.primitives.ids import account_text
 from dds.primitives.keys import SigningKey
@@ -96,7 +95,7 @@ async def get_all(
 
         async def read(key: SigningKey, formers: Sequence[SigningKey]) -> Holdings:
             local = await asyncio.to_thread(_local_catalog, own[0]) if own and own[1].public == key.public else ({}, {})
-            holdings = Holdings(await sessions.of(key), [Keys(each.seed) for each in formers])
+            holdings = Holdings(await sessions.of(key), formers, own[0] if own else None, all_versions)
             await holdings.read(stack, *local)
             return holdings
 

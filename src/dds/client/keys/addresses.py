@@ -27,10 +27,9 @@ from dds.protocol.heads import next_sequence
 from dds.protocol.references import puts, united, version_of
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.working_key import derive_working_key
-from dds.wire.codec import encode
 from dds.wire.heads import verify_record
 from dds.wire.ipns import sign_record
-from dds.wire.site_history import SALT_BYTES, Delegation, History, SitePoint
+from dds.wire.site_history import SALT_BYTES, Delegation, History, SitePoint, encode_history
 
 NO_BUILD_KEY: Final = b"\0"  # as the salt in a delegated address
 
@@ -51,7 +50,8 @@ async def delegate(
     # With both fields it reads as revoked, so no home that still has the root overwrites it, whatever its release.
     note = replace(history.abridged, parent=address.key.name, build_salt=history.build_salt if built else NO_BUILD_KEY)
     path = f"/ipns/{(built or site_key(client, client.network.key, name, label)).name}"
-    raw = sign_record(address.key.signer, path, sequence, ends_ms=now_ms + VALIDITY_MS, ttl_s=address.ttl_s, note=encode(note))
+    sealed = encode_history(note, address.key.signer, shows_live=False)
+    raw = sign_record(address.key.signer, path, sequence, ends_ms=now_ms + VALIDITY_MS, ttl_s=address.ttl_s, note=sealed)
     delegation = Delegation(label, address.key.public, raw, built.signer.seed if built else None)
     await record_delegation(client, name, delegation)
     return delegation

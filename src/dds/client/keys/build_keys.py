@@ -26,9 +26,11 @@ from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import budget_limit, set_budget, warn_of_draining
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.session import ClientSession, open_client
+from dds.client.sites.history_access import count_exposed, seal_own_address
 from dds.client.sites.reading import site_names
 from dds.client.sites.site_head import (
     SiteHead,
+    change_site,
     commit_head,
     delegation_of,
     find_site,
@@ -48,7 +50,15 @@ from dds.ledger.records import CONTRACTS, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, FormatError, InputError, LedgerRefused, NotFoundError, UnavailableError
+from dds.primitives.errors import (
+    DDSError,
+    FormatError,
+    HeadConflict,
+    InputError,
+    LedgerRefused,
+    NotFoundError,
+    UnavailableError,
+)
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.storage.homes.build_home import BuildSecret
@@ -197,6 +207,32 @@ async def revoke_build_key(
         with suppress(DDSError):  # this only informs the build server
             await _seal(client, await read_head(client, key), salt)
     return Revocation(site_of(name, replace(after, delegation=delegation)), returned, plan.differences)
+
+
+async def set_history_access(client: ClientSession, name: str, *, is_public: bool, root: SigningKey | None = None) -> Site:
+    """Choose whether anybody with the address can list a site's versions. A working home needs its `root` only to encrypt
+    the list that release 0.4 has left in an address.
+
+    Raises:
+        InputError: the history is private, but not that list. NotFoundError: there is no such site. As `Heads.update`.
+    """
+
+    async def change(head: SiteHead) -> History:
+        return require_published(head, name).history.with_access(is_public=is_public)
+
+    await client.refresh_catalog()
+    _, head = await change_site(client, name, await find_site(client, name), change)
+    if is_public:
+        return site_of(name, head)
+    if root is None or head.delegation is None:
+        await seal_own_address(client, name, head)
+    elif await count_exposed(client, head):
+        _, address, _ = await _address(client, name, root)
+        if address.record is None or address.record.path != f"/ipns/{head.key.name}":
+            raise HeadConflict(f"the address of {name} now leads to another key", hint="run it again")
+        built = head.key if head.has_build_key else None
+        await repoint(client, address, await delegate(client, name, head.delegation.label, address, address.history, built))
+    return site_of(name, head)
 
 
 async def _address(client: ClientSession, name: str, root: SigningKey | None) -> tuple[SigningKey, SiteHead, Delegation | None]:

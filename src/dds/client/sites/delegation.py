@@ -23,7 +23,7 @@ from dds.protocol.catalog import references_of
 from dds.protocol.references import Role
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.disk.fileops import write_atomic
-from dds.storage.homes.home import private_directory
+from dds.storage.homes.home import Home, private_directory
 from dds.storage.homes.working_key import working_key_of
 from dds.wire.catalog import Entry
 from dds.wire.codec import decode, encode
@@ -52,9 +52,7 @@ def spare_addresses(root: SigningKey, key: SigningKey, network: str) -> tuple[by
 
 async def find_delegation(client: ClientSession, name: str, *, ask: bool = True) -> Delegation | None:
     """Without `ask`, or while the ledger is unreachable, the home's copy is enough. Raises as `RestorePoints`."""
-    known = None
-    with suppress(OSError, FormatError):
-        known = decode(await asyncio.to_thread(_file(client, name).read_bytes), Delegation)
+    known = await remembered_delegation(client.home, client.network.key.public, name)
     if known is not None and not ask:
         return known
     try:
@@ -125,11 +123,17 @@ async def record_delegation(client: ClientSession, name: str, delegation: Delega
 
 
 async def remember_delegation(client: ClientSession, name: str, delegation: Delegation) -> None:
-    await asyncio.to_thread(_remember, _file(client, name), delegation)
+    await asyncio.to_thread(_remember, _file(client.home, client.network.key.public, name), delegation)
 
 
-def _file(client: ClientSession, name: str) -> Path:
-    return client.home.root / "addresses" / f"{client.network.key.public.hex()[:16]}-{name}"
+async def remembered_delegation(home: Home, account: bytes, name: str) -> Delegation | None:
+    with suppress(OSError, FormatError):
+        return decode(await asyncio.to_thread(_file(home, account, name).read_bytes), Delegation)
+    return None
+
+
+def _file(home: Home, account: bytes, name: str) -> Path:
+    return home.root / "addresses" / f"{account.hex()[:16]}-{name}"
 
 
 def _remember(path: Path, delegation: Delegation) -> None:

@@ -6,8 +6,9 @@ If too few holders answer, the value is the newest that any of them shows, with 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from dds.client.replicated.heads.heads import Heads
 from dds.client.replicated.heads.keys import HeadKey
@@ -18,11 +19,12 @@ from dds.client.stores.state import Gap, State
 from dds.primitives.cid import CID, parse_cid
 from dds.primitives.errors import DDSError, FormatError
 from dds.primitives.ipns_names import ed25519_public
+from dds.primitives.keys import SigningKey
 from dds.protocol.references import ADDRESS_PREFIX, Role
 from dds.wire.codec import decode
 from dds.wire.heads import anchor_of
 from dds.wire.ipns import Record
-from dds.wire.site_history import History, SitePoint, decode_history
+from dds.wire.site_history import History, SitePoint, decode_history, is_sealed
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,6 +35,8 @@ class Site:
     live: CID | None = None  # also of a name that has no history
     names: tuple[str, ...] = ()  # of the heads that lead to it, the address first; none at a restore point
     head: SiteHead | None = None  # only by name
+    sealed_note: bytes = b""  # only by address, if `history` has just the live version; see `unseal_site`
+    build_salt: bytes = b""  # of the build key that the address names
 
     @property
     def anchors(self) -> list[CID]:
@@ -41,12 +45,14 @@ class Site:
 
 async def site_at(heads: Heads, address: str, name: str) -> State[Site]:
     """Follow an address, or the name of any head behind it. Needs no key and no ledger. `name` is only for the owner.
+    Of a private history it gives the live version.
 
     No `live` and no gap: nothing is published under the last of `names`.
     """
     first = address
     names = list[str]()
     found = State(Site())
+    build_salt = b""
     try:
         while len(names) < STEPS_MAX and ed25519_public(address) is not None:
             names.append(address)
@@ -56,11 +62,20 @@ async def site_at(heads: Heads, address: str, name: str) -> State[Site]:
             address = rest.partition("/")[0]
             if kind == "ipfs":
                 site = Site(_history_in(record), record.ttl_s, record.sequence, parse_cid(address), tuple(names))
+                site = replace(site, sealed_note=record.note if is_sealed(record.note) else b"", build_salt=build_salt)
                 return _state(site, name, found)
+            build_salt = build_salt or _history_in(record).build_salt
         raise FormatError(f"{first} does not lead to content", hint="ask its publisher to publish it again")
     except DDSError as error:
         found.unreadable.append(Gap(f"the site {name}", error))
         return _state(Site(names=tuple(names)), name, found)
+
+
+def unseal_site(site: Site, signers: Iterable[SigningKey]) -> Site:
+    """Give a site from `site_at` its whole history, if one of `signers` is that of its last head. Raises FormatError."""
+    public = ed25519_public(site.names[-1])
+    signer = next((each for each in signers if each.public == public), None)
+    return site if signer is None else replace(site, history=decode_history(site.sealed_note, signer), sealed_note=b"")
 
 
 async def site_named(client: ClientSession, name: str, *, ask: bool = True) -> State[Site]:

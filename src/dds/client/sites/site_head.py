@@ -25,7 +25,7 @@ from dds.storage.homes.working_key import derive_working_key, working_key_of
 from dds.wire.codec import encode
 from dds.wire.heads import anchor_of
 from dds.wire.ipns import Record
-from dds.wire.site_history import Delegation, History, SitePoint, decode_history
+from dds.wire.site_history import Delegation, History, SitePoint, decode_history, encode_history
 
 LABEL_ENDING: Final = ".site"
 CONFLICTS_MAX: Final = 16
@@ -120,7 +120,7 @@ async def recall_head(client: ClientSession, key: HeadKey) -> SiteHead:
 
 
 def head_of(key: HeadKey, record: Record | None) -> SiteHead:
-    return SiteHead(key, record, History() if record is None else decode_history(record.note))
+    return SiteHead(key, record, History() if record is None else decode_history(record.note, key.signer))
 
 
 def anchors_of(head: SiteHead) -> list[CID]:
@@ -182,7 +182,8 @@ async def write_head(
 ) -> SiteHead:
     """Point at the newest version, or at `path`. Raises as `Heads.update`."""
     path = path or f"/ipfs/{cid_text(CID(history.versions[0].content))}"
-    record = await client.heads.update(head.key, head.record, path, note=encode(history), ttl_s=ttl_s or head.ttl_s)
+    note = encode_history(history, head.key.signer, shows_live=path.startswith("/ipfs/"))
+    record = await client.heads.update(head.key, head.record, path, note=note, ttl_s=ttl_s or head.ttl_s)
     return SiteHead(head.key, record, history, head.delegation)
 
 

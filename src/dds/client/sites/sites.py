@@ -39,6 +39,7 @@ from dds.client.sites.endowed_term import (
     unmatched_until,
     warn_unmatched,
 )
+from dds.client.sites.history_access import seal_or_note
 from dds.client.sites.site_head import (
     LABEL_ENDING,
     SiteHead,
@@ -95,6 +96,7 @@ class Site:
     keep: int
     versions: tuple[Version, ...]  # the newest first
     has_build_key: bool
+    has_public_history: bool = False
 
     @property
     def path(self) -> str:
@@ -114,7 +116,8 @@ class Publication:
 
 
 def site_of(name: str, head: SiteHead) -> Site:
-    return Site(name, head.address, head.ttl_s, head.history.keep, head.history.versions, head.has_build_key)
+    history = head.history
+    return Site(name, head.address, head.ttl_s, history.keep, history.versions, head.has_build_key, history.is_public)
 
 
 def catalog_names(name: str) -> tuple[str, str]:
@@ -492,19 +495,22 @@ async def _switch(
         return note is not None and note.put_ms == put_ms[content]
 
     before, after = await change_site(client, name, head, noting, ttl_s)
-    done = Publication(site_of(name, after), before.history.versions[:1] != after.history.versions[:1])
+    is_new = before.history.versions[:1] != after.history.versions[:1]
+    done = Publication(site_of(name, after), is_new, notes=await seal_or_note(client, name, after))
     kept, listed = ({CID(each.content) for each in head.history.versions} for head in (after, before))
     abandoned_ms = client.network.now_ms() - ABANDONED_MS
     dropped = [each for each in put_ms if each not in kept and (each in listed or put_ms[each] < abandoned_ms)]
     if not dropped:
         return done
     if not await asyncio.to_thread(lambda: all(map(client.catalog.content, kept))):
-        return replace(done, notes=["old versions stay for now: they may share data with versions from another home"])
+        note = "old versions stay for now: they may share data with versions from another home"
+        return replace(done, notes=[*done.notes, note])
     try:
         endowed = await endowed_among(client, dropped)
         plan = await client.remove(dropped, which=is_dropped, is_undoable=True)
         await note_rollbacks(client, before.history, dropped)
     except DDSError as error:
-        return replace(done, notes=[f"old versions stay until a later publication: {error.message}"])
+        return replace(done, notes=[*done.notes, f"old versions stay until a later publication: {error.message}"])
     notes = [f"the site has dropped {cid_text(each)}, but its endowment goes on keeping that version" for each in endowed]
-    return replace(done, removed=[each for each in dropped if each not in plan.staying], notes=notes, removal=plan)
+    removed = [each for each in dropped if each not in plan.staying]
+    return replace(done, removed=removed, notes=[*done.notes, *notes], removal=plan)

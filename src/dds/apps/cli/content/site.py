@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Literal
 
 import typer
 
@@ -34,6 +34,7 @@ def app() -> typer.Typer:
     command(made, "list")(list_sites)
     for each in (history, rollback, renew, key, revoke):
         command(made)(each)
+    command(made, "set")(set_site)
     return made
 
 
@@ -95,12 +96,46 @@ def history(session: Session, name: NameArgument) -> None:
         + ("  not paid for by this home" if each.number in elsewhere else "")
         for each in site.versions
     ]
-    session.result({**site_fields(site), "versions": site.versions, "not_in_this_home": elsewhere}, rows)
+    session.result({**_access_fields(site), "versions": site.versions, "not_in_this_home": elsewhere}, rows)
     if elsewhere:
         session.say("a version that was removed, or published from another home, may be gone; a rollback pays for it first")
     build_key = "; it has a build key" if site.has_build_key else ""
     session.say(f"{name} is at {site.path}, and keeps {counted(site.keep, 'version')}{build_key}")
+    if site.has_public_history:
+        session.say(_access_line(site))
     session.say(dnslink_line(site))
+
+
+def set_site(
+    session: Session,
+    name: NameArgument,
+    history: Annotated[
+        Literal["private", "public"],
+        typer.Option("--history", help="public: anybody with the address can list and read every kept version."),
+    ],
+    backup: BackupOption = None,
+    passphrase_file: PassphraseOption = None,
+) -> None:
+    """Choose who can list a site's versions.
+
+    A site's history is private at first: its address gives only the live version. The choice holds for all later
+    publications. A protected home needs --backup only if the command asks for it.
+    """
+    from dds.client.keys.build_keys import set_history_access
+
+    root = None if backup is None else root_key(session, backup, passphrase_file)
+    site = with_client(session, lambda client: set_history_access(client, name, is_public=history == "public", root=root))
+    session.result(_access_fields(site), _access_line(site))
+
+
+def _access_fields(site: Site) -> dict[str, object]:
+    return {**site_fields(site), "history": "public" if site.has_public_history else "private"}
+
+
+def _access_line(site: Site) -> str:
+    if site.has_public_history:
+        return f"the history of {site.name} is public: anybody with its address can read every kept version"
+    return f"the history of {site.name} is private: its address gives only the live version"
 
 
 def rollback(
