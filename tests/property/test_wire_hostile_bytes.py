@@ -47,7 +47,7 @@ PARSERS: dict[str, Callable[[bytes], object]] = {
             *(api.ManifestRequest, api.ManifestReply, api.ContentReply, api.SegmentReply, api.HoldingRequest),
             *(api.HoldingReply, api.ReadRequest, api.LeavesRequest, api.LeavesReply, Signed, Receipt),
             *(origin.OriginPut, origin.OriginJob, origin.OriginJobs),
-            *(retrieval.EdgeReadRequest, retrieval.ReadingTerms, retrieval.VoucherRequest),
+            *(retrieval.EdgeReadRequest, retrieval.ReadingTerms, retrieval.VoucherRequest, retrieval.RecentReads),
             *(retrieval.PopularityRequest, retrieval.PopularityReply),
             *(dialback.DialbackRequest, dialback.DialbackReply, dialback.SelfTestRequest, dialback.SelfTestReply),
             *(punching.PunchRequest, punching.PunchReply),

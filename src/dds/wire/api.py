@@ -62,6 +62,7 @@ PROBED_HOLDERS = 3  # holders that one read's probes typically reach; each count
 FOR_REPAIR = "?for=repair"  # appended to a fragment path
 FOR_UPKEEP = "for=upkeep"  # query field for a read that does not count toward popularity
 METADATA = "metadata"  # query field beside FOR_UPKEEP, for a catalog or an index
+RESUMED = "resumed"  # query field for a read that an interrupted download may have paid for
 READ_PATH = "/v1/read"
 REPAIR_READ_PATH = "/v1/read/repair"
 
@@ -88,6 +89,10 @@ def is_upkeep(query: str) -> bool:
 
 def is_metadata(query: str) -> bool:
     return METADATA in query.split("&")
+
+
+def is_resumed(query: str) -> bool:
+    return RESUMED in query.split("&")
 
 
 class ErrorReply(Message, frozen=True):

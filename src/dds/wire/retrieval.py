@@ -3,10 +3,11 @@
     POST /v1/edge/read       EdgeReadRequest -> frame list (wire/api.py): one frame per block, absent if it is not cached
     GET  /v1/reading/terms   ReadingTerms: the node's price, and the caller's account
     POST /v1/reading/voucher VoucherRequest -> ReadingTerms
+    GET  /v1/reading/recent  RecentReads
     POST /v1/popularity      PopularityRequest -> PopularityReply
     POST /v1/read-rates      ReadRatesRequest -> ReadRatesReply
 
-The first three need an authenticated peer, since the node keeps an account for each NodeID. Money is in base units, as in the
+The first four need an authenticated peer, since the node keeps an account for each NodeID. Money is in base units, as in the
 vouchers (wire/vouchers.py). Source: docs/spec/retrieval.md.
 """
 
@@ -29,6 +30,9 @@ READ_RATES_PATH: Final = "/v1/read-rates"
 READ_RATES_BYTES_MAX: Final = 16 * KIB  # of a request or a reply
 
 BlockID = Annotated[bytes, Meta(min_length=CID_BYTES, max_length=CID_BYTES)]
+RECENT_PATH: Final = "/v1/reading/recent"
+RECENT_ITEMS_MAX: Final = 1024  # fragments and blocks: as many as a read window requests
+RECENT_BYTES_MAX: Final = RECENT_ITEMS_MAX * (CID_BYTES + 2) + KIB
 
 
 class EdgeReadRequest(Message, frozen=True):
@@ -74,3 +78,9 @@ class ReadRatesRequest(Message, frozen=True):
 
 class ReadRatesReply(Message, frozen=True):
     rates: Annotated[list[Bytes], Meta(max_length=POPULARITY_CONTENTS_MAX)]  # thousandths of a read a day, in the same order
+
+
+class RecentReads(Message, frozen=True):
+    """The fragment roots and CIDs that a node remembers having sent to this reader."""
+
+    items: Annotated[list[bytes], Meta(max_length=RECENT_ITEMS_MAX)]

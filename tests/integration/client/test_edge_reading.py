@@ -275,6 +275,9 @@ class Meter:
         self.admit(request)
         return lambda byte_count: self.served(request, byte_count)
 
+    def record_reply(self, _request: Request, _reply: object) -> int:
+        return 0
+
     def admit(self, request: Request) -> None:
         if self.bytes >= self.limit:
             raise PaymentRequired("pay first")

@@ -1,6 +1,6 @@
-"""Marks the requests of maintenance operations, so that nodes do not count them as reads.
+"""Marks the requests of maintenance operations, so that nodes do not count them as reads, and those of resumed downloads.
 
-Tasks that the operation starts inherit the mark. Source: docs/spec/tiering.md, "Popularity".
+Tasks that the operation starts inherit the mark. Source: docs/spec/tiering.md, "Popularity"; docs/spec/retrieval.md.
 """
 
 from __future__ import annotations
@@ -10,13 +10,14 @@ from contextvars import ContextVar
 from functools import wraps
 from typing import Any, Final, ParamSpec, TypeVar
 
-from dds.wire.api import FOR_UPKEEP, METADATA
+from dds.wire.api import FOR_UPKEEP, METADATA, RESUMED
 
 Params = ParamSpec("Params")
 T = TypeVar("T")
 
 _is_upkeep: Final = ContextVar("is_upkeep", default=False)
 _is_metadata: Final = ContextVar("is_metadata", default=False)
+_is_resumed: Final = ContextVar("is_resumed", default=False)
 
 
 def upkeep(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Params, Coroutine[Any, Any, T]]:
@@ -27,6 +28,15 @@ def upkeep(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Para
 def metadata(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Params, Coroutine[Any, Any, T]]:
     """Decorates the read of a catalog or an index. As part of its owner's upkeep, it passes every traffic cap."""
     return _marking(_is_metadata, operation)
+
+
+def resumed(operation: Callable[Params, Coroutine[Any, Any, T]]) -> Callable[Params, Coroutine[Any, Any, T]]:
+    """Decorates the reads of a download that continues an interrupted one. Nodes do not charge again for what they sent it."""
+    return _marking(_is_resumed, operation)
+
+
+def is_resuming() -> bool:
+    return _is_resumed.get()
 
 
 def _marking(
@@ -46,6 +56,7 @@ def _marking(
 
 
 def marked(path: str) -> str:
-    """Add the maintenance mark to a request path if the current operation has it."""
-    fields = f"{FOR_UPKEEP}&{METADATA}" if _is_metadata.get() else FOR_UPKEEP
-    return f"{path}{'&' if '?' in path else '?'}{fields}" if _is_upkeep.get() else path
+    """Add the current operation's marks to a request path."""
+    marks = {FOR_UPKEEP: _is_upkeep.get(), METADATA: _is_upkeep.get() and _is_metadata.get(), RESUMED: _is_resumed.get()}
+    fields = "&".join(name for name, is_set in marks.items() if is_set)
+    return f"{path}{'&' if '?' in path else '?'}{fields}" if fields else path

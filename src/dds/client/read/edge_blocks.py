@@ -20,6 +20,7 @@ from typing import Final, Protocol
 
 from dds.client.discovery.connections import PING_REPLY_BYTES_MAX, PING_TIMEOUT_S
 from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import marked
 from dds.client.read.known_packs import PackedBlocks
 from dds.client.results import Culprit
 from dds.content.block import Ref
@@ -164,7 +165,7 @@ class Edges:
                 raw = await client.link.run(
                     transfer,
                     lambda flow: client.post(
-                        node, EDGE_READ, request, max_bytes=REPLY_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S, flow=flow
+                        node, marked(EDGE_READ), request, max_bytes=REPLY_BYTES_MAX, timeout_s=REQUEST_TIMEOUT_S, flow=flow
                     ),
                 )
                 frames = decode_frames(raw, max_frame_bytes=BLOCK_BYTES_MAX)

@@ -22,8 +22,9 @@ from dds.client.discovery.queries import are_proven, leaves_of
 from dds.client.discovery.retry import NONE, Retry, is_transient
 from dds.client.discovery.rooms import find_room
 from dds.client.discovery.segments import Segment
-from dds.client.discovery.upkeep import metadata
+from dds.client.discovery.upkeep import is_resuming, metadata
 from dds.client.read.early_blocks import EarlyBlocks
+from dds.client.read.paid_before import PaidBefore
 from dds.client.read.unpacking import StripeBytes, all_pieces, joined, pieces_of, take_blocks
 from dds.client.results import Culprit
 from dds.client.transfer.fragment import Downloader
@@ -112,6 +113,7 @@ class Fetcher:
     is_sequential: bool = field(init=False, default=False)  # the rest of a stripe will probably be read soon
     is_sparse: bool = field(init=False, default=False)  # what lies between the wanted blocks is probably on disk already
     failures: dict[Hashable, DDSError] | None = field(init=False, default=None)  # if set, see `unless_failed`
+    _paid_before: PaidBefore = field(init=False)
     _early: list[EarlyBlocks] = field(init=False, default_factory=list)
     _decoded: dict[bytes, int] = field(init=False, default_factory=dict)  # by segment, a bit for each stripe
     _batch_ends: list[tuple[bytes, int]] = field(init=False, default_factory=list)
@@ -119,6 +121,7 @@ class Fetcher:
 
     def __post_init__(self) -> None:
         self.downloader = Downloader(self.network, Operation(waiting=self.patience.tell))
+        self._paid_before = PaidBefore(self.network)
         if self.patience.limit_s:
             self.patience = replace(self.patience, link=self.network.client.link)
 
@@ -298,6 +301,10 @@ class Fetcher:
 
     async def _known_stripe(self, segment: Segment, number: int, wanted: list[Wanted], ahead: Sequence[Piece]) -> StripeBytes:
         machine = self._plan(segment, number, wanted)
+        if is_resuming() and (machine.k == 1 or not machine.doubtful.isdisjoint(range(machine.k))):  # there is a choice
+            indices = (each.index for each in segment.record.records[number] if each.index not in machine.doubtful)
+            await self._paid_before.ask(node for index in indices for node in segment.holders_of(index))
+            machine = self._plan(segment, number, wanted)
         if machine.doubtful.isdisjoint(want.slot for want in wanted) and not self._decodes_soon(segment, machine):
             return await self._read(segment, number, machine, ahead)
         turn = self.pieces.turn(segment.encoding, number)
@@ -318,6 +325,9 @@ class Fetcher:
         ranked = range(shape.k if shape.k > 1 else 0, width)
         speed = {i: ranking.expected_s(holders[i][0]) if holders[i] else 0.0 for i in ranked}
         preference = sorted(ranked, key=speed.__getitem__) if shape.k > 1 else self._copies(width, speed)
+        if is_resuming():
+            rows = segment.record.records[number]
+            preference.sort(key=lambda i: not (holders[i] and self._paid_before.has(holders[i][0], rows[i].root)))
         if self.is_sequential:  # the data slots are needed anyway, and a begun fragment only has to be completed
             begun = {piece.index for piece in self.pieces.of(segment.encoding, number)}
             preference = [*range(ranked.start), *sorted(preference, key=lambda index: index not in begun)]

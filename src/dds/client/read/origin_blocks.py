@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.upkeep import marked
 from dds.client.results import Culprit
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text, matches
@@ -78,7 +79,7 @@ class OriginBlocks:
         )
 
     async def _ask(self, node: NodeID, ref: Ref) -> bytes | None:
-        path = f"/v1/blocks/{cid_text(ref.cid)}"
+        path = marked(f"/v1/blocks/{cid_text(ref.cid)}")
         client, transfer = self._network.client, Transfer(node, min(ref.bytes_max, ref.tsize or 0))
         try:
             block = await client.link.run(

@@ -9,11 +9,12 @@ from __future__ import annotations
 import asyncio
 import os
 import stat
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from dds.client.discovery.upkeep import resumed
 from dds.client.read.dag_host import Answer
 from dds.client.read.early_blocks import early_receiver
 from dds.client.results import LeftOut
@@ -44,7 +45,7 @@ class Supply:
 
     def __init__(
         self,
-        fetch: Callable[[Sequence[Request]], Awaitable[list[bytes]]],
+        fetch: Callable[[Sequence[Request]], Coroutine[Any, Any, list[bytes]]],
         local: Sequence[LocalBlocks],
         *,
         keep_going: bool,
@@ -58,7 +59,7 @@ class Supply:
         self._overwrite = overwrite
         self._is_refused = is_refused
         self._is_skipped = is_skipped
-        self._fetch = fetch
+        self._fetch = resumed(fetch) if any(each.is_staged for each in local) else fetch
         self._local = local
         self._keep_going = keep_going
         self._disk = asyncio.Lock()  # concurrent batches would make a hard disk seek

@@ -13,6 +13,7 @@ from dds.node.edge.cache import Edge
 from dds.node.part import Part
 from dds.node.reads.port import Blocks, ReadingMeter
 from dds.primitives.units import CID_BYTES, KIB
+from dds.protocol.resumed_reads import Sent
 from dds.runtime.workers import Worker
 from dds.transport.routes import Request, Response, Route
 from dds.wire.api import encode_frames
@@ -49,6 +50,7 @@ class EdgePart(Part):
         wanted = partial(Blocks, message.content, partial(self.edge.are_of_content, message))
         charge = None if self._meter is None else await self._meter.payer_of(request, wanted)
         blocks = await self.edge.read(message, request.address)
-        if charge is not None:
-            charge(sum(len(block) for block in blocks if block is not None))
+        if self._meter is not None and charge is not None:
+            sent = [Sent(cid, 0, len(block)) for cid, block in zip(message.blocks, blocks, strict=True) if block is not None]
+            charge(sum(each.hi for each in sent) - self._meter.record_reply(request, sent))
         return Response(200, encode_frames(list(blocks)))

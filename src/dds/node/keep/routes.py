@@ -31,6 +31,7 @@ from dds.primitives.errors import DDSError, InputError, LimitError, NotFoundErro
 from dds.primitives.hashing import Buffer
 from dds.primitives.ids import ID_BYTES, UPLOAD_ID_BYTES, FragmentRoot, NodeID, SegmentID, UploadID, parse_id
 from dds.primitives.units import BLOCK_BYTES_MAX, KIB
+from dds.protocol.resumed_reads import Sent
 from dds.runtime.metrics import CONTENT_TYPE as METRICS_TYPE
 from dds.storage.fragments.image import ImageBuffer
 from dds.transport.payload import Parts
@@ -117,6 +118,13 @@ class RouteHooks:
     meet: Callable[[list[bytes]], Awaitable[None]] | None = None  # before manifests are ranked; may query the ledger
 
 
+@dataclass(frozen=True, slots=True)
+class _DataResponse(Response):
+    """Tells the meter which bytes its body has."""
+
+    sent: Sequence[Sent] = ()
+
+
 class NodeRoutes:
     """A node's request handlers."""
 
@@ -200,7 +208,8 @@ class NodeRoutes:
             charge = await meter.payer_of(request, None if wanted is None else partial(wanted, request))
             response = await route.handler(request)
             if response.status < 300:
-                charge(len(response.body))
+                sent = response.sent if isinstance(response, _DataResponse) else ()
+                charge(len(response.body) - meter.record_reply(request, sent))
             return response
 
         return replace(route, handler=handle)
@@ -407,14 +416,20 @@ class NodeRoutes:
         async def read(_start: int, _stop: int) -> bytes:
             return body
 
-        return await ranged_response(request, size, read)
+        response = await ranged_response(request, size, read)
+        span = requested_span(request.headers, size)
+        sent = [] if span is None else [Sent(root, span.start, span.stop)]
+        return _DataResponse(response.status, response.body, response.content_type, response.headers, sent=sent)
 
     async def _read(self, request: Request) -> Response:
         message = decode(request.body, ReadRequest, max_bytes=READ_REQUEST_BYTES_MAX)
         frames = await self._run(self._service.read_many, message)
+        sent = []
         for item, frame in zip(message.items, frames, strict=True):
-            self._count(request, FragmentRoot(item.root), 0 if frame is None else len(frame))
-        return Response(200, Parts(frames_head(frames), *(frame for frame in frames if frame is not None)))
+            size_bytes = 0 if frame is None else len(frame)
+            self._count(request, FragmentRoot(item.root), size_bytes)
+            sent.append(Sent(item.root, item.offset, item.offset + size_bytes))
+        return _DataResponse(200, Parts(frames_head(frames), *(frame for frame in frames if frame is not None)), sent=sent)
 
     async def _leaves(self, _request: Request, message: LeavesRequest) -> LeavesReply:
         return await self._run(self._service.leaves, message)
@@ -435,7 +450,7 @@ class NodeRoutes:
         for source in self._block_sources:
             block = await source(cid)
             if block is not None:
-                return Response(200, block)
+                return _DataResponse(200, block, sent=[Sent(cid, 0, len(block))])
         raise NotFoundError(f"block {cid_text(cid)} is not served here")
 
     # ---- parts

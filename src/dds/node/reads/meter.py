@@ -3,6 +3,7 @@
     GET  /v1/reading/terms    the node's price and the reader's balance
     POST /v1/reading/voucher  a voucher, accepted if it is genuine, the sender's own, and for this node
     GET  /v1/reading/last-voucher  the reader's best voucher, for a home that has no record of it
+    GET  /v1/reading/recent   what a resumed download of this reader gets for free
 
 A voucher must be signed by the key that reads, so one copied from the ledger is worthless. Its backing is checked on the ledger
 at most once per second per payer. While the ledger is unreachable, vouchers of known payers are kept and count up to the last
@@ -15,7 +16,7 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Executor
 from functools import lru_cache, partial
 from pathlib import Path
@@ -33,10 +34,19 @@ from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens, mul_div_ceil, short_tokens
 from dds.primitives.units import KIB, MIB, human_bytes
 from dds.protocol.reading_account import DAY_MS, ReaderAccount, ReaderAccounts, ReadingPolicy
+from dds.protocol.resumed_reads import RecentReplies, Sent
 from dds.runtime.workers import Wait, Worker
 from dds.storage.node_state.reader_accounts import HeldVoucher, ReaderAccountStore
 from dds.transport.routes import Request, Response, Route, message_response, rpc_route
-from dds.wire.retrieval import VOUCHER_REQUEST_BYTES_MAX, ReadingTerms, VoucherRequest
+from dds.wire.api import is_resumed
+from dds.wire.retrieval import (
+    RECENT_BYTES_MAX,
+    RECENT_PATH,
+    VOUCHER_REQUEST_BYTES_MAX,
+    ReadingTerms,
+    RecentReads,
+    VoucherRequest,
+)
 from dds.wire.vouchers import Grant, Voucher, grant_name, open_grant, open_voucher, stated_networks
 
 BOOK_FILE: Final = "reading.sqlite"  # in the node's home
@@ -86,6 +96,7 @@ class PaidMeter(Part):
         self._book = ReaderAccountStore(home / BOOK_FILE)
         self._accounts = ReaderAccounts(policy)
         self._accounts.restore(self._book.accounts())
+        self._recent = RecentReplies()
         self._has_changes = asyncio.Event()
         self._backings = Backings(ledger, self._node, now_ms)
         self.redeemer = Redeemer(key, network, self._book, ledger, self._backings, self._accounts.cover, pool, redeem_epochs)
@@ -101,6 +112,11 @@ class PaidMeter(Part):
                     return charge
         self.admit(request)
         return partial(self.served, request)
+
+    def record_reply(self, request: Request, reply: Iterable[Sent]) -> int:
+        if request.peer is None or isinstance(request, OwedRead):
+            return 0
+        return self._recent.record(request.peer, reply, is_resumed=is_resumed(request.query_string))
 
     def admit(self, request: Request) -> None:
         if isinstance(request, OwedRead):
@@ -148,6 +164,7 @@ class PaidMeter(Part):
         return [
             Route("GET", "/v1/reading/terms", self._get_terms, max_reply_bytes=KIB, peer_required=True),
             Route("GET", "/v1/reading/last-voucher", self._last_voucher, max_reply_bytes=KIB, peer_required=True),
+            Route("GET", RECENT_PATH, self._get_recent, max_reply_bytes=RECENT_BYTES_MAX, peer_required=True),
             rpc_route(
                 "/v1/reading/voucher",
                 VoucherRequest,
@@ -161,6 +178,10 @@ class PaidMeter(Part):
     async def _get_terms(self, request: Request) -> Response:
         assert request.peer is not None  # the route requires it
         return message_response(self._terms(request.peer))
+
+    async def _get_recent(self, request: Request) -> Response:
+        assert request.peer is not None  # the route requires it
+        return message_response(RecentReads(self._recent.items_of(request.peer)))
 
     async def _last_voucher(self, request: Request) -> Response:
         assert request.peer is not None  # the route requires it

@@ -5,11 +5,12 @@ It separates serving (keep/routes.py, the edge cache's routes) from accounting (
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass, fields
 from typing import Protocol, Self
 
 from dds.primitives.ids import FragmentRoot
+from dds.protocol.resumed_reads import Sent
 from dds.transport.routes import Request
 
 
@@ -50,6 +51,10 @@ class ReadingMeter(Protocol):
         Raises:
             PaymentRequired: as `admit`.
         """
+        ...
+
+    def record_reply(self, request: Request, reply: Iterable[Sent]) -> int:
+        """Remember what is sent to a reader. Returns how many of these bytes an interrupted download has paid for."""
         ...
 
     def admit(self, request: Request) -> None:
