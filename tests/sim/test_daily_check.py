@@ -165,8 +165,11 @@ async def a_removal_that_is_uploaded_late_still_takes_effect(world):
     async def offline(self, **_):
         raise UnavailableError("offline")
 
+    async def as_retention_does(client):  # it withdraws no manifest, so the other home takes the release for a mistake
+        await client.remove([parse_cid(photo)], is_undoable=True)
+
     CatalogSync._sync = offline
-    await it.dds("rm", photo, "--yes")
+    await it.script(as_retention_does)
     CatalogSync._sync = online
     assert (await it.doctor(other))["detail"]["cancelled"] == 1
     await it.dds("catalog sync")

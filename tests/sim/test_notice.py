@@ -30,7 +30,8 @@ async def chosen_period(world):
     content = await put(it, 1, "--term", "90d", size=3_000_000)
     removed = await it.dds(it.home, "rm", content, "--yes")
     await world.leap(29 * DAY_S)
-    assert await is_readable(world, it, content)
+    plan = await it.dds(it.home, "restore", content, "--dry-run")
+    assert [row["content"] for row in plan["restored"]] == [content] and not plan["problems"]
     before = (await it.dds(it.home, "wallet show"))["balance"]
     await world.leap(2 * DAY_S)
     refund = (await it.dds(it.home, "wallet show"))["balance"] - before
@@ -82,6 +83,7 @@ async def erased_without_verdicts(world):
     machine.EPOCH_STEPS = (witnesses.close_epoch, *machine.EPOCH_STEPS[1:])  # as in production, a pause has no verdicts
     erased = _Erased(it.owner, parse_cid(secret), Random(0).randbytes(300_000), date_ms)
     await Erasures(it.users, it.faults, None)._check_disks(erased)
+    await it.dds(it.home, "restore", removed, "--yes")
     assert await is_readable(world, it, removed), "so the rent clock has stood"
 
 

@@ -10,6 +10,7 @@ import pytest
 
 from dds import Client
 from dds.client.objects.removal import Removal
+from dds.client.session import open_client
 from dds.client.stores.posts.post_packs import PostPacks
 from dds.node.keep.service import NodeService
 from dds.primitives.cid import cid_of, cid_text, parse_cid
@@ -212,12 +213,22 @@ def test_a_restore_point_outlasts_an_overwritten_head(tmp_path):
     play(the_catalog_is_wiped, tmp_path)
 
 
+async def release(it, content):
+    """Remove it as retention does. It stays online, so `dds renew` can take it back."""
+
+    async def work():
+        async with open_client(it.home.home) as client:
+            await client.remove([parse_cid(content)], is_undoable=True)
+
+    await it.world.embed(it.home, "release").call(work())
+
+
 async def a_neighbour_of_erased_data_is_restored(world, command):
     it, me = await begin(world)
     secret = await me.put("secret", data(1, 2000), "--append-log")
     note = await me.put("note", data(2, 2000), "--append-log")
     await it.dds(it.home, "compact", "--yes")
-    await me.rm("note")
+    await (me.rm("note") if command == "restore" else release(it, note["content"]))
     gone_by_ms = (await me.rm("secret", "--erase"))["gone_by_ms"]
     await wait_days(world, 13)
     name = "note" if command == "restore" else note["content"]
@@ -242,7 +253,7 @@ async def a_renewed_neighbour_is_removed_before_its_repack(world):
     await me.put("secret", data(1, 2000), "--append-log")
     note = (await me.put("note", data(2, 2000), "--append-log"))["content"]
     await it.dds(it.home, "compact", "--yes")
-    await me.rm("note")
+    await release(it, note)
     await me.rm("secret", "--erase")
     await it.dds(it.home, "renew", note, "--term", "1y", "--yes")
     await wait_days(world, 20)
@@ -398,7 +409,7 @@ async def many_are_removed_before_another(world, options):
     await me.rm("secret", *options)
     await undo(it, mistake)
     assert await me.names() == many
-    assert await is_readable(world, it, secret["content"]) == (not options)
+    assert not await is_readable(world, it, secret["content"])
     assert "dds restore secret" + " --erased" * len(options) + " --home" in await say(it, "get", "secret", status=2)
 
 
@@ -516,7 +527,7 @@ async def an_object_is_removed_after_the_catalog_has_expired(world, options):
     await me.put("regretted", data(2, 900), "--append-log")
     await it.dds(it.home, "compact", "--yes")
     await wait_days(world, 380)
-    await say(it, "rm", "regretted", *options, "--yes", status=4 if options else 0)  # nodes take no withdrawal of ended data
+    await say(it, "rm", "regretted", *options, "--yes")
     assert await me.names() == await me.names(await it.users.restore(it.owner)) == ["kept"]
 
 

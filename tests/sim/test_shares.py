@@ -13,7 +13,7 @@ from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_read_quotes import FILM
 from tests.sim.test_read_quotes import archive as small_allowances
-from tests.sim.test_restore import data
+from tests.sim.test_restore import data, release
 from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
 
@@ -82,7 +82,7 @@ async def a_part_is_shared_and_erased(world):
     deleted = await it.dds(it.home, "share photos/trip/notes --yes --at", iso_text(trip["shared_ms"]))
     assert await me.get(f"{deleted['link']}/day 1.txt", friend) == await me.get("share/photos/trip/notes/day 1.txt") == b"rain"
 
-    await me.rm(one["content"])
+    await release(it, one["content"])  # unlisted, but --key-of still finds its salt
     assert "is a share" in (await world.dds(it.home, "put", photos, "--key-of", one["content"], "--yes")).error
     assert (await it.dds(it.home, *one["erase"].split()[1:4], "--yes"))["erased"] == [one["content"]]
     second = await it.dds(it.home, "share photos/trip/a.jpg --yes")

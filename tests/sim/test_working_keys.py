@@ -22,7 +22,7 @@ from harness.sim.tester.theft import catalog, manifests
 from harness.sim.tester.theft.story import with_client
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_own_terms import balance, days
-from tests.sim.test_restore import data, now, wait_days
+from tests.sim.test_restore import data, now, release, wait_days
 from tests.support.virtual_time import play
 
 
@@ -177,7 +177,7 @@ async def a_laptop_is_stolen(world, is_wiped):
     await world.pass_epochs(1)
     since = await now(world)
     if is_wiped:
-        await me.rm("late")
+        await release(it, late["content"])
         await world.embed(it.home, "thief").call(with_client(it.home, catalog.attack))
     await wait_days(world, 13)
     it.home = me.home = world.new_host("new-laptop")

@@ -120,12 +120,20 @@ class Erasures(Objects):
         if self._random.random() < 1 / 3:
             await self._faults.outage()
         if self._random.random() < 1 / 4:
-            await self._users.dds(home, "rm", cid_text(content), "--yes")
+            await self._remove_plainly(home, content)
         answer = await self._users.dds(home, "rm", cid_text(content), "--erase", "--yes")
         if answer.ok and (date_ms := answer.results[0]["gone_by_ms"]):
             self._note(_Erased(user, content, data, date_ms))
             if UNSYNCHRONIZED in answer.stderr:
                 del user.promises.erasures[cid_text(content)]
+
+    async def _remove_plainly(self, home: Host, content: CID) -> None:
+        calm = self._users.calm()
+        answer = await self._users.dds(home, "rm", cid_text(content), "--yes")
+        if answer.ok and self._users.stayed(calm) and not answer.results[0]["still_readable"]:
+            if "did not answer" not in answer.stderr and "the nodes" in await self._servers(content):
+                raise Violation(f"after its removal, {cid_text(content)} is served by the nodes")
+            self._world.history.counts["removals checked"] += 1
 
     def _note(self, erased: _Erased) -> None:
         self._erased.append(erased)

@@ -8,7 +8,10 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from dds.primitives.ids import id_text
+from dds.client.payment.books import read_books
+from dds.client.session import open_client
+from dds.primitives.ids import SegmentID, id_text, parse_id
+from dds.protocol.keeping import running
 from harness.sim.tester.buckets import Buckets
 from harness.sim.tester.history import Violation
 from harness.sim.tester.oracle import Files, Object, Site
@@ -28,7 +31,7 @@ class Expiry:
     async def play(self) -> None:
         users, user, world = self._users, self._user, self._world
         is_cancelled, term = users.random.random() < CANCEL_CHANCE, self._buckets.term
-        removed = await self._store(user.homes[0], with_post=is_cancelled)
+        removed, segments = await self._store(user.homes[0], with_post=is_cancelled)
         await self._stop_paying(user.homes[0], cancel=is_cancelled)
         world.history.note("the owner is away until all terms have ended")
         await world.pass_epochs(AWAY_EPOCHS)
@@ -45,7 +48,7 @@ class Expiry:
         rows = {row["content"]: row for row in await self._rows(home)}
         if ended := [row["name"] for row in rows.values() if row["term"] != "paid"]:
             raise Violation(f"{ended[0]} was not revived")
-        if removed in rows or (await world.dds(home, "stat", removed)).results[0]["term"] != "ended":
+        if removed in rows or await self._is_paid(home, segments) or (await world.dds(home, "stat", removed)).ok:
             raise Violation("a removed object has come back")
         if missing := [each.name for each in user.promises.objects.values() if each.content not in rows]:
             raise Violation(f"{missing[0]} is not listed after its revival")
@@ -53,8 +56,8 @@ class Expiry:
         user.promises.sites[SITE].until_ms = user.promises.bucket.until_ms = min(row["paid_until_ms"] for row in rows.values())
         world.history.counts["revivals"] += 1
 
-    async def _store(self, home: Host, *, with_post: bool) -> str:
-        """Returns the ContentID of an object that was removed."""
+    async def _store(self, home: Host, *, with_post: bool) -> tuple[str, list[SegmentID]]:
+        """Returns the ContentID and the segments of an object that was removed."""
         users, world, promises, short = self._users, self._world, self._user.promises, ("--term", TERM_EPOCHS)
 
         async def put(files: Files, *options: object) -> Object:
@@ -69,6 +72,7 @@ class Expiry:
             promises.objects[each.name] = each
             each.is_stored.begin(True).acknowledge()
         removed = await put({"": users.random.randbytes(LARGE_BYTES[0])}, *short)
+        rows = require(await world.dds(home, "stat", removed.content)).results[0]["segments"]
         require(await world.dds(home, "rm", removed.content, "--yes"))
         files = users.tree()
         published = require(await world.dds(home, "publish", users.write(files, "site"), "--name", SITE, *short, "--yes"))
@@ -82,7 +86,19 @@ class Expiry:
             await write()
         await self._buckets.stop()
         require(await world.dds(home, "catalog sync"))
-        return removed.content
+        return removed.content, [SegmentID(parse_id(row["segment"])) for row in rows]
+
+    async def _is_paid(self, home: Host, segments: list[SegmentID]) -> bool:
+        async def ask() -> bool:
+            async with open_client(home.home) as client:
+                books = await read_books(client.ledger(), client.network.key.public, segments, client.network.now_ms)
+                return any(running(books, each) for each in segments)
+
+        reader = self._world.embed(home, "reader")
+        try:
+            return await reader.call(ask())
+        finally:
+            reader.process.end()
 
     async def _stop_paying(self, home: Host, *, cancel: bool) -> None:
         world = self._world

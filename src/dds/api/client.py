@@ -42,7 +42,7 @@ from dds.api.storing import Storing
 from dds.api.undo import RemovedContent, Restored, removed_of, restored_of
 from dds.client.name_uses import ONE_OBJECT, REMOVE, RESTORE
 from dds.client.results import Progress
-from dds.primitives.cid import CID
+from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.text import valid_name
@@ -82,18 +82,18 @@ class Client(Storing):
         at: When | None = None,
         all_versions: bool = False,
     ) -> Erased | None:
-        """Stop paying for content and remove it from this home's list. Local files are not touched. Anyone who has its link
-        can still read it until nodes delete it: after the notice period, usually two weeks, or later if it shares a segment
-        with other objects (see `compact`). Content that is also a version of a site or a user's upload stays stored for
-        them, unless `force` is set. What it shared is repacked if that saves more than it costs,
-        and costs at most `max_cost`. With `erase`, nodes stop serving it now, also if it was removed earlier, and the result
-        says by when its bytes leave their disks. Content that was put under several names loses all, or only `name`.
+        """Take content offline, stop paying for it and remove it from this home's list. Local files are not touched.
+        `restore` undoes that during the notice period, usually two weeks. Content that is also a version of a site or a
+        user's upload stays stored for them, unless `force` is set. A warning says if others keep it online. What it shared is
+        repacked if that saves more than it costs, and costs at most `max_cost`. `erase` also purges it, even if it was removed
+        earlier, and the result says by when its bytes leave the disks. Content that was put under several names loses all, or
+        only `name`.
         An erasure also takes names, sites and links, and covers their removed versions. A history's name takes `at` for one
         version, or `all_versions`; only the erasure of a sole version needs neither.
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
-            UnavailableError: the erasure is not finished. The home's daemon goes on with it; or repeat the call.
+            UnavailableError: it is not offline or not purged yet. The home's daemon goes on with it.
         """
         from dds.client.own_names import Which
         from dds.client.removing import remove
@@ -126,6 +126,8 @@ class Client(Storing):
             raise UnavailableError(
                 f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint="remove the cause, and try again"
             )
+        for cid, why in plan.readable.readable.items() if plan.readable else ():
+            logging.getLogger(TOLD).warning("%s: %s", cid_text(cid), why)
         cost = 0 if plan.compaction is None else plan.compaction.cost
         return None if plan.erasure is None else Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost)
 

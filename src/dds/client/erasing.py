@@ -1,4 +1,4 @@
-"""Finishes users' removals: withdraws erased objects, and repacks the segments that removed ones shared with others.
+"""Finishes users' removals: withdraws the objects, and repacks the segments that they shared with others.
 
 The catalog records what is left to do, so a command, the daemon or a gateway can go on. Source: docs/spec/erasure.md.
 """
@@ -14,7 +14,7 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.erased_segments import limit_erased
-from dds.client.objects.withdrawing import Withdrawal
+from dds.client.objects.withdrawing import NeededElsewhereError, Withdrawal
 from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.reader import silent
 from dds.client.results import Progress
@@ -34,6 +34,7 @@ from dds.wire.catalog import Entry
 class Withdrawn:
     done: list[CID] = field(default_factory=list)
     staying: dict[CID, str] = field(default_factory=dict)  # those of `done` whose bytes others keep, and why
+    readable: set[CID] = field(default_factory=set)  # those of `staying` that nodes still serve
     problems: dict[CID, str] = field(default_factory=dict)  # still queued
     seen: set[CID] = field(default_factory=set)  # those of which this key was found to have stored anything
     missed: set[NodeID] = field(default_factory=set)
@@ -41,16 +42,29 @@ class Withdrawn:
 
 @asynccontextmanager
 async def recording(
-    client: ClientSession, contents: Collection[CID], *, erase: bool, wait_ms: int = BATCH_MS
+    client: ClientSession, contents: Collection[CID], *, erase: bool, wait_ms: int = BATCH_MS, online: Collection[CID] = ()
 ) -> AsyncIterator[None]:
-    """Wrap a removal, and queue what it leaves to do. `wait_ms`: before an erased object's segments are repacked."""
+    """Wrap a removal, and queue what it leaves to do. `wait_ms`: before an erased object's segments are repacked.
+    `online`: those that are withdrawn even without `erase`.
+    """
     catalog = client.catalog
     needs, notes = await asyncio.to_thread(
         lambda: (catalog.terms.needs(list(contents)), {cid: catalog.content(cid) or catalog.posts.get(cid) for cid in contents})
     )
     privates = await asyncio.to_thread(catalog.care.privates, contents)
 
+    def through_ms(cid: CID) -> int:
+        return max(client.network.now_ms(), note.put_ms + REPACKS_MS_MAX if (note := notes[cid]) else 0)
+
+    def queue_withdrawals() -> None:
+        for cid in online:
+            catalog.removed.begin_withdrawal(cid, through_ms(cid))
+
     def record(now_ms: int, is_finished: bool) -> None:
+        queue_withdrawals()  # again, since another process drops those that are still listed
+        catalog.removed.cancel_withdrawals(
+            cid for cid in online if catalog.references(cid) or (notes[cid] is None and not is_finished)
+        )
         for cid, note in notes.items():
             if (note is not None or is_finished) and not catalog.references(cid):
                 segments = [*needs.get(cid, ()), *catalog.removed.segments(cid)]
@@ -61,8 +75,10 @@ async def recording(
                     catalog.jobs.retire(privates[cid].salt, cid, is_revoked=erase)
                 if erase:
                     catalog.deleted.add(as_erased(each, catalog.removed.segments(cid)) for each in catalog.deleted.of(cid))
-                    catalog.removed.begin_erasure(cid, max(now_ms, 0 if note is None else note.put_ms + REPACKS_MS_MAX))
+                    catalog.removed.begin_erasure(cid, through_ms(cid))
 
+    if online and not catalog.refusal:  # first, so that no kill leaves an object removed and online for good
+        await asyncio.to_thread(catalog.database.batch, "recording a removal", queue_withdrawals)
     is_finished = False
     try:
         yield
@@ -82,12 +98,13 @@ def _segments_of(entry: Entry) -> list[SegmentID]:
 @upkeep
 @storing_for(Purpose.UPKEEP)
 async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> Withdrawn:
-    """Withdraw the erased objects. One that has been put again is left alone."""
+    """Withdraw the removed and the erased objects. One that has been put again is left alone."""
     catalog, result, logged = client.catalog, Withdrawn(), list[CID]()
-    if not (queued := await asyncio.to_thread(catalog.removed.erasures)):
+    if not (queued := await asyncio.to_thread(catalog.removed.to_withdraw)):
         return result
     if doubts := await client.refresh_catalog():
         return Withdrawn(problems=dict.fromkeys(queued, doubts[0]))
+    erased = await asyncio.to_thread(catalog.removed.erasures)
 
     async def withdraw(cid: CID) -> None:
         work = Withdrawal(client.network, catalog, cid, queued[cid])
@@ -95,17 +112,23 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
             try:
                 await work.run()
             except DDSError as error:
-                result.problems[cid] = error.message
-                return
-            await asyncio.to_thread(catalog.removed.add, cid, work.segments, client.network.now_ms() + wait_ms, is_erased=True)
+                if cid in erased or not isinstance(error, NeededElsewhereError):
+                    result.problems[cid] = error.message
+                    return
+                work.stays = f"it stays readable, because {error.message}"  # until that home removes it
+                work.is_readable = True
+            if cid in erased:
+                due_ms = client.network.now_ms() + wait_ms
+                await asyncio.to_thread(catalog.removed.add, cid, work.segments, due_ms, is_erased=True)
         result.seen |= {cid} if work.segments or work.is_logged else set()
         result.missed |= work.missed
         if work.is_logged:
             logged.append(cid)
             return
-        await asyncio.to_thread(catalog.removed.end_erasure, cid, queued[cid])
+        await asyncio.to_thread(catalog.removed.end_withdrawal, cid, queued[cid])
         result.done.append(cid)
         result.staying |= {cid: work.stays} if work.stays else {}
+        result.readable |= {cid} if work.is_readable else set()
 
     await for_each(queued, withdraw)
     problem = "the log of small objects still has it"

@@ -79,7 +79,12 @@ class Lifecycle:
         needed = (await asyncio.to_thread(Dependencies.read, self._catalog)).dependents(notes)
         implied = [note for note in needed if note not in notes]
         found = await load_terms(self.network, self._catalog, ledger, [*notes, *implied], wanted=own)
-        others = await find_adopted(self.network, self._catalog, ledger, foreign, replace(found, notes=notes)) if adopt else []
+        try:
+            beside = replace(found, notes=notes)
+            others = await find_adopted(self.network, self._catalog, ledger, foreign, beside) if adopt else []
+        except NotFoundError as error:
+            error.hint = await asyncio.to_thread(self._undo_hint, foreign) or error.hint
+            raise
         one = Renewal(ledger, self.network.key, self._catalog, found, term, since_ms=since_ms or {})
         one.dependents, one.implied = {note.cid: each for note, each in needed.items()}, {note.cid for note in implied}
         one.sharing = await asyncio.to_thread(count_sharing, self._catalog, found.needs)
@@ -220,9 +225,9 @@ class Lifecycle:
         return await asyncio.to_thread(lambda: [each for each in contents if self._catalog.content(each) is not None])
 
     async def explain_absence(self, content: CID, error: NotFoundError | NotEnoughFragments) -> None:
-        """Add to `error` that the content was not sent yet, or that its term has ended."""
+        """Add to `error` that the content was not sent yet or was removed, or that its term has ended."""
 
-        if hint := await asyncio.to_thread(hint_of, self._home, content):
+        if hint := await asyncio.to_thread(lambda: hint_of(self._home, content) or self._undo_hint([content])):
             error.hint = hint
             return
         end = await asyncio.to_thread(self._catalog.terms.end, content)
@@ -230,6 +235,13 @@ class Lifecycle:
         ledger = self._ledger
         if end is None and ledger is not None:
             await explain_unpaid(error, self.network, ledger, content)
+
+    def _undo_hint(self, contents: Sequence[CID]) -> str:
+        for content in contents:
+            if (tombstones := self._catalog.deleted.of(content)) and not self._catalog.references(content):
+                erased = " --erased" * any(each.is_erased for each in tombstones)
+                return f"you have removed it; while nodes have it, undo that with: dds restore {cid_text(content)}{erased}"
+        return ""
 
     def _own(self, contents: Sequence[CID]) -> list[ContentNote]:
 

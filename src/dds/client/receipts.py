@@ -6,13 +6,13 @@ Contracts and escrows are not named. Source: docs/manual/money.md, "What command
 from __future__ import annotations
 
 import asyncio
-import shlex
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from dds.client.objects.stored_until import at_least_text, explained_text
 from dds.primitives.amounts import YEAR_MS, duration_text
+from dds.primitives.cid import cid_text
 from dds.primitives.errors import DDSError
 from dds.primitives.money import short_tokens
 from dds.runtime.dates import date_text
@@ -75,23 +75,17 @@ def removal_effects(plan: RemovalPlan, *, erase: bool = False) -> list[str]:
     return lines
 
 
-def readable_text(plan: RemovalPlan, *, command: Callable[[str], str] = "dds {}".format) -> str:
-    """Who can still read what a plain removal takes, for how long, and how to end that. Empty if nothing leaves the network.
-
-    `command` makes a command line of the words after `dds`.
-    """
-    if (readable := plan.readable) is None:
+def readable_text(plan: RemovalPlan) -> str:
+    """Who can read what a plain removal takes. Empty if nothing leaves the network."""
+    if (offline := plan.readable) is None:
         return ""
-    readers = "anyone who has its link or ContentID" if readable.has_public else "anyone who has its private link"
-    if readable.has_public and readable.has_private:
-        readers += " (for private content, its private link)"
-    may_be_longer = plan.shared or plan.others_pay or plan.elsewhere or plan.in_log or plan.unread
-    if readable.until_ms is None:
-        when = "until nodes delete it, which usually takes two weeks or more"
-    else:
-        when = f"until {'at least' if may_be_longer else 'about'} {date_text(readable.until_ms)}"
-    erase = command(shlex.join(["rm", "--erase", *readable.to_erase]))
-    return f"removed content stays readable by {readers} {when}; to take it offline now, run: {erase}"
+    if not offline.is_done:
+        return "it goes offline at once, unless somebody else has stored it too"
+    lines = [f"{cid_text(cid)}: {why}" for cid, why in offline.readable.items()]
+    if offline.withdrawn:
+        what = "the rest" if lines else "it"
+        lines.insert(0, f"{what} is offline now; other gateways and caches stop serving it within a day")
+    return "; ".join([*lines, *offline.notes])
 
 
 async def stored_until(client: ClientSession, paid_ms: Mapping[CID, int]) -> dict[CID, str]:

@@ -11,12 +11,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from dds.client.erasing import purge_due, recording, withdraw_queued
+from dds.client.erasing import Withdrawn, purge_due, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
-from dds.client.objects.removal import Erasure, RemovalPlan, StillReadable
+from dds.client.objects.removal import Erasure, Offline, RemovalPlan
 from dds.client.objects.shares import staying_shares
 from dds.client.reader import silent
-from dds.client.receipts import readable_text
 from dds.client.results import Progress
 from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
@@ -32,10 +31,10 @@ from dds.ledger.params import Params
 from dds.ledger.records import NOTICES, PARAMS, WORKING_KEYS
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.text import counted, printable, valid_name
 from dds.protocol.compaction import CompactionResult
-from dds.protocol.erasure import gone_by_ms
+from dds.protocol.erasure import REPACKS_MS_MAX, gone_by_ms
 from dds.protocol.histories import Version
 from dds.protocol.references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.runtime.dates import date_text
@@ -43,7 +42,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.working_key import working_key_of
 from dds.storage.node_state.erased_copies import drop_copies
 
-CONTENT_IDS_SHOWN_MAX: Final = 3  # a command for more objects gives their names
+HOW_TO_FINISH: Final = "a running daemon goes on with it, and so does the next removal; or run: {}"
 
 
 async def remove(
@@ -62,13 +61,16 @@ async def remove(
     earlier: Earlier | None = None,
     repeats: Sequence[Version] = (),
 ) -> RemovalPlan:
-    """`force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
-    only their own references go. `erase`: also withdraw and purge them, even if they were removed earlier. `names`: these
+    """Objects that lose their last reference go offline.
+
+    `force`: the roles whose owners may lose the object. `sites`: these are removed as a whole, so that of their versions
+    only their own references go. `erase`: also purge them, even if they were removed earlier. `names`: these
     objects keep their other names. `earlier`: erased with them, unless something refers to them. `repeats`: versions to drop
     from their histories, whose objects stay.
 
     Raises:
         InputError: an object has no reference that may be removed, or the key has an heir. As `ClientSession.remove`.
+        UnavailableError: also if it was removed, but nodes may still serve it.
     """
     # A key with an heir has nothing left to release, so no transaction would fail, and the heir would keep the object.
     if note := await revocation_note(client.home, client.network.configured_ledger(), has_failed=True):
@@ -119,8 +121,10 @@ async def remove(
     ]
 
     refunds_root = working_key_of(client.home) is not None
-    stored = await asyncio.to_thread(lambda: {cid: going[cid] for cid in gone if cid not in queued or catalog.references(cid)})
-    readable = None if erase else await asyncio.to_thread(_still_readable, catalog, stored, sites)
+    stored = await asyncio.to_thread(lambda: {cid for cid in gone if cid not in queued or catalog.references(cid)})
+    # Heads, logs and packs are not read through their manifests.
+    online = [cid for cid in gone if not (going[cid] and all(each.role.is_exclusive for each in going[cid]))]
+    readable = Offline() if stored and not erase else None
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
         taken = {cid: [one.name for one in each] for cid, each in going.items()}
@@ -130,7 +134,7 @@ async def remove(
         [cid for cid in contents if not erase or references[cid]],
         RemovalPlan([], 0, 0, 0, 0, None, [], []),
     )
-    async with recording(client, [*contents, *unlisted], erase=erase, wait_ms=0), on_purpose(client, going):
+    async with recording(client, [*contents, *unlisted], erase=erase, wait_ms=0, online=online), on_purpose(client, going):
         if listed or not (erase or repeats):
             repack = (lambda plan: False) if erase else confirm_repack  # the purge does it
             plan = await client.remove(
@@ -152,6 +156,12 @@ async def remove(
     plan = explained(plan)
     if erase:
         plan = await _erase(client, [*contents, *unlisted], earlier.notes, plan, confirm_repack, progress)
+    elif online:
+        found, offline = await _take_offline(client, online, stored)
+        if problems := _problems(found, [cid for cid in online if cid in stored]):
+            message = f"it is removed, but not offline yet: {'; '.join(problems)}"
+            raise UnavailableError(message, hint=HOW_TO_FINISH.format("dds catalog sync"))
+        plan = replace(plan, in_log=0, readable=offline if stored or offline.notes else None)
     return await _with_undo(client, plan)
 
 
@@ -167,14 +177,53 @@ def _harm_to_sites(parts: Sequence[SitePart], whole: Collection[str]) -> list[st
 async def with_readable_note(
     client: ClientSession, done: Publication, command: Callable[[str], str] = "dds {}".format
 ) -> Publication:
-    """Tell a publisher who withdraws old versions that they stay readable. `command`: as for `readable_text`."""
-    if not (done.withdraws and done.removed and done.removal):
+    """Take the old versions offline that a publisher has dropped on purpose, and say who can still read them.
+
+    `command` makes a command line of the words after `dds`.
+    """
+    if not (done.withdraws and done.removed):
         return done
-    names = {cid: [version_of(done.site.name).name] for cid in done.removed}
-    readable = StillReadable(True, False, [*map(cid_text, done.removed)])
-    plan = await _with_undo(client, replace(done.removal, names=names, readable=readable))
-    text = readable_text(plan, command=command)
-    return replace(done, notes=[*done.notes, text]) if text else done
+    catalog = client.catalog
+
+    def queue() -> None:
+        for cid in done.removed:
+            put_ms = max((each.entry.put_ms for each in catalog.deleted.of(cid)), default=0)
+            catalog.removed.begin_withdrawal(cid, max(client.network.now_ms(), put_ms + REPACKS_MS_MAX))
+
+    await asyncio.to_thread(catalog.database.batch, "recording a removal", queue)
+    found, offline = await _take_offline(client, done.removed, done.removed)
+    if problems := _problems(found, done.removed):
+        message = f"the site is published, but its old versions are not offline yet: {'; '.join(problems)}"
+        raise UnavailableError(message, hint=HOW_TO_FINISH.format(command("catalog sync")))
+    notes = [f"{counted(len(offline.withdrawn), 'old version')} went offline"] if offline.withdrawn else []
+    notes += [f"{cid_text(cid)}: {why}" for cid, why in offline.readable.items()]
+    return replace(done, notes=[*done.notes, *notes, *offline.notes])
+
+
+async def _take_offline(client: ClientSession, contents: Sequence[CID], stored: Collection[CID]) -> tuple[Withdrawn, Offline]:
+    """The withdrawals are queued already. Those that are not `stored` were waiting for their upload."""
+    notes = await _stop_serving(client, contents)  # first, because the nodes may not answer
+    found = await withdraw_queued(client)
+    readable = {cid: found.staying[cid] for cid in contents if cid in found.readable}
+    readable |= await asyncio.to_thread(_kept, client.catalog, contents)  # another home has just put it again
+    if any(cid in found.problems and cid not in stored for cid in contents):
+        notes.append("nodes that have got a part of its upload may serve that until the daemon reaches them")
+    withdrawn = [cid for cid in contents if cid in stored and cid not in readable and cid not in found.problems]
+    return found, Offline(True, withdrawn, readable, [*notes, *_missed(found)])
+
+
+def _kept(catalog: Catalog, contents: Sequence[CID]) -> dict[CID, str]:
+    left = {cid: catalog.references(cid) for cid in contents}
+    return {cid: f"it stays stored as {', '.join(each.name for each in some)}" for cid, some in left.items() if some}
+
+
+def _problems(found: Withdrawn, contents: Sequence[CID]) -> list[str]:
+    return [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
+
+
+def _missed(found: Withdrawn) -> list[str]:
+    text = f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back"
+    return [text] if found.missed else []
 
 
 async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
@@ -186,27 +235,11 @@ async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
         found = await examine(client, tombstones)
     except DDSError:  # the removal stands
         return replace(plan, restorable=tombstones)
-    readable = plan.readable and replace(plan.readable, until_ms=max(found.until_ms.values(), default=None))
-    if found.gone and not (found.tombstones or plan.in_log):  # it had expired, and nodes have deleted it
+    readable = plan.readable
+    if found.gone and not found.tombstones:  # it had expired, and nodes have deleted it
         readable = None
     until_ms = min(found.until_ms.values(), default=None)
     return replace(plan, restorable=found.tombstones, restorable_until_ms=until_ms, readable=readable)
-
-
-def _still_readable(catalog: Catalog, going: Mapping[CID, Sequence[Reference]], sites: Collection[str]) -> StillReadable | None:
-    """`going`: the objects on the network that lose all their references. Call before they are removed."""
-    if not going:
-        return None
-    private = catalog.care.privates(going)
-    others = {cid: each for cid, each in going.items() if not any(one.owner in sites for one in each)}
-    words = [*map(cid_text, others)]
-    if len(others) > CONTENT_IDS_SHOWN_MAX and all(map(puts, others.values())):
-        names = {one.name for each in others.values() for one in puts(each)}
-        is_plain = all(name == printable(name) and not name.startswith("-") for name in names)
-        # The erasure of a name would also take its versions that stay.
-        if is_plain and all(note.cid in going for name in names for note in catalog.called(name)):
-            words = [*sorted(names), "--all-versions"]
-    return StillReadable(len(private) < len(going), bool(private), [*sites, *words])
 
 
 async def _erase(
@@ -222,8 +255,8 @@ async def _erase(
     with unattended(client.catalog.path, "purging removed data"):  # nobody is asked for this quote
         purged = await purge_due(client, bytes_max=UNLIMITED_BYTES, confirm=confirm, progress=progress, only_erased=True)
     unaware = await _stop_serving(client, contents)  # their parts could be read until the repack
-    kept = await asyncio.to_thread(lambda: {cid: left for cid in contents if (left := client.catalog.references(cid))})
-    whys = found.staying | {cid: f"it stays stored as {', '.join(each.name for each in left)}" for cid, left in kept.items()}
+    kept = await asyncio.to_thread(_kept, client.catalog, contents)
+    whys = found.staying | kept
     known = found.seen | {note.cid for note in plan.contents}
     withdrawn = [cid for cid in contents if cid in found.done and cid in known and cid not in kept]
     for cid in set(found.done).intersection(contents) - kept.keys():
@@ -234,11 +267,9 @@ async def _erase(
             if len(contents) == 1 and not plan.contents:
                 raise InputError(whys[cid], hint="store a version without it, and then erase each version that has it")
     staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
-    problems = [f"{cid_text(cid)} is still served: {found.problems[cid]}" for cid in contents if cid in found.problems]
+    problems = _problems(found, contents)
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
-    staying += [*notes, *unaware]
-    if found.missed:
-        staying.append(f"{counted(len(found.missed), 'holder')} did not answer, and may serve it for minutes after coming back")
+    staying += [*notes, *unaware, *_missed(found)]
     date_ms = None
     if (
         ledger is not None

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import random
-import re
-import shlex
 import shutil
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, closing, contextmanager
@@ -166,6 +164,8 @@ def keep_the_site_up(world: World, home: Home, address: str) -> None:
         assert python.resolve("blog") == python.resolve(address) == new["content"]
         python.remove(old)
     assert f"{old}  rollback to 3  not paid for by this home" in world.said(home, "site", "history", "blog")
+    world.dds(home, "site", "rollback", "blog", "--to", "5", "--yes", status=3)  # it is offline
+    world.dds(home, "restore", old, "--yes")
     assert world.dds(home, "site", "rollback", "blog", "--to", "5", "--yes")["content"] == old
     assert world.paid_until_ms(home, "blog") >= prepaid_ms
 
@@ -375,14 +375,13 @@ def test_a_blogger_is_told_how_to_open_a_site_and_take_a_post_back(tmp_path, cap
 
         said = published("four", "--keep", "1")
         assert f"'dds gateway run --home {home.root}' and open http://localhost:8080{address}/" in said
-        assert re.search(r"stays readable by anyone who has its link or ContentID until (about|at least) \d", said)
-        erase = shlex.split(re.findall(r"offline now, run: dds (.*)", said)[0])
-        assert set(erase) == {"rm", "--erase", second["content"], third["content"], "--home", str(home.root)}
-        said = world.said(home, *erase, "--yes")
+        assert "2 old versions went offline" in said
+        world.dds(home, "ls", second["content"], status=3)
+        said = world.said(home, "rm", "--erase", second["content"], third["content"], "--yes")
         assert "will be erased" in said and f"erased {second['content']}" in said
         assert world.front_page(home, address) == "four"
         with SyncClient(home.root) as python:
             site = python.publish({"index.html": "five"}, "blog", keep=1, max_cost="1")
-            assert site.notes[-1].endswith(f"dds rm --erase {site.removed[0]}")
+            assert site.notes[-1] == "1 old version went offline"
             with pytest.raises(InputError, match="cannot be removed from a version"):
                 python.remove("blog/index.html")

@@ -78,7 +78,7 @@ def test_names_are_understood_and_money_set_aside_stays_in_sight(
     assert left == {site["content"]: 2, content: 1}
 
 
-def test_an_object_that_another_home_has_just_removed_can_be_renewed(home, tmp_path, capsys):
+def test_an_object_that_another_home_has_just_removed_needs_a_restore(home, tmp_path, capsys):
     def dds(root, *argv):
         assert run(["--home", str(root), *argv]) == exits.OK, capsys.readouterr()
         return capsys.readouterr().out.strip()
@@ -89,5 +89,7 @@ def test_an_object_that_another_home_has_just_removed_can_be_renewed(home, tmp_p
     for root in (home.root, other):
         dds(root, "catalog", "sync")
     dds(other, "rm", content, "-y")
-    dds(home.root, "renew", content, "-y")
+    assert run(["--home", str(home.root), "renew", content, "-y"]) != exits.OK
+    assert f"dds restore {content}" in capsys.readouterr().err
+    dds(home.root, "restore", content, "-y")
     assert content in dds(other, "list", "--json")

@@ -6,7 +6,6 @@ from pathlib import Path
 from dds.client.objects.stored_until import until_text
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Action, Change
-from dds.primitives.cid import cid_text
 from tests.sim.test_everyday_output import JARGON
 from tests.support.network.bucket_kit import noise, session
 from tests.support.network.paid_network import paid_network
@@ -33,5 +32,4 @@ async def test_renewing_and_removing_show_the_listed_date_and_no_contracts(tmp_p
         proposal, result = await dialog(partial(actions.remove, client, content))
         for text in proposal, result:
             assert "Refund: about" in text
-            assert "stays readable by anyone who has its link" in text and f"dds rm --erase {cid_text(content)}" in text
-        assert "until about 20" in result
+        assert "It goes offline at once" in proposal and "It is offline now" in result

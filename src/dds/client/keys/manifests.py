@@ -33,6 +33,7 @@ from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoun
 from dds.primitives.ids import NodeID, PublisherID, SegmentID
 from dds.primitives.keys import SigningKey
 from dds.protocol.replacement import paying
+from dds.protocol.restoring import reference_of
 from dds.storage.client_state.term_records import Need, pack_needs, unpack_needs
 from dds.storage.fragments.manifest_order import anchors_of, named_segments
 from dds.wire.annotations import Annotation, Purpose
@@ -81,9 +82,15 @@ async def inherit_remains(succession: Succession) -> None:
     tombstones = await asyncio.to_thread(new.catalog.deleted.since)
     latest = {CID(each.content): each for each in sorted(tombstones, key=lambda each: each.removed_ms)}
     gone = await asyncio.to_thread(lambda: [cid for cid in latest if not new.catalog.references(cid)])
+    pending = succession.entries.keys() | succession.failed.keys()  # a repetition may still inherit these
     for page in _pages(succession, {cid: latest[cid].entry for cid in gone if cid not in succession.inherited}):
         await page.find(only_listed=True)
-        erased = {cid: needs for cid, needs in page.needs.items() if latest[cid].is_erased}
+        # The heir's manifest must not bring a removed object online again. A restore signs it with a later date.
+        erased = {
+            cid: needs
+            for cid, needs in page.needs.items()
+            if latest[cid].is_erased or not (reference_of(latest[cid]).role.is_exclusive or cid in pending)
+        }
         books = await read_books(new.ledger(), new.network.key.public, (at for each in erased.values() for at in each))
         for cid, needs in erased.items():  # an endowment may rely on the old manifest, which the heir's would hide
             if all(any(each.contract in books.endowed for each in paying(books.segments[at])) for at in needs):

@@ -65,13 +65,13 @@ class Erasure:
 
 
 @dataclass(frozen=True, slots=True)
-class StillReadable:
-    """What a plain removal leaves online until nodes delete it."""
+class Offline:
+    """How a plain removal takes its objects offline."""
 
-    has_public: bool
-    has_private: bool
-    to_erase: Sequence[str]  # the arguments with which `dds rm --erase` takes it offline
-    until_ms: int | None = None  # set afterwards: the latest date, if it is known
+    is_done: bool = False  # otherwise it is only planned
+    withdrawn: Sequence[CID] = ()  # nodes no longer serve them
+    readable: Mapping[CID, str] = field(default_factory=dict)  # the others, and why
+    notes: Sequence[str] = ()  # one sentence each
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +98,7 @@ class RemovalPlan:
     restorable: Sequence[Tombstone] = ()  # set afterwards
     restorable_until_ms: int | None = None  # the earliest of theirs, if it is known
     refunds_root: bool = False  # `refund_to_account` goes to the root of this working key
-    readable: StillReadable | None = None  # None for an erasure, and if no object leaves the network
+    readable: Offline | None = None  # None for an erasure, and if no object leaves the network
 
     @property
     def notes(self) -> list[str]:

@@ -16,8 +16,9 @@ from dds.client.discovery.resolver import Resolver
 from dds.client.objects.removal import Release, holders_of
 from dds.client.objects.settling import shares_catalog
 from dds.client.objects.sponsoring import _parts, locate
-from dds.client.payment.books import read_books
+from dds.client.payment.books import find_all, read_books
 from dds.client.transfer.manifest import spread_manifest
+from dds.ledger.records import SEGMENTS
 from dds.ledger.rules.content_endowments import endowed_contract_id
 from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError, UnavailableError
@@ -34,6 +35,10 @@ from dds.wire.withdrawals import withdrawal_of
 FORMER_SEGMENTS_MAX: Final = 256  # that the withdrawal of a former key's manifest names besides its own
 
 
+class NeededElsewhereError(UnavailableError):
+    """Another home of the key may have stored the same object, and would lose it with the manifest."""
+
+
 @dataclass(slots=True)
 class Withdrawal:
     """Of one object that the catalog, which has just been read, does not list. Call `run` once."""
@@ -46,6 +51,7 @@ class Withdrawal:
     is_logged: bool = False  # the log of posts still has it
     missed: set[NodeID] = field(default_factory=set)  # holders that did not answer
     stays: str = ""  # why its bytes stay on the network
+    is_readable: bool = False  # for that reason, others can still read it too
 
     async def run(self) -> None:
         """
@@ -60,6 +66,7 @@ class Withdrawal:
         inherited = [each for each in others if each.publisher in keys and each.class_name != LOGGED_CLASS]
         if len(inherited) < len(others):
             self.stays = "another publisher has stored it too, so it stays readable while they pay"
+            self.is_readable = True
         self.is_logged = any(each.class_name == LOGGED_CLASS for each in own)
         stored = [each for each in own if each.class_name != LOGGED_CLASS and named_segments(each)]
         named = {segment for each in stored for segment in named_segments(each)}
@@ -75,12 +82,17 @@ class Withdrawal:
                     )
                 except UnavailableError:
                     self.stays = "some nodes still serve a former key's manifest of it; erase it again later"
+                    self.is_readable = True
 
     async def _holders(self, segments: Collection[SegmentID]) -> list[NodeID]:
         if (ledger := self.network.configured_ledger()) is None or not segments:
             return []
         books = await read_books(ledger, self.network.key.public, sorted(segments), self.network.now_ms)
         return sorted({node for nodes in (await holders_of(self.network, ledger, books, segments)).values() for node in nodes})
+
+    async def _have_ended(self, segments: Sequence[SegmentID]) -> bool:
+        ledger = self.network.configured_ledger()
+        return ledger is not None and not any(each and each.sponsors for each in await find_all(ledger, SEGMENTS, segments))
 
     async def _served(self, hints: Sequence[NodeID]) -> dict[Manifest, set[NodeID]]:
         """Ask every node that a reader might ask."""
@@ -109,6 +121,7 @@ class Withdrawal:
             payers = {each.contract for entry in books.segments.values() for each in paying(entry)} - books.contracts.keys()
             if named and payers & books.endowed.keys() and await self._endowment() in payers:
                 self.stays = "it has an endowment, so it stays readable until that runs out"
+                self.is_readable = True
                 return False
             if payers and not self.stays:
                 self.stays = "others pay for a segment that holds it, so nodes keep its bytes while they do"
@@ -122,7 +135,7 @@ class Withdrawal:
             if named & held:
                 raise UnavailableError("a running put of this home uses its data")
             if any(running(books, each) for each in named - known) or await release.relied_on_elsewhere(books, named):
-                raise UnavailableError("another home of this key may have stored it too (see 'dds catalog check')")
+                raise NeededElsewhereError("another home of this key may have stored it too (see 'dds catalog check')")
         return not await asyncio.to_thread(catalog.references, self.content)
 
     async def _endowment(self) -> bytes:
@@ -142,6 +155,8 @@ class Withdrawal:
             return await spread_manifest(network, withdrawal.sign(network.key, network.name), to, silent=missed)
 
         keepers = await send(nodes)
+        if not (keepers or missed) and await self._have_ended(own):
+            return  # nodes have deleted its data, and its manifest leads nowhere
         if not (await send(keepers) if missed else keepers):
             raise UnavailableError("none of its holders takes the withdrawal")
         self.missed |= missed

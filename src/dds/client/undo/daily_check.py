@@ -291,11 +291,16 @@ class _Check:
             self._is_corrected = True
 
     def _unread(self, live: Live, error: DDSError) -> None:
-        if live.may_be_gone and isinstance(error, NotFoundError):
+        if isinstance(error, NotFoundError) and (live.may_be_gone or self._was_removed(live)):
             self._coverage.ended += 1
             return
         self._spare.get(live.content, set()).clear()  # it may still need them
         self._coverage.miss(f"{live.name}: {error.message}")
+
+    def _was_removed(self, live: Live) -> bool:
+        """A site's head still leads to a version that a user has taken offline."""
+        catalog = self._client.catalog
+        return live.may_be_removed and bool(catalog.deleted.of(live.content)) and not catalog.references(live.content)
 
     def _end_rescues(self) -> None:
         """Leave it to the ordinary release whether something else needs these segments."""

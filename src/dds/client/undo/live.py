@@ -123,10 +123,10 @@ class LiveObjects:
                     rooms.add((note.size_bytes - ROOT_DATA_BYTES) // ANCHOR_ROOMS)
 
     def _unlisted(self, page: Sequence[Live]) -> list[Live]:
-        """Leave out what `_listed` has covered, what is still in the log, and what is being erased."""
+        """Leave out what `_listed` has covered, what is still in the log, and what is being withdrawn."""
         catalog = self._catalog
         done = {note.cid for note in catalog.contents_of(each.content for each in page) if note.role not in FROM_INDEX}
-        done.update(catalog.removed.erasures())
+        done.update(catalog.removed.to_withdraw())
         return [each for each in page if each.content not in done and not catalog.posts.get(each.content)]
 
     async def _is_kept(self, anchor: Anchor) -> bool:

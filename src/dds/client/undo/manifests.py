@@ -1,4 +1,4 @@
-"""Signs the withdrawn manifest of an erased object again.
+"""Signs the withdrawn manifest of a removed object again.
 
 Source: docs/spec/undo.md, "Restoring".
 """

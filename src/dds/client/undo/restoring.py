@@ -47,7 +47,7 @@ from dds.protocol.buckets.restoring import Selection
 from dds.protocol.histories import Version
 from dds.protocol.keeping import running
 from dds.protocol.references import Role, version_of
-from dds.protocol.restoring import restored_entry
+from dds.protocol.restoring import as_erased, restored_entry
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.uploads import STORE_NAME
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -150,6 +150,7 @@ class _Restoring:
     _ends_ms: dict[CID, int] = field(default_factory=dict)  # of all that is to come back
     _problems: list[str] = field(default_factory=list)
     _has_erased_neighbours: bool = False
+    _maybe_erased: set[CID] = field(default_factory=set)  # only a restore point has them, and it may predate an erasure
     _outlived: list[Version] = field(default_factory=list)
 
     async def plan(self) -> Restore:
@@ -236,7 +237,10 @@ class _Restoring:
         SyncState(catalog.database).relist(self._entries())
         # What only a restore point had needs a tombstone too, or a repetition would take it for restored.
         recorded = {each.key for content in self._ends_ms for each in catalog.deleted.of(content)}
-        catalog.deleted.add(each for each in self._left() if each.key not in recorded)
+        catalog.deleted.add(unrecorded := [each for each in self._left() if each.key not in recorded])
+        self._maybe_erased = {
+            CID(each.content) for each in unrecorded if erased.keys() & unpack_needs(each.entry.needs or b"").keys()
+        }
         catalog.removed.cancel(self._ends_ms)
         if books is None:
             return
@@ -270,21 +274,39 @@ class _Restoring:
     async def _confirm_manifest(self, content: CID) -> None:
         network = self.client.network
         catalog = self.client.catalog
+        tombstones = self._tombstones.get(content, ())
         try:
             if (note := await asyncio.to_thread(catalog.content, content)) is None:
                 await self.client.ls(content)
-            elif any(each.is_erased for each in self._tombstones.get(content, ())):
+            elif any(each.is_erased for each in tombstones):
                 await publish_again(network, catalog, note)
-            elif not note.role.is_exclusive:
-                with closing(Resolver(network)) as resolver:
-                    try:
-                        await own_manifest(network, resolver, note)
-                    except NotFoundError:  # a restore point does not know of a later erasure
-                        if not self.choice.with_erased:
-                            raise
-                        await publish_again(network, catalog, note)
+            elif note.role.is_exclusive:
+                return
+            elif content in self._maybe_erased and not self.choice.with_erased:
+                await self._require_unerased(note)
+            elif tombstones or not await self._is_served(note):
+                # Also if a holder still serves it: that one may only have missed the withdrawal so far.
+                await publish_again(network, catalog, note)
+                await self._find_manifest(note)
         except DDSError as error:
             self._fail(content, f"it is listed and paid again, but not readable yet: {error.message}")
+
+    async def _find_manifest(self, note: ContentNote) -> None:
+        with closing(Resolver(self.client.network)) as resolver:
+            await own_manifest(self.client.network, resolver, note)
+
+    async def _is_served(self, note: ContentNote) -> bool:
+        try:
+            await self._find_manifest(note)
+        except NotFoundError:
+            return False
+        return True
+
+    async def _require_unerased(self, note: ContentNote) -> None:
+        if not await self._is_served(note):
+            erased = [as_erased(each, ()) for each in self._tombstones[note.cid]]
+            await asyncio.to_thread(self.client.catalog.deleted.add, erased)  # or a repetition would bring it back
+            raise NotFoundError("it may have been erased; to bring it back all the same, pass --erased")
 
     async def _publish(self, site: SiteChange) -> None:
         """Unlike a rollback, this releases no version that the history then drops: it may be newer than the restored one."""

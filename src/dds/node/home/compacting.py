@@ -34,7 +34,7 @@ class CompactionJob(Part):
     async def purge(self, now_ms: int) -> None:
         removed, only_erased = (await self._session.catalog()).removed, not (await self._session.config()).auto_compact
         if not await asyncio.to_thread(
-            lambda: removed.erasures() or removed.erased_segments() or removed.due(now_ms, only_erased=only_erased)
+            lambda: removed.to_withdraw() or removed.erased_segments() or removed.due(now_ms, only_erased=only_erased)
         ):
             return
         from dds.client.erasing import purge_due, withdraw_queued

@@ -2,6 +2,7 @@
 
     removed    per object and segment that held it: from when that segment is repacked, if other objects still need it
     erasures   per erased object whose manifests may still be served: the latest date that such a manifest can have
+    withdrawals  the same for a plain removal
     former     per segment and object that no longer needs it: until when nodes may keep it, once it is released
     erased     the segments of erased objects, until the ledger is known to end them in time
     folded     per block that a later version has stored again: the earlier segments that have it too
@@ -23,6 +24,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS removed(cid BLOB, segment BLOB, due_ms INT, is_erased INT, PRIMARY KEY(cid, segment)) "
     "WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erasures(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS withdrawals(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS former(segment BLOB, cid BLOB, until_ms INT, PRIMARY KEY(segment, cid)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erased(segment BLOB PRIMARY KEY, end_epoch INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS folded(cid BLOB, segment BLOB, PRIMARY KEY(cid, segment)) WITHOUT ROWID",
@@ -109,17 +111,33 @@ class RemovedRecords:
         statement = "INSERT INTO erasures VALUES (?1, ?2) ON CONFLICT DO UPDATE SET through_ms = max(through_ms, ?2)"
         self._write(statement, [(cid, through_ms)])
 
+    def begin_withdrawal(self, cid: CID, through_ms: int) -> None:
+        """For a plain removal, which leaves the segments their full notice."""
+        statement = "INSERT INTO withdrawals VALUES (?1, ?2) ON CONFLICT DO UPDATE SET through_ms = max(through_ms, ?2)"
+        self._write(statement, [(cid, through_ms)])
+
+    def cancel_withdrawals(self, listed: Iterable[CID]) -> None:
+        self._write("DELETE FROM withdrawals WHERE cid = ?", [(each,) for each in listed])
+
     def cancel(self, restored: Iterable[CID]) -> None:
         rows = [(each,) for each in restored]
         self._write("DELETE FROM removed WHERE cid = ?", rows)
         self._write("DELETE FROM erasures WHERE cid = ?", rows)
+        self._write("DELETE FROM withdrawals WHERE cid = ?", rows)
         self._spare_clean()
 
     def erasures(self) -> dict[CID, int]:
         return dict(self._rows("SELECT cid, through_ms FROM erasures"))
 
-    def end_erasure(self, cid: CID, through_ms: int) -> None:
-        self._write("DELETE FROM erasures WHERE cid = ? AND through_ms = ?", [(cid, through_ms)])
+    def to_withdraw(self) -> dict[CID, int]:
+        """The erased and the removed objects that nodes may still serve, each with the latest date of its manifests."""
+        queued = "SELECT cid, through_ms FROM erasures UNION ALL SELECT cid, through_ms FROM withdrawals"
+        return dict(self._rows(f"SELECT cid, max(through_ms) FROM ({queued}) GROUP BY cid"))  # noqa: S608 - our own text
+
+    def end_withdrawal(self, cid: CID, through_ms: int) -> None:
+        """A later removal of the same object stays queued."""
+        self._write("DELETE FROM erasures WHERE cid = ? AND through_ms <= ?", [(cid, through_ms)])
+        self._write("DELETE FROM withdrawals WHERE cid = ? AND through_ms <= ?", [(cid, through_ms)])
 
     def _rows(self, query: str, *values: object) -> list[Any]:
         return self._db.run("looking up removed objects", lambda: self._db.execute(query, values).fetchall())

@@ -88,7 +88,7 @@ _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "part
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
-    | {"removed", "erasures", "erased", "folded", "preserved", "versions"}
+    | {"removed", "erasures", "withdrawals", "erased", "folded", "preserved", "versions"}
 )
 
 
@@ -412,7 +412,7 @@ class SyncState:
                 self._write(cid, ours, None)
 
     def _extend_removal(self, cid: CID, repacked: Entry, now_ms: int) -> None:
-        """Nodes now serve the repack's manifest. So a restore needs its segments, and an erasure must cover them too."""
+        """Nodes now serve the repack's manifest. So that is withdrawn too, and a restore or an erasure needs its segments."""
         segments = unpack_needs(repacked.needs or b"")
         tombstones = [each for each in self._tombstones.of(cid) if not is_outdated(each, repacked)]
         is_erased = any(each.is_erased for each in tombstones)
@@ -423,6 +423,8 @@ class SyncState:
             self._removed.add(cid, segments, now_ms + (0 if is_erased else PURGE_AFTER_MS), is_erased=is_erased)
         if is_erased:
             self._removed.begin_erasure(cid, repacked.put_ms + REPACKS_MS_MAX)
+        elif tombstones:
+            self._removed.begin_withdrawal(cid, repacked.put_ms + REPACKS_MS_MAX)
 
     def _queue_replaced(
         self, cid: CID, base: Entry | None, ours: Entry | None, theirs: Entry | None, merged: Entry | None

@@ -46,7 +46,7 @@ def rm(
         bool, typer.Option("--force", help="Remove a site's live version or address, data of buckets, or users' uploads, too.")
     ] = False,
     erase: Annotated[
-        bool, typer.Option("--erase", help="Also withdraw them from nodes now, from gateways within a day, and purge them.")
+        bool, typer.Option("--erase", help="Also purge their bytes from the nodes' disks, by a printed date.")
     ] = False,
     name: Annotated[
         str | None, typer.Option("--name", metavar="NAME", help="Remove only this name of the given ContentIDs.")
@@ -56,7 +56,7 @@ def rm(
         bool, typer.Option("--all-versions", help="Remove every version of a name. --yes alone never does.")
     ] = False,
 ) -> None:
-    """Stop paying for objects so that nodes delete them.
+    """Take objects offline, and stop paying for them.
 
     Local files are not touched. Copies that others have downloaded or pay for remain. Objects that are stored together
     with it are repacked if that saves more than it costs. The name of a site stands for its address and all its versions.
@@ -65,9 +65,9 @@ def rm(
     A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
     A name with several versions needs --at or --all-versions, unless you confirm the removal of all at a terminal.
 
-    For two weeks a removed object stays paid, anyone with its link can still read it, and 'dds restore' brings it back.
-    --erase takes it offline at once, also after an earlier removal. It takes any link, and a name then covers its removed
-    versions too.
+    Nodes and this home's gateway stop serving it at once, and other gateways within a day. For two weeks it stays paid, and
+    'dds restore' brings it back. --erase also purges it, even after an earlier removal. It takes any link, and a name then
+    covers its removed versions too.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
@@ -87,7 +87,7 @@ def rm(
     def confirm(plan: RemovalPlan) -> bool:
         for line in describe(plan, erase=erase, verbose=session.verbose):
             session.say(line)
-        if not yes:  # otherwise the result says it, with the date
+        if not yes:  # otherwise the result says it
             _show_readable(session, plan)
         return yes or (is_asking and ask_yes("Erase it?" if erase else "Remove it?"))
 
@@ -135,7 +135,7 @@ def rm(
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
         "undo": _undo_command(session, plan, contents if at is None else ()),
         "restorable_until_ms": plan.restorable_until_ms,
-        "readable_until_ms": plan.readable and plan.readable.until_ms,
+        "still_readable": {cid_text(cid): why for cid, why in (plan.readable.readable if plan.readable else {}).items()},
     }
     if plan.erasure is not None:
         _show_erasure(session, data, plan, plan.erasure)
@@ -143,14 +143,9 @@ def rm(
     session.result(data, "\n".join(f"removed {cid_text(cid)}  {printable(each)}" for cid, each in _removed_names(plan).items()))
     _show_readable(session, plan)
     _show_undo(session, data, plan)
-    if plan.in_log and not plan.restorable:
-        session.say(
-            f"note: nodes keep {contents_text(plan.in_log)} until the append log is packed; "
-            f"to pack it now, run: {command_hint('compact', session)}"
-        )
     if plan.shared:
         purge = command_hint("compact --purge", session)
-        session.say(f"note: nodes keep it while it is stored with other objects; the daemon repacks in a week, or run: {purge}")
+        session.say(f"note: nodes keep its bytes with those of other objects; the daemon repacks in a week, or run: {purge}")
     if plan.compaction is not None:
         if plan.compaction.segments_before:
             session.say(summary(plan.compaction, "repacked"))
@@ -201,8 +196,8 @@ def _undo_command(session: Session, plan: RemovalPlan, given: Sequence[str]) -> 
 def _show_readable(session: Session, plan: RemovalPlan) -> None:
     from dds.client.receipts import readable_text
 
-    if text := readable_text(plan, command=lambda words: command_hint(words, session)):
-        session.say(text)
+    if text := readable_text(plan):
+        session.say(printable(text))
 
 
 def _show_undo(session: Session, data: Mapping[str, object], plan: RemovalPlan) -> None:
