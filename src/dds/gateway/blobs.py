@@ -71,7 +71,7 @@ class Blobs:
         asked = GatewayRequest(Place(content, content, (), False), "", wanted, is_head)
         made = {
             "ETag": f'"{digest}"',
-            "Cache-Control": headers.IMMUTABLE if is_sure else "no-store",
+            "Cache-Control": headers.OF_UPLOAD if is_sure else "no-store",
             "X-Ipfs-Path": f"/ipfs/{cid_text(content)}",
             "Content-Security-Policy": INERT,
             "X-Content-Type-Options": "nosniff",

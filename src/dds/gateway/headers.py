@@ -15,6 +15,8 @@ from urllib.parse import quote
 from dds.protocol.shared_caches import lease_headers
 
 IMMUTABLE: Final = "public, max-age=29030400, immutable"
+UPLOAD_CACHED_S: Final = 3600  # nothing else recalls a deleted upload from a browser
+OF_UPLOAD: Final = f"public, max-age={UPLOAD_CACHED_S}, immutable"
 FOR_A_WEEK: Final = "public, max-age=604800, stale-while-revalidate=2678400"
 REVALIDATE: Final = "public, max-age=0, must-revalidate"
 SANDBOX: Final = (

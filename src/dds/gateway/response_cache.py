@@ -12,7 +12,7 @@ from contextlib import suppress
 from typing import Final, NamedTuple
 
 from dds import platforms
-from dds.gateway.headers import IMMUTABLE
+from dds.gateway.headers import IMMUTABLE, OF_UPLOAD
 from dds.gateway.names import Resolution
 from dds.gateway.reply import Answer
 from dds.primitives.units import KIB, MIB
@@ -81,7 +81,7 @@ class ResponseCache:
         if (
             answer.status != 200
             or not isinstance(body := answer.body, bytes)
-            or not (terms.resolution or answer.headers.get("Cache-Control", "").startswith(IMMUTABLE))
+            or not (terms.resolution or answer.headers.get("Cache-Control", "").startswith((IMMUTABLE, OF_UPLOAD)))
         ):
             return
         if terms.path and len(body) > IN_MEMORY_BYTES_MAX:

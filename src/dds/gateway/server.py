@@ -278,7 +278,7 @@ class Gateway(Front):
         if isinstance(found, Answer) and found.is_fixed:
             found.resolution = resolution
         if isinstance(found, Answer) and not (place.names or place.base):
-            await self._make_upload_inert(found)
+            await self._adapt_to_upload(found, place)
         return found
 
     async def _is_upload(self, content: CID, file: CID) -> bool:
@@ -288,10 +288,18 @@ class Gateway(Front):
             await self._admission.load_blob(each)
         return self._admission.is_upload(content)
 
-    async def _make_upload_inert(self, found: Answer) -> None:
-        if not found.content or not found.file or self._admission is None:
+    async def _adapt_to_upload(self, found: Answer, place: Place) -> None:
+        """In no format is an upload cached for long, and as a file it runs no scripts."""
+        if not found.content or self._admission is None:
             return
-        if await self._is_upload(found.content, found.file):
+        if not await self._is_upload(found.content, found.file or found.content):
+            return
+        if found.headers.get("Cache-Control") in (headers.IMMUTABLE, headers.FOR_A_WEEK):
+            found.headers["Cache-Control"] = headers.OF_UPLOAD
+        elif place.name and place.ttl_s > headers.UPLOAD_CACHED_S:
+            found.headers["Cache-Control"] = headers.for_seconds(headers.UPLOAD_CACHED_S)
+            found.has_own_caching = True  # so that the cached response does not get the name's TTL
+        if found.file:
             found.headers |= {"Content-Security-Policy": INERT, "X-Content-Type-Options": "nosniff"}
             if (blob := self._admission.blob(found.file)) is not None and blob.type != UNKNOWN:
                 found.headers["Content-Type"] = blob.type

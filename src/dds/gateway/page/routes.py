@@ -51,7 +51,8 @@ FIGURES_AT_ONCE: Final = 4  # concurrent network queries for anonymous visitors
 BLOCKS_AT_ONCE: Final = 128  # in memory on their way to browsers
 TITLE_CHARS_MAX: Final = 300
 _JSON_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-_BLOCK_HEADERS: Final = headers.completed({}, {**_JSON_HEADERS, "Cache-Control": headers.IMMUTABLE})
+# A block may be an upload's, or a share's.
+_BLOCK_HEADERS: Final = headers.completed({}, {**_JSON_HEADERS, "Cache-Control": headers.OF_UPLOAD})
 
 
 @asynccontextmanager
