@@ -19,6 +19,7 @@ from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
+from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
@@ -105,6 +106,7 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
     if doubts := await client.refresh_catalog():
         return Withdrawn(problems=dict.fromkeys(queued, doubts[0]))
     erased = await asyncio.to_thread(catalog.removed.erasures)
+    await asyncio.to_thread(catalog.removed.forget_withdrawn, client.network.now_ms() - NOTICE_MS_MAX - EXPIRED_MS)
 
     async def withdraw(cid: CID) -> None:
         work = Withdrawal(client.network, catalog, cid, queued[cid])
@@ -117,6 +119,9 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
                     return
                 work.stays = f"it stays readable, because {error.message}"  # until that home removes it
                 work.is_readable = True
+            if work.withdrawn_ms:  # a holder that has missed the withdrawal must not bring it back here
+                through_ms = min(max(work.withdrawn_ms), queued[cid])  # a thief may have dated a former key's
+                await asyncio.to_thread(catalog.removed.note_withdrawn, cid, through_ms, client.network.now_ms())
             if cid in erased:
                 due_ms = client.network.now_ms() + wait_ms
                 await asyncio.to_thread(catalog.removed.add, cid, work.segments, due_ms, is_erased=True)

@@ -51,6 +51,7 @@ class Withdrawal:
     is_logged: bool = False  # the log of posts still has it
     missed: set[NodeID] = field(default_factory=set)  # holders that did not answer
     stays: str = ""  # why its bytes stay on the network
+    withdrawn_ms: list[int] = field(default_factory=list)  # the dates of the manifests that it has withdrawn
     is_readable: bool = False  # for that reason, others can still read it too
 
     async def run(self) -> None:
@@ -160,3 +161,4 @@ class Withdrawal:
         if not (await send(keepers) if missed else keepers):
             raise UnavailableError("none of its holders takes the withdrawal")
         self.missed |= missed
+        self.withdrawn_ms.append(manifest.created_ms)

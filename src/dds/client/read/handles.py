@@ -42,6 +42,7 @@ from dds.storage.client_state.catalog import Catalog
 
 CONTENTS_HELD_MAX: Final = 1024
 KEPT: Final = Kept(segments=64, entries=16_384)  # per object; about 10 MB at most
+REMOVAL_NOTICED_S: Final = 5.0  # cached blocks are served this long without asking the catalog whether they were removed
 SEARCH_AGAIN_S: Final = 10.0  # a failure after this long starts a new search before it is reported
 
 
@@ -86,6 +87,8 @@ class ContentHandle:
         self._held = held
         self._search: _Search | None = None
         self._resting: set[asyncio.Task[None]] = set()
+        self._checked_until_s = float("-inf")  # in event loop time
+        self._outlasted_ms: int | None = None  # the home's removal after which nodes have shown another copy
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Return the verified blocks, in order.
@@ -95,12 +98,12 @@ class ContentHandle:
             NotFoundError, UnavailableError: no node has them. LongBlockError: they are larger than their references allow.
             FormatError: no manifest matches the ContentID.
         """
-        self._check_open()
+        await self._check_servable()
         return await self.shelf.fetch(refs, partial(self._cached, self._from_sources))
 
     async def block(self, cid: CID) -> bytes:
         """Return a block of this object by its CID alone. Raises NotFoundError if the current manifest does not list it."""
-        self._check_open()
+        await self._check_servable()
         return (await self.shelf.fetch([Ref(cid, None)], partial(self._cached, self._from_one)))[0]
 
     async def confirm(self) -> None:
@@ -118,6 +121,17 @@ class ContentHandle:
     def signers(self) -> set[bytes]:
         """The publishers of the manifests that the current search has found. There may be others."""
         return set() if self._search is None else self._search.signers
+
+    async def _check_servable(self) -> None:
+        """The caches and the current search know nothing of removals, which any process of the home may make."""
+        self._check_open()
+        if self.own is None or (now_s := asyncio.get_running_loop().time()) < self._checked_until_s:
+            return
+        through_ms = self.own.offline_through(self.root.cid)
+        if through_ms is not None and through_ms != self._outlasted_ms:
+            await self.confirm()
+            self._outlasted_ms = through_ms
+        self._checked_until_s = now_s + REMOVAL_NOTICED_S
 
     def _check_open(self) -> None:
         if self._held.is_closed:

@@ -1,7 +1,8 @@
 """Reads parts of this home's own content by their CIDs, such as one file of a directory or one block of a file.
 
 A part has no published manifest, so the network cannot find it. The home's catalog records each block's segment, and that
-segment's record, index and holders. Decides what counts as a part and how many indexes stay in memory.
+segment's record, index and holders. Decides what counts as a part and how many indexes stay in memory. It also tells reads
+what the home has taken offline.
 """
 
 from __future__ import annotations
@@ -12,6 +13,8 @@ from typing import Final
 
 from cachetools import FIFOCache
 
+from dds.client.discovery.former_keys import is_own
+from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment, open_segment
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref
@@ -19,6 +22,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, LongBlockError, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.catalog import Catalog
+from dds.wire.manifest import Manifest
 from dds.wire.segment import IndexEntry
 
 SEGMENTS_KEPT_MAX: Final = 8  # with their indexes, for all parts together
@@ -35,6 +39,16 @@ class OwnParts:
         """Whether the home has stored this block as a part, and not as an object of its own, listed or removed."""
         catalog = self._catalog
         return bool(catalog.lookup([cid])) and catalog.content(cid) is None and not catalog.removed.segments(cid)
+
+    def offline_through(self, content: CID) -> int | None:
+        """If the home has taken the object offline: the latest date of the manifests that this covers."""
+        catalog = self._catalog
+        through_ms = catalog.removed.offline_through(content)
+        return None if through_ms is None or catalog.references(content) else through_ms
+
+    def is_offline(self, network: Network, manifest: Manifest, through_ms: int) -> bool:
+        """Another publisher's copy stays readable, and so does a later put or restore in another home."""
+        return manifest.created_ms <= through_ms and is_own(network, self._catalog, manifest.publisher)
 
     async def has(self, cid: CID) -> bool:
         return await asyncio.to_thread(self.is_part, cid)

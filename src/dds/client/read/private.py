@@ -182,6 +182,7 @@ class _PlainContent:
         self._held, self._blocks = held, blocks
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
+        await self._held.fetch([])  # raises if the home has removed it since
         return await self.shelf.fetch(refs, self._blocks.fetch)
 
     def in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

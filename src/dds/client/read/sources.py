@@ -86,6 +86,11 @@ class Sources:
         if inline_block(self._content) is not None:
             yield OriginBlocks(self._network, self._content, (), self._fetcher.culprits)  # the root needs no request
             return
+        if own is not None and (through_ms := own.offline_through(self._content)) is not None:
+            async with contextlib.aclosing(self._other_copies(own, through_ms)) as copies:
+                async for source in copies:
+                    yield source
+            return
         if own is not None and own.is_part(self._content):  # in a thread, it would keep concurrent lookups apart
             yield OwnPart(own, self._content, self._fetcher)
         async with contextlib.aclosing(self._ordinary()) as ordinary:
@@ -101,6 +106,34 @@ class Sources:
                     await upcoming.close()
             async for source in ordinary:
                 yield source
+
+    async def _other_copies(self, own: OwnParts, through_ms: int) -> AsyncGenerator[BlockSource]:
+        """For an object that this home has taken offline. Edges and returning holders may still have its own copy.
+
+        Raises:
+            NotFoundError: there is no other. UnavailableError: nodes do not answer.
+        """
+        tried = 0
+        failure: UnavailableError = NotFoundError(f"{cid_text(self._content)} was removed")
+        try:
+            async with contextlib.aclosing(self._resolver.manifests(self._content, self._hints)) as manifests:
+                async for found in manifests:
+                    if not own.is_offline(self._network, found.manifest, through_ms):
+                        self.signers.add(found.manifest.publisher)
+                        yield self._blocks_of(found)
+                        if (tried := tried + 1) == MANIFESTS_TRIED_MAX:
+                            break
+        except UnavailableError as error:
+            failure = error
+        if tried:
+            return
+        if (origin := await self._origin_if_any()) is None:  # an origin may have a new put that no node has yet
+            raise failure
+        try:
+            await origin.fetch([origin.root])  # its announcement may be of the removed one
+        except DDSError:
+            raise failure from None
+        yield origin
 
     async def _ordinary(self) -> AsyncGenerator[BlockSource]:
         """Yield manifests as they arrive, and an origin if the DHT names one before any manifest arrives, or if none works.

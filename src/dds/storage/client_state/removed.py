@@ -3,6 +3,7 @@
     removed    per object and segment that held it: from when that segment is repacked, if other objects still need it
     erasures   per erased object whose manifests may still be served: the latest date that such a manifest can have
     withdrawals  the same for a plain removal
+    withdrawn  per object that was taken offline: the latest date of its withdrawn manifests, which this home no longer uses
     former     per segment and object that no longer needs it: until when nodes may keep it, once it is released
     erased     the segments of erased objects, until the ledger is known to end them in time
     folded     per block that a later version has stored again: the earlier segments that have it too
@@ -25,6 +26,7 @@ TABLES: Final = (
     "WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erasures(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS withdrawals(cid BLOB PRIMARY KEY, through_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS withdrawn(cid BLOB PRIMARY KEY, through_ms INT, noted_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS former(segment BLOB, cid BLOB, until_ms INT, PRIMARY KEY(segment, cid)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS erased(segment BLOB PRIMARY KEY, end_epoch INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS folded(cid BLOB, segment BLOB, PRIMARY KEY(cid, segment)) WITHOUT ROWID",
@@ -138,6 +140,24 @@ class RemovedRecords:
         """A later removal of the same object stays queued."""
         self._write("DELETE FROM erasures WHERE cid = ? AND through_ms <= ?", [(cid, through_ms)])
         self._write("DELETE FROM withdrawals WHERE cid = ? AND through_ms <= ?", [(cid, through_ms)])
+
+    def note_withdrawn(self, cid: CID, through_ms: int, now_ms: int) -> None:
+        statement = (
+            "INSERT INTO withdrawn VALUES (?1, ?2, ?3) "
+            "ON CONFLICT DO UPDATE SET through_ms = max(through_ms, ?2), noted_ms = ?3"
+        )
+        self._write(statement, [(cid, through_ms, now_ms)])
+
+    def forget_withdrawn(self, before_ms: int) -> None:
+        self._write("DELETE FROM withdrawn WHERE noted_ms < ?", [(before_ms,)])
+
+    def offline_through(self, cid: CID) -> int | None:
+        """The latest date of the manifests that this home has withdrawn, or is about to; None if there are none."""
+        query = (
+            "SELECT through_ms FROM withdrawn WHERE cid = ?1 UNION ALL SELECT through_ms FROM withdrawals WHERE cid = ?1 "
+            "UNION ALL SELECT through_ms FROM erasures WHERE cid = ?1"
+        )
+        return max((each for (each,) in self._rows(query, cid)), default=None)
 
     def _rows(self, query: str, *values: object) -> list[Any]:
         return self._db.run("looking up removed objects", lambda: self._db.execute(query, values).fetchall())

@@ -88,7 +88,7 @@ _ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "part
 _FINDINGS: Final = ("aheads", "begun", "unregistered", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
-    | {"removed", "erasures", "withdrawals", "erased", "folded", "preserved", "versions"}
+    | {"removed", "erasures", "withdrawals", "withdrawn", "erased", "folded", "preserved", "versions"}
 )
 
 

@@ -1,0 +1,84 @@
+"""A home's gateway and Python clients stop serving what it has removed, whatever their caches and the nodes still have."""
+
+import asyncio
+
+import pytest
+
+from dds.api.client import Client
+from dds.primitives.cid import parse_cid
+from dds.primitives.errors import NotFoundError
+from tests.sim.test_erasure import is_readable
+from tests.sim.test_removed_is_offline import ON_EVERY_NODE
+from tests.sim.test_restore import begin, data
+from tests.support.virtual_time import play
+
+MINUTE_S = 60
+
+
+class Servers:
+    """Both run for the whole story, so their caches are warm."""
+
+    async def start(self, it, me):
+        self._gateway = await it.reading._uploads.run_gateway(me.home)
+        self._script = me.world.embed(me.home, "script")
+
+        async def connect():
+            return await Client(me.home.home.root).__aenter__()
+
+        self._client = await self._script.call(connect())
+        return self
+
+    async def _root_block(self, stored):
+        async with self._gateway.hosted.contents.reading(parse_cid(stored["content"])) as (held, ref):
+            await held.fetch([ref])
+
+    async def serving(self, stored):
+        found = []
+        reads = {
+            "gateway": lambda: self._gateway.program.call(self._root_block(stored)),
+            "python": lambda: self._script.call(self._client.read(stored["link"])),
+        }
+        for name, read in reads.items():
+            try:
+                await read()
+            except NotFoundError:
+                continue
+            found.append(name)
+        return found
+
+
+async def holders_come_back(world, options):
+    it, me = await begin(world, 4)
+    diary = await me.put("diary", data(1), "--private", *ON_EVERY_NODE)
+    servers = await Servers().start(it, me)
+    assert await servers.serving(diary) == ["gateway", "python"]
+    world.power_off(world.nodes[3])
+    await me.rm("diary", *options)
+    await world.start(world.nodes[3]).started()
+    await asyncio.sleep(MINUTE_S - 1)
+    assert await is_readable(world, me, diary["link"]), "so that holder has not got the withdrawal yet"
+    assert await servers.serving(diary) == []
+    assert "dds restore" in (await world.dds(me.home, "get", diary["link"], "-o", world.root / "out")).stderr
+    await me.dds(me.home, "restore", "diary", *["--erased"] * len(options), "--yes")
+    assert await servers.serving(diary) == ["gateway", "python"]
+
+
+@pytest.mark.parametrize("options", [(), ("--erase",)])
+def test_a_holder_that_missed_the_withdrawal_does_not_bring_it_back_at_home(tmp_path, options):
+    play(holders_come_back, tmp_path, options)
+
+
+async def others_store_it(world):
+    it, me = await begin(world, 4)
+    photo, note = await me.put("photo", data(1)), await me.put("note", data(2))
+    await me.put("copy", data(1), home=world.founder)
+    servers = await Servers().start(it, me)
+    await me.rm("photo", "note")
+    assert await servers.serving(photo) == ["gateway", "python"]
+    assert await servers.serving(note) == []
+    await me.put("again", data(2), home=me.other_home("laptop"))
+    assert await servers.serving(note) == ["gateway", "python"]
+
+
+def test_another_publishers_copy_and_a_later_put_elsewhere_are_served(tmp_path):
+    play(others_store_it, tmp_path)
