@@ -121,8 +121,7 @@ def publish(village: Village, founder: Machine) -> Machine:
 
     headings = [block.heading for block in page.left]
     shown = page.follow(laptop, *headings[: headings.index("Take a post back")])
-    laptop.words["OLD_ID"] = re.findall(r"run: dds rm --erase (\w+)", page.step(laptop, "Take a post back"))[0]
-    assert f"erased {laptop.words['OLD_ID']}" in page.step(laptop, "Take a post back")
+    assert "went offline" in page.step(laptop, "Take a post back")
     shown += page.follow(laptop, *headings[headings.index("Store a directory") : headings.index("Publish a new version") + 1])
     assert {laptop.variables["ID"], laptop.variables["NEW"]} <= listed(laptop).keys(), "no block of the guide removes a version"
     laptop.type("dds get $NEW -o second-copy; diff -r site second-copy; dds rm $ID")  # by hand, as the guide says

@@ -69,6 +69,7 @@ async def removed_names_are_erased(world):
     assert "2 objects are named" in await say(it, "rm", "notes", "--erase", "--yes", status=2)
     new = await me.put("notes", data(4))
     assert other["content"] in (await me.rm("notes", "--erase"))["staying"][0]
+    await it.dds(it.home, "restore", other["content"], "--yes")  # without --erased
     assert await readable(it, site, old, new, other) == [False, False, False, True]
 
 
