@@ -13,13 +13,14 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from typing import Any, Final
 
+from dds.client.checks.catalog import CATALOG_OFF, check_catalog
 from dds.client.checks.contents import OF_HEALTH, Records, check_alerts, content_checks, money_checks, read_records
 from dds.client.checks.hosts import check_hosts
 from dds.client.checks.identity import examine_identity, has_tokens, public_key_in
 from dds.client.checks.machine import check_clock, check_disk, check_keys
 from dds.client.checks.network import check_nodes, check_quorum, check_relays, check_space, roll_call
 from dds.client.checks.own_node import finding_check, health_check
-from dds.client.checks.safeguards import check_safeguards, has_objects
+from dds.client.checks.safeguards import NO_KEY_BACKUP, check_safeguards, has_objects
 from dds.client.checks.summary import LEDGER_LOST, LEDGER_STOPPED, Findings, Status, summarize
 from dds.client.checks.upgrade import check_rules
 from dds.client.discovery.network import Network, open_network
@@ -229,6 +230,7 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
             found.is_listed = True
             return
         with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
+            listing = await check_catalog(home, catalog, network)
             try:
                 own = await within(_refresh(home, catalog, key, network, ledger, now_ms), CONTENTS_S)
             except DDSError, TimeoutError:  # the objects then count as not checked
@@ -242,6 +244,8 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
     found.records = replace(records, troubles=current)
     found.is_listed = True
     found.has_terms = own.books is not None
+    is_off_fine = not records.rows or found.named(NO_KEY_BACKUP)  # a key backup turns it on
+    found.checks += [each for each in listing if not (is_off_fine and each.fact("code") == CATALOG_OFF)]
     found.checks += content_checks(home, found.records, own.books)
     if ledger is not None and own.books is not None and records.rows:
         with suppress(DDSError, TimeoutError):  # the check of the renewal says the same, without a date

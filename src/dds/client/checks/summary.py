@@ -1,6 +1,7 @@
 """Words the answers of `dds status` and the gateway's page, and orders what to do next. It does no I/O.
 
-Data is called safe only if all of it was confirmed just now, and unreadable only if other nodes did answer.
+Data is called safe only if a new machine with the key backup could get all of it, as confirmed just now. It is called
+unreadable only if other nodes did answer.
 Source: docs/manual/monitoring.md, "`dds status`".
 """
 
@@ -10,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final
 
+from dds.client.checks.catalog import CATALOG_OFF, CATALOG_UNREAD, CATALOG_UNSENT
 from dds.client.checks.contents import UNREADABLE, Records
 from dds.client.checks.network import RollCall
 from dds.client.checks.safeguards import BACKUP_NOT_MOVED, NO_ALERTS, NO_KEY_BACKUP, NOT_AT_BOOT, OLD_KEY_BACKUP
@@ -177,7 +179,7 @@ def _data(found: Findings) -> Answer:
     facts: dict[str, object] = {"objects": objects, "size_bytes": size_bytes, "unchecked": unchecked, "unreadable": unreadable}
     if not found.is_listed:
         return Answer("unknown", "Unknown: this home cannot tell what you have stored.", dict.fromkeys(facts))
-    if not (objects or records.held or records.is_partial):
+    if not (objects or records.held or records.is_partial or found.named(CATALOG_UNREAD)):
         return Answer("empty", "This home has stored nothing. To back up a folder: dds backup DIR --every day", facts)
     whole = f"{counted(objects, 'object')} ({human_bytes(size_bytes)})"
     risks = _risks(found)
@@ -211,6 +213,8 @@ def _risks(found: Findings) -> list[str]:
         risks.append("a backup needs your attention")
     if found.named("backup-partial"):
         risks.append("a backup lacks entries that could not be read")
+    if found.named(CATALOG_UNSENT, CATALOG_OFF):
+        risks.append("a new machine would not find all of your objects")
     if found.named("release-pending"):
         risks.append("data that you need is about to be deleted")
     if found.named(BACKUP_NOT_MOVED):
@@ -222,6 +226,8 @@ def _doubts(found: Findings, unchecked: int, objects: int) -> list[str]:
     doubts = []
     if found.records.is_partial:
         doubts.append("your list of objects is not restored yet")
+    elif found.named(CATALOG_UNREAD):
+        doubts.append("the catalog on the network could not be read")
     if unchecked:
         doubts.append(f"{f'{unchecked:,} of ' * (unchecked < objects)}{counted(objects, 'object')} could not be checked")
     if objects and found.is_paid and not found.has_terms:
