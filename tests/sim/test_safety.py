@@ -3,6 +3,9 @@
 import asyncio
 from random import Random
 
+import pytest
+
+from harness.sim.tester.mishaps import NOTICED_S, SPENT_CAP
 from tests.sim.test_status import Member, steps
 from tests.support.virtual_time import play
 
@@ -39,3 +42,66 @@ async def the_catalog_is_unsent(world):
 
 def test_nothing_is_safe_that_the_catalog_on_the_network_lacks(tmp_path):
     play(the_catalog_is_unsent, tmp_path)
+
+
+async def stated(it, content):
+    """The losses in `stat`, `list` and `status`, with the verdicts of the last two."""
+    stat = await it.dds("stat", content)
+    (row,) = (each for each in (await it.dds("list"))["contents"] if each["content"] == content)
+    data = (await it.world.dds(it.home, "status")).results[0]["data"]
+    assert stat["links_losses_survived"] == row["losses_survived"] == data["losses_survived"], (stat, row, data)
+    assert row["verdict"] == data["state"], (row, data)
+    return data["state"], data["losses_survived"]
+
+
+async def few_ports_are_open(world, ports):
+    world.witnesses = 5
+    it = await Member().begin(world, nodes=5)
+    for node in world.nodes[ports:]:
+        await world.put_behind_nat(node, is_forwarded=False)
+    await asyncio.sleep(120)
+    put = await it.put("--term", "1y")
+    stat = await it.dds("stat", put["content"])
+    assert (put["parity"], put["losses_survived"], stat["losses_survived"]) == (3, ports - 1, ports - 1)
+    assert max(put["nines"], stat["nines"]) < 2 * ports - 1 and "relays" in stat["weakest_link"]
+    assert any("open port 4001" in each for each in put["notes"]) and "any 3" not in str(put["notes"])
+    assert await stated(it, put["content"]) == (("at-risk", 0), ("safe", 1))[ports - 1]
+    post = await it.dds("put", it.users.write({"": b"hello"}, "post"), "--private", "--append-log", "--yes")
+    assert (post["class_name"], post["losses_survived"]) == ("log", ports - 1)
+
+    world.power_off(world.nodes[ports - 1])
+    assert ports == 1 or await gets_everything(it, Random(1_200_000).randbytes(1_200_000))
+
+
+@pytest.mark.parametrize("ports", [1, 2])
+def test_no_more_losses_are_stated_than_the_relays_survive(tmp_path, ports):
+    play(few_ports_are_open, tmp_path, ports)
+
+
+async def holders_reach_their_caps(world):
+    it = await Member().begin(world, nodes=5)
+    content = (await it.put("--term", "1y"))["content"]
+    assert await stated(it, content) == ("safe", 3)
+    for node, expected in zip(world.nodes[1:], (("safe", 2), ("at-risk", 1), ("at-risk", 0), ("unreadable", -1)), strict=True):
+        await world.dds(node, "node set", "--traffic", SPENT_CAP)
+        await world.leap(NOTICED_S)
+        assert await stated(it, content) == expected
+    assert not (await world.dds(it.home, "get", content, "-o", world.root / "out")).ok
+    assert "traffic cap" in (await it.status(exit_status=1))["next"][0]["found"]
+
+
+def test_a_holder_at_its_traffic_cap_does_not_count(tmp_path):
+    play(holders_reach_their_caps, tmp_path)
+
+
+async def the_catalog_is_the_weakest_link(world):
+    it = await Member().begin(world, nodes=3)
+    put = await it.put("--term", "1y")
+    assert put["parity"] == 2 and await stated(it, put["content"]) == ("safe", 1), "its head needs two of three holders"
+    world.power_off(world.nodes[2])
+    assert await stated(it, put["content"]) == ("at-risk", 0)
+    assert await gets_everything(it, Random(1_200_000).randbytes(1_200_000))
+
+
+def test_an_object_survives_no_more_losses_than_the_catalog(tmp_path):
+    play(the_catalog_is_the_weakest_link, tmp_path)

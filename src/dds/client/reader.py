@@ -271,11 +271,9 @@ class Reader:
 
     async def _with_risks(self, stat: ContentStat, links: Sequence[ContentStat] = ()) -> ContentStat:
         """`links`: other objects without which it cannot be reached."""
-        from dds.client.read.locations import live_by_subnet, with_declared, with_observed
+        from dds.client.read.locations import live_by_subnet, safety_of, with_declared, with_observed
         from dds.client.read.repair_room import with_repair_room
-        from dds.erasure.geometry import Geometry
         from dds.ledger.records import PARAMS, SURVEY
-        from dds.protocol.nines import stated_nines
         from dds.wire.log import LOGGED_CLASS
 
         params, held_bytes, stat = None, 0, with_declared(stat, self.network)
@@ -289,12 +287,13 @@ class Reader:
         if stat.class_name == LOGGED_CLASS:  # a post is lost with its log's anchor
             anchor = await self._anchor_stat(stat.content)
             needed = [] if anchor is None else [*needed, *anchor.segments]
-        segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in needed]
+        own, whole = safety_of(stat, self.network), safety_of(replace(stat, segments=needed, room=None), self.network)
+        stat = replace(stat, losses_survived=own.losses_survived, weakest_link=own.limit and own.limit.text)
         lane_nodes = min(map(self.network.lane_size, {each.class_name for each in needed}), default=0)
         speed = await self._measured_speed(held_bytes)
 
         def nines_on(nodes: int) -> float | None:
-            return stated_nines(segments, params, nodes, map(live_by_subnet, needed), held_bytes, speed)
+            return whole.nines(params, nodes, map(live_by_subnet, needed), held_bytes, speed)
 
         stat = replace(stat, nines=nines_on(lane_nodes), measured_upload_bytes_per_s=speed)
         if params is not None and (ledger := self._paying_ledger()) is not None:

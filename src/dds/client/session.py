@@ -38,6 +38,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance
 from dds.primitives.ids import NodeID, SegmentID, parse_id
 from dds.primitives.text import counted
+from dds.protocol.references import POSTS_NAME
 from dds.runtime.tasks import within
 from dds.storage.client_state.selection import EVERYTHING, Selection, select
 from dds.storage.homes.addresses import no_ledger
@@ -146,14 +147,17 @@ class ClientSession(ContentWriter):
         found = await self._log.with_term(await super().stat(content, measure=measure))
         if not as_listed:
             return found
-        return await with_names(await self.with_listed_dates(await self._with_links(found, address)), self.network)
+        return await with_names(await self.with_listed_dates(await self.with_links(found, address)), self.network)
 
-    async def _with_links(self, stat: ContentStat, address: str) -> ContentStat:
+    async def with_links(self, stat: ContentStat, address: str = "") -> ContentStat:
+        """Count what leads to the object too: the heads of its address and, for this home's, its dependencies."""
         from dds.client.objects.dependencies import Dependencies
+        from dds.client.read.locations import safety_of
 
         names = dict.fromkeys(await self.heads.names.anchors(address), "the head of its address") if address else {}
         names |= {
-            each.cid: each.name for each in await asyncio.to_thread(Dependencies.needed_by, self._catalog, [stat.content])
+            each.cid: "the catalog" if each.holds_catalog else each.name
+            for each in await asyncio.to_thread(Dependencies.needed_by, self._catalog, [stat.content])
         }
         links, findings = list[ContentStat](), list[str]()
         for content, name in names.items() if stat.nines else ():
@@ -164,14 +168,17 @@ class ClientSession(ContentWriter):
         weakest = min([stat, *links], key=lambda each: each.nines or 0)
         whole = await self._with_risks(stat, links) if links else stat
         log = await self._anchor_stat(stat.content)  # a post's copies include those that former holders are about to delete
-        losses = min(each.losses_survived for each in (stat, *links, log) if each)
+        safety = safety_of(stat, self.network)
+        for link in filter(None, (*links, log)):
+            safety = safety.through(safety_of(link, self.network, is_link=True), names.get(link.content, POSTS_NAME))
+        losses = safety.losses_survived
         return replace(
             stat,
             links_losses_survived=losses,
             nines=whole.nines,
             unrepairable_segments=whole.unrepairable_segments,
             room_warning=whole.room_warning,
-            weakest_link=names.get(weakest.content),
+            weakest_link=safety.limit.text if safety.limit else names.get(weakest.content),
             findings=[*stat.findings, *findings],
         )
 
@@ -309,7 +316,7 @@ class ClientSession(ContentWriter):
         from dds.client.objects.listing import list_rows
 
         live, is_paid = None if seen.is_offline else seen.live, self._paying_ledger() is not None
-        rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid)
+        rows = await asyncio.to_thread(list_rows, seen.terms, live, self.network.now_ms(), is_paid=is_paid, safety=seen.safety)
         return replace(rows, notes=[*seen.notes, *rows.notes, *await upgrade_notes(self._paying_ledger(), seen.terms)])
 
     @upkeep

@@ -29,16 +29,20 @@ def stated_nines(
     subnets: Iterable[Mapping[str, int]] = (),
     held_bytes: int = 0,
     measured_bytes_per_s: int | None = None,
+    relay_losses: int | None = None,
 ) -> float | None:
     """The nines of keeping all `segments` for a year, rounded down to a tenth; None if there are no segments.
 
     Each segment comes with its number of live fragments. Without `params`, the default waits before a repair apply.
     `subnets`: for each segment, its live fragments by subnet. `held_bytes`: what a node holds on average.
-    `measured_bytes_per_s`: what it uploads for a rebuild, if that is known.
+    `measured_bytes_per_s`: what it uploads for a rebuild, if that is known. `relay_losses`: one more loss than these cuts
+    readers and repairers off from the holders.
     """
     segments = list(segments)
     if not segments:
         return None
+    if relay_losses is not None:
+        segments.append((Geometry(1, relay_losses), relay_losses + 1))
     nodes = max(network_nodes, *(live for _, live in segments))
     link_bytes_per_s = measured_bytes_per_s or LINK_BYTES_PER_S
     given = Conditions(nodes, waits_of(params or Params(), nodes).wait_days, held_bytes // GIB * GIB, link_bytes_per_s)

@@ -32,7 +32,7 @@ NOW_MS = 1_800_000_000_000
 END_MS = NOW_MS + 90 * 86_400_000
 PHOTO = cid_of(b"photo")
 ROW = ContentRow(PHOTO, "photo", "file", "small", 2048, 0, "healthy", 4, 4, "paid", "", END_MS, 1, NOW_MS, None, None, None)
-ROW = replace(ROW, stored_until_ms=END_MS)
+ROW = replace(ROW, stored_until_ms=END_MS, verdict="safe", losses_survived=2)
 NO_BACKUP = Check("safeguard", "warn", "no key backup", "dds key backup FILE", {"code": "no-key-backup"})
 
 
@@ -46,6 +46,9 @@ def status(*checks, row=ROW, trouble="", held=0, is_partial=False, **facts):
     ("found", "state", "words"),
     [
         (status(), "safe", "Safe: 1 object (2.0 KiB) can be read"),
+        (status(), "safe", "Any 2 nodes may be lost"),
+        (status(trouble="weak-link"), "at-risk", "1 object depends on too few nodes"),
+        (status(trouble="cut-off"), "unreadable", "Not readable now"),
         (status(trouble="silent"), "safe", "although some holders are down"),
         (status(Check("renewal", "warn", "off")), "safe", "Safe for now"),
         (status(NO_BACKUP), "at-risk", "you have no key backup"),
@@ -54,7 +57,7 @@ def status(*checks, row=ROW, trouble="", held=0, is_partial=False, **facts):
         (status(trouble="ended"), "at-risk", "1 object has expired"),
         (status(held=2), "at-risk", "2 objects are only on this machine"),
         (status(NO_BACKUP, trouble="lost"), "unreadable", "Not readable now: 1 of 1 object"),
-        (status(row=replace(ROW, looked_ms=NOW_MS - 1)), "unknown", "1 object could not be checked"),
+        (status(row=replace(ROW, looked_ms=NOW_MS + 1, verdict=None)), "unknown", "1 object could not be checked"),
         (status(has_terms=False), "unknown", "can be read, but the ledger has not confirmed"),
         (status(is_partial=True), "unknown", "not restored yet"),
         (status(is_listed=False), "unknown", "cannot tell"),
@@ -65,7 +68,7 @@ def test_only_what_was_confirmed_now_is_safe(found, state, words):
 
 
 def test_a_sites_address_is_checked_but_not_counted():
-    address = replace(ROW, content=cid_of(b"address"), role=Role.ADDRESS, looked_ms=None)
+    address = replace(ROW, content=cid_of(b"address"), role=Role.ADDRESS, looked_ms=None, verdict=None)
     data = summarize(Findings(Records(NOW_MS, [ROW, address]), network="village", is_listed=True)).answers["data"]
     assert (data.facts["objects"], data.state) == (1, "unknown")
 

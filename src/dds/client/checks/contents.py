@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -12,18 +12,19 @@ from dds.client.alerts.notices import read_notices
 from dds.client.alerts.schedules import schedule_sources
 from dds.client.checks.schedules import check_schedules
 from dds.client.objects.health import Trouble, troubles
-from dds.client.objects.home_terms import HomeTerms
-from dds.client.objects.listing import ContentRow
+from dds.client.objects.home_terms import HomeTerms, noted_terms
+from dds.client.objects.listing import ContentRow, list_rows
 from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
 from dds.client.payment.renewal_budget import budget_problem
 from dds.client.payment.runway import money_findings
-from dds.client.stores.posts.listing import noted_list
+from dds.client.stores.posts.listing import with_posts
 from dds.client.undo.large_removals import note_large_removals
 from dds.client.write.local_puts import held_here, notes_of
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.text import counted, printable
+from dds.protocol.safety import Safety
 from dds.protocol.terms import LedgerSnapshot
 from dds.protocol.verdict import Check, Grade
 from dds.runtime.dates import date_text
@@ -33,8 +34,8 @@ from dds.storage.disk.database import damaged_copies
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
 
-UNREADABLE: Final = ("lost", "no-manifest")
-OF_HEALTH: Final = (*UNREADABLE, "at-risk")
+UNREADABLE: Final = ("lost", "no-manifest", "cut-off")
+OF_HEALTH: Final = (*UNREADABLE, "at-risk", "weak-link")
 URGENCY: Final = ("unregistered", *OF_HEALTH)  # other troubles follow in the order of their dates
 
 
@@ -54,11 +55,14 @@ class Records:
         return sum(self.counts.get(each, 1) for each in {each.content for each in self.troubles if each.code in codes})
 
 
-def read_records(home: Home, catalog: Catalog, own: HomeTerms, now_ms: int) -> Records:
-    """`own`: a `listing.scope`. Blocks, and raises DDSError."""
+def read_records(
+    home: Home, catalog: Catalog, own: HomeTerms, now_ms: int, safety: Mapping[CID, Safety] | None = None
+) -> Records:
+    """`own`: a `listing.scope`. `safety`: from a health check that has just run. Blocks, and raises DDSError."""
     is_paid = bool(home.client_config().ledger)
-    found = troubles(catalog, now_ms, is_paid=is_paid, of=own)
-    rows = noted_list(catalog, now_ms, is_paid=is_paid, of=own).contents
+    found = troubles(catalog, now_ms, is_paid=is_paid, of=own, safety=safety)
+    listed = list_rows(noted_terms(catalog, own), None, now_ms, is_paid=is_paid, safety=safety)
+    rows = with_posts(listed, catalog, now_ms).contents
     counts = {each: own.count(each) for each in own.alike}
     return Records(now_ms, rows, found, counts, len(notes_of(held_here(home))), catalog_mode(home) == CatalogMode.RESTORING)
 

@@ -27,6 +27,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol.connectivity import knows_too_few
 from dds.protocol.reach import sole_relays
+from dds.protocol.safety import OPEN_A_PORT
 from dds.protocol.verdict import Check
 from dds.storage.homes.home import ClientConfig, Home
 from dds.storage.homes.known_nodes import load_known_nodes
@@ -111,10 +112,11 @@ async def check_space(ledger: LedgerClient) -> list[Check]:
 
 def check_relays(records: Sequence[NodeRecord], label: Callable[[NodeID], str] = short_id) -> list[Check]:
     """A class counts nodes as failing one by one, which those behind a single relay do not."""
-    todo = "open port 4001 for TCP and UDP on another member's machine"
     found = "{} can be reached only through node {}; while that one is down, their data cannot be read or repaired"
     sole = sole_relays(records)
-    return [Check("relays", "warn", found.format(counted(sole[relay], "node"), label(relay)), todo) for relay in sorted(sole)]
+    return [
+        Check("relays", "warn", found.format(counted(sole[relay], "node"), label(relay)), OPEN_A_PORT) for relay in sorted(sole)
+    ]
 
 
 @dataclass(frozen=True, slots=True)

@@ -24,8 +24,8 @@ from dds.client.checks.safeguards import NO_KEY_BACKUP, check_safeguards, has_ob
 from dds.client.checks.summary import LEDGER_LOST, LEDGER_STOPPED, Findings, Status, summarize
 from dds.client.checks.upgrade import check_rules
 from dds.client.discovery.network import Network, open_network
-from dds.client.objects.health import look
-from dds.client.objects.home_terms import HomeTerms, noted_terms, terms_of
+from dds.client.objects.health import Seen, look
+from dds.client.objects.home_terms import noted_terms, terms_of
 from dds.client.objects.listing import scope
 from dds.client.own_node import fresh_health, verdict_of
 from dds.client.replicated.heads.keys import derive_key
@@ -232,14 +232,16 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
         with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
             listing = await check_catalog(home, catalog, network)
             try:
-                own = await within(_refresh(home, catalog, key, network, ledger, now_ms), CONTENTS_S)
+                seen = await within(_refresh(home, catalog, key, network, ledger, now_ms), CONTENTS_S)
             except DDSError, TimeoutError:  # the objects then count as not checked
-                own = await asyncio.to_thread(scope, catalog, summed=True)
-            records = await asyncio.to_thread(read_records, home, catalog, own, now_ms)
+                seen = Seen(await asyncio.to_thread(scope, catalog, summed=True), None, ())
+            own = seen.terms
+            records = await asyncio.to_thread(read_records, home, catalog, own, now_ms, seen.safety)
     except DDSError as error:
         found.checks.append(Check("contents", "fail", error.message, error.hint or ""))
         return
-    stale = {row.content for row in records.rows if (row.looked_ms or 0) < now_ms}
+    # Only this check gives a verdict. The date of a record proves nothing: the clock may have been set back since.
+    stale = {row.content for row in records.rows if row.verdict is None and row.looked_ms != now_ms}
     current = [each for each in records.troubles if each.code not in (*OF_HEALTH, "silent") or each.content not in stale]
     found.records = replace(records, troubles=current)
     found.is_listed = True
@@ -254,9 +256,9 @@ async def _contents(found: Findings, home: Home, key: SigningKey, network: Netwo
 
 async def _refresh(
     home: Home, catalog: Catalog, key: SigningKey, network: Network | None, ledger: LedgerClient | None, now_ms: int
-) -> HomeTerms:
+) -> Seen:
     """Record the terms and, if this machine is online, how many fragments are reachable."""
     if network is not None:
-        return (await look(network, catalog, ledger, now_ms, MANIFESTS_S, summed=True)).terms
+        return await look(network, catalog, ledger, now_ms, MANIFESTS_S, summed=True)
     own = await asyncio.to_thread(lambda: noted_terms(catalog, scope(catalog, summed=True)))
-    return await terms_of(catalog, ledger, key.public, own, wall_clock_ms)
+    return Seen(await terms_of(catalog, ledger, key.public, own, wall_clock_ms), None, ())

@@ -16,11 +16,11 @@ from dds.client.checks.contents import UNREADABLE, Records
 from dds.client.checks.network import RollCall
 from dds.client.checks.safeguards import BACKUP_NOT_MOVED, NO_ALERTS, NO_KEY_BACKUP, NOT_AT_BOOT, OLD_KEY_BACKUP
 from dds.client.checks.schedules import SCHEDULE, UNSCHEDULED
+from dds.client.objects.listing import SUPPORTING
 from dds.client.objects.stored_until import earliest_text, first_to_end, is_estimate, until_fields
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
-from dds.protocol.references import Role
 from dds.protocol.verdict import ASPECTS, OUTSIDE, PEERS, SERVES, VERDICT, Check, Verdict
 from dds.storage.homes.addresses import NO_LEDGER_HINT
 
@@ -35,7 +35,6 @@ LABELS: Final = {
 }
 LEDGER_STOPPED: Final = "ledger-stopped"
 LEDGER_LOST: Final = "ledger-lost"
-SUPPORTING: Final = (Role.ADDRESS, Role.ANCHOR, Role.STORE_LOG, Role.INDEX)  # checked, but not what the user has stored
 ENDING: Final = ("ends", "grace", "not-renewed")
 # By code, or else by name. Failures come before all warnings. A cause comes before its effects, and a loss before a risk.
 ORDER: Final = (
@@ -173,10 +172,16 @@ def _data(found: Findings) -> Answer:
     counted_rows = [row for row in records.rows if row.role not in SUPPORTING] or records.rows
     objects = sum(row.count for row in counted_rows)
     size_bytes = sum(row.size_bytes for row in counted_rows)
-    unchecked = sum(row.count for row in records.rows if row.term != "ended" and (row.looked_ms or 0) < records.now_ms)
+    unchecked = sum(row.count for row in records.rows if row.term != "ended" and row.verdict is None)
     unchecked = min(unchecked, objects)
     unreadable = min(records.count(*UNREADABLE), objects)
     facts: dict[str, object] = {"objects": objects, "size_bytes": size_bytes, "unchecked": unchecked, "unreadable": unreadable}
+    losses = (
+        None
+        if unchecked
+        else min((row.losses_survived for row in records.rows if row.losses_survived is not None), default=None)
+    )
+    facts["losses_survived"] = losses
     if not found.is_listed:
         return Answer("unknown", "Unknown: this home cannot tell what you have stored.", dict.fromkeys(facts))
     if not (objects or records.held or records.is_partial or found.named(CATALOG_UNREAD)):
@@ -195,7 +200,8 @@ def _data(found: Findings) -> Answer:
     despite = ", although some holders are down" if records.count("silent") else ""
     safe = "Safe for now" if any(each.grade != "ok" for each in found.named("renewal", "money")) else "Safe"
     keys = "the key to your data is" if found.named(OLD_KEY_BACKUP) else "your keys are"
-    return Answer("safe", f"{safe}: {whole} can be read{despite}, and {keys} backed up.", facts)
+    after = f" Any {counted(losses, 'node')} may be lost." if losses else ""
+    return Answer("safe", f"{safe}: {whole} can be read{despite}, and {keys} backed up.{after}", facts)
 
 
 def _risks(found: Findings) -> list[str]:
@@ -203,6 +209,7 @@ def _risks(found: Findings) -> list[str]:
     counts = (
         (records.count("unregistered"), "is missing from the ledger", "are missing from the ledger"),
         (records.count("at-risk"), "has little redundancy left", "have little redundancy left"),
+        (records.count("weak-link"), "depends on too few nodes", "depend on too few nodes"),
         (records.count("ended"), "has expired", "have expired"),
         (records.count(*ENDING), "expires soon", "expire soon"),
         (records.held, "is only on this machine", "are only on this machine"),

@@ -18,7 +18,6 @@ from dds.transport.client import PeerClient
 from dds.wire.api import (
     PEERS_REPLY_BYTES_MAX,
     SEGMENTS_PER_QUERY_MAX,
-    HoldingReply,
     HoldingRequest,
     LeavesReply,
     LeavesRequest,
@@ -26,6 +25,7 @@ from dds.wire.api import (
     peers_query,
 )
 from dds.wire.codec import decode
+from dds.wire.holding import WITH_CAP, HoldingAnswer
 from dds.wire.segment import FragmentRecord
 
 HOLDING_TIMEOUT_S: Final = 3.0
@@ -48,8 +48,13 @@ async def peers_of(client: PeerClient, node: NodeID, *, timeout_s: float, known:
         raise PeerProtocolError(error.message, peer=id_text(node)) from None
 
 
-async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID]) -> dict[SegmentID, list[int]]:
-    """Return the fragment indices of these segments that a node claims to hold. Stops at the first failed request."""
+async def held_by(
+    client: PeerClient, node: NodeID, segments: Sequence[SegmentID], capped: set[NodeID] | None = None
+) -> dict[SegmentID, list[int]]:
+    """Return the fragment indices of these segments that a node claims to hold. Stops at the first failed request.
+
+    Updates whether the node is in `capped`, the nodes whose traffic caps make them refuse reads.
+    """
     said: dict[SegmentID, list[int]] = {}
     for at in range(0, len(segments), SEGMENTS_PER_QUERY_MAX):
         part = segments[at : at + SEGMENTS_PER_QUERY_MAX]
@@ -57,9 +62,9 @@ async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID
         try:
             reply = await client.call(
                 node,
-                "/v1/segments",
+                "/v1/segments" if capped is None else f"/v1/segments?{WITH_CAP}",
                 question,
-                HoldingReply,
+                HoldingAnswer,
                 max_bytes=HOLDING_REPLY_BYTES_MAX,
                 timeout_s=HOLDING_TIMEOUT_S + HOLDING_ROUND_TRIPS * client.link.base_round_trip_s,
             )
@@ -67,6 +72,8 @@ async def held_by(client: PeerClient, node: NodeID, segments: Sequence[SegmentID
             break
         if len(reply.indices) != len(part):
             break
+        if capped is not None:
+            (capped.add if reply.is_capped else capped.discard)(node)
         said.update(zip(part, reply.indices, strict=True))
     return said
 

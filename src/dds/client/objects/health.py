@@ -16,12 +16,23 @@ from dds.client.discovery.own_manifests import without_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED
 from dds.client.objects.home_terms import HomeTerms, current_terms, needs_of_home, noted_terms, terms_of
-from dds.client.objects.listing import ContentRow, health_of, list_rows, live_fragments, renew_command, scope, word_for
+from dds.client.objects.listing import (
+    ContentRow,
+    assess_objects,
+    health_of,
+    is_worse_than_its_health,
+    list_rows,
+    live_fragments,
+    renew_command,
+    scope,
+    word_for,
+)
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.safety import Safety
 from dds.protocol.terms import PUT_AGAIN
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
@@ -38,6 +49,7 @@ class Seen:
     notes: Sequence[str]  # messages about what could not be checked
     is_offline: bool = False  # no node answered, so this machine is probably offline
     answers: Mapping[NodeID, bool] = field(default_factory=dict)  # whether each polled holder answered
+    safety: Mapping[CID, Safety] = field(default_factory=dict)  # of the objects that this check has covered in full
 
 
 @upkeep
@@ -68,7 +80,8 @@ async def look(
     if not health:
         return Seen(found, None, said)
     answers: dict[NodeID, bool] = {}
-    live = await live_fragments(network, catalog, ledger, found, answers)
+    holders: dict[SegmentID, set[NodeID]] = {}
+    live = await live_fragments(network, catalog, ledger, found, answers, holders)
     is_offline = not any(live.values()) and not network.answered - {own}
     if is_offline and live:
         said = [*said, "no node is reachable"]
@@ -79,7 +92,8 @@ async def look(
         if found.alike.keys() & found.unfindable:  # the posts of a pack share a manifest as a rule, but not always
             return await look(network, catalog, ledger, now_ms, 0, own=own)
         await asyncio.to_thread(catalog.care.note_unfindable, found.unfindable, found.terms)
-    return Seen(found, live, said, is_offline, answers)
+    safety = {} if is_offline else assess_objects(network, found, live, holders)
+    return Seen(found, live, said, is_offline, answers, safety)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,16 +102,20 @@ class Trouble:
 
     content: CID
     name: str
-    code: str  # "silent", "at-risk", "lost", "no-manifest", "ends", "ended", "grace", "unsure", "not-renewed", "unregistered"
+    # "silent", "at-risk", "weak-link", "lost", "cut-off", "no-manifest", "ends", "ended", "grace", "unsure", "not-renewed" or
+    # "unregistered"
+    code: str
     says: str
     todo: str = ""
 
 
-def troubles(catalog: Catalog, now_ms: int, *, is_paid: bool, of: HomeTerms | None = None) -> list[Trouble]:
+def troubles(
+    catalog: Catalog, now_ms: int, *, is_paid: bool, of: HomeTerms | None = None, safety: Mapping[CID, Safety] | None = None
+) -> list[Trouble]:
     """Return warnings from the home's records, without using the network. `of`: as in `noted_terms`."""
     found = noted_terms(catalog, of)
     begun = {cid: end.since_ms for cid, end in catalog.terms.ends(found.terms).items()}
-    rows = list_rows(found, None, now_ms, is_paid=is_paid).contents
+    rows = list_rows(found, None, now_ms, is_paid=is_paid, safety=safety).contents
     return [trouble for row in rows for trouble in of_row(row, begun.get(row.content, 0), now_ms)]
 
 
@@ -113,7 +131,11 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
         date = "" if row.paid_until_ms is None else f" on {date_text(row.paid_until_ms)}"
         return [trouble("ended", f"its term ended{date}", PUT_AGAIN if row.health == "lost" else RESCUE)]
     found = []
-    if row.health in ("at-risk", "lost"):
+    if is_worse_than_its_health(row):
+        found.append(
+            trouble("cut-off" if row.verdict == "unreadable" else "weak-link", row.weakest_link or "", row.remedy or "")
+        )
+    elif row.health in ("at-risk", "lost"):
         is_lost = row.health == "lost"
         said = "too few to read it" if is_lost else "little redundancy is left"
         todo = (

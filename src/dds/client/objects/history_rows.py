@@ -13,6 +13,7 @@ from dds.protocol.held_versions import open_suspicions
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 
+_VERDICTS: Final = ("unreadable", "at-risk", None, "safe")
 WORST_FIRST: Final = ("lost", "no-manifest", "at-risk", "partial", "expired", "unknown", "healthy")
 
 
@@ -53,6 +54,7 @@ def _summary(named: Named, rows: Sequence[ContentRow], unbilled: Collection[CID]
     """The newest version, with the term that ends first, the worst health and the cost of all."""
     newest = rows[0]
     worst = min(rows, key=lambda row: (WORST_FIRST.index(row.health), (row.live or 0) - (row.fragments or 0)))
+    weakest = min(rows, key=lambda row: (_VERDICTS.index(row.verdict), row.losses_survived or 0))
     rents = [row.rent_month for row in rows if row.content in unbilled]
     return replace(
         min(rows, key=end_order),
@@ -67,6 +69,10 @@ def _summary(named: Named, rows: Sequence[ContentRow], unbilled: Collection[CID]
         health=worst.health,
         live=worst.live,
         fragments=worst.fragments,
+        verdict=weakest.verdict,
+        losses_survived=weakest.losses_survived,
+        weakest_link=weakest.weakest_link,
+        remedy=weakest.remedy,
         rent_month=None if None in rents else sum(filter(None, rents)),
         live_bytes=None,
         paid_bytes=None,

@@ -18,7 +18,8 @@ from typing import Final, Literal
 from dds.client.discovery.holders import held_anywhere, holders_by_index
 from dds.client.discovery.network import Network
 from dds.client.discovery.queries import held_by
-from dds.client.objects.dependencies import Dependencies, stored_until
+from dds.client.discovery.ways import part_of
+from dds.client.objects.dependencies import CATALOG_HEAD, Dependencies, stored_until
 from dds.client.objects.expiry import held_until_ms
 from dds.client.objects.home_terms import HomeTerms, Term, all_contents
 from dds.client.payment.books import find_all
@@ -31,6 +32,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.units import CHUNK_BYTES
 from dds.protocol.references import POSTS_NAME, Role, puts
 from dds.protocol.repair.policy import live_count
+from dds.protocol.safety import Safety, Verdict, assess, combined, fragments_verdict
 from dds.protocol.terms import LedgerSnapshot, month_rents
 from dds.runtime.dates import date_text, iso_text
 from dds.runtime.tasks import gather_all
@@ -41,9 +43,10 @@ from dds.storage.client_state.term_records import Need
 
 NODES_ASKED_AT_ONCE: Final = 64
 RECOVER_COMMAND: Final = "dds recover"
-RISK_PART: Final = 3  # at risk when at most m // 3 more nodes may be lost
+SUPPORTING: Final = (Role.ADDRESS, Role.ANCHOR, Role.STORE_LOG, Role.INDEX)  # they only lead to what the user has stored
 
 Health = Literal["healthy", "expired", "at-risk", "lost", "no-manifest", "partial", "unknown"]
+_HEALTH: Final[Mapping[Verdict, Health]] = {"safe": "healthy", "at-risk": "at-risk", "unreadable": "lost"}
 TermState = Literal["paid", "ended", "unregistered", "unknown", "none"]  # none: storage on this network is unpaid
 
 
@@ -87,6 +90,10 @@ class ContentRow:
     owner: str = ""
     names: tuple[str, ...] = ()  # all that it was put under; each keeps it until that name is removed
     unshared_rent_month: int | None = None  # what removing it alone saves, if it shares segments and is larger than a post
+    verdict: Verdict | None = None  # unlike `health`, it counts the way to the data; None unless all of that was just checked
+    losses_survived: int | None = None  # likewise
+    weakest_link: str | None = None  # what makes those worse than its own fragments do
+    remedy: str | None = None  # for that
 
     @property
     def count(self) -> int:
@@ -154,7 +161,14 @@ def scope(catalog: Catalog, only: Collection[CID] | None = None, *, summed: bool
     return HomeTerms(catalog.contents_of(contents), {}, None, alike=alike)
 
 
-def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: int, *, is_paid: bool) -> HomeList:
+def list_rows(
+    found: HomeTerms,
+    live: Mapping[SegmentID, int] | None,
+    now_ms: int,
+    *,
+    is_paid: bool,
+    safety: Mapping[CID, Safety] | None = None,
+) -> HomeList:
     """Build the listing. `live`: reachable fragments per segment, or None to use the last recorded health check."""
     until = stored_until(found.notes, found.terms, now_ms) if is_paid else {}
     found = replace(found, notes=[note for note in found.notes if not note.holds_catalog])
@@ -174,6 +188,8 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
         unshared = dict(zip(alone, month_rents(found.books, [*alone.values()]), strict=True))
     rows = [_row(note, found, live, rents.get(note.cid), until.get(note.cid), now_ms, is_paid=is_paid) for note in found.notes]
     rows = [replace(row, unshared_rent_month=unshared[row.content]) if row.content in unshared else row for row in rows]
+    if safety:
+        rows = [_with_safety(row, safety[row.content]) if row.content in safety else row for row in rows]
     names = Counter(name for row in rows for name in row.names or [row.name])  # commands reject an ambiguous name
     rows = [
         replace(row, todo=f"dds renew {cid_text(row.content)}") if row.renews is False and names[row.name] > 1 else row
@@ -194,6 +210,19 @@ def list_rows(found: HomeTerms, live: Mapping[SegmentID, int] | None, now_ms: in
     return HomeList(
         rows, sum(row.size_bytes for row in rows), month, notes, renew_limit=None if budget is None else budget.limit
     )
+
+
+def _with_safety(row: ContentRow, safety: Safety) -> ContentRow:
+    verdict = "unreadable" if row.health == "no-manifest" else safety.verdict
+    row = replace(row, verdict=verdict, losses_survived=safety.losses_survived)
+    if safety.limit is not None:
+        return replace(row, weakest_link=safety.limit.text, remedy=safety.limit.todo)
+    return replace(row, health=_HEALTH[verdict]) if is_worse_than_its_health(row) else row  # a segment with more parity
+
+
+def is_worse_than_its_health(row: ContentRow) -> bool:
+    """Whether the way to the object, and not its fragments, decides its verdict."""
+    return (row.health, row.verdict) in (("healthy", "at-risk"), ("healthy", "unreadable"), ("at-risk", "unreadable"))
 
 
 def narrowed(found: HomeList, only: Collection[CID] | None, selection: Selection = EVERYTHING) -> HomeList:
@@ -315,9 +344,48 @@ def _state(term: Term, now_ms: int) -> TermState:
 
 def health_of(need: Need, live: int) -> Health:
     """Classify a segment with `live` reachable fragments."""
-    if live < need.k:
-        return "lost"
-    return "at-risk" if live - need.k <= (need.n - need.k) // RISK_PART else "healthy"
+    return _HEALTH[fragments_verdict(need.k, need.n, live)]
+
+
+def assess_objects(
+    network: Network, found: HomeTerms, live: Mapping[SegmentID, int], holders: Mapping[SegmentID, Collection[NodeID]]
+) -> dict[CID, Safety]:
+    """The safety of each object with its dependencies, after a poll. Omits what has a segment or a dependency of unknown
+    health, unless the object is unreadable anyway.
+    """
+    own: dict[CID, Safety] = {}
+    by_segment: dict[tuple[SegmentID, bool], Safety] = {}
+    for note in found.notes:
+        needs = found.needs.get(note.cid) or {}
+        is_link = note.holds_catalog or note.role in SUPPORTING
+        for at in needs:
+            if at in live and (at, is_link) not in by_segment:
+                k, n, is_head = needs[at].k, needs[at].n, is_link and _is_head(note)
+                part = part_of(network, k, n, holders.get(at, ()), min(n, live[at]), counts_caps=not is_link, is_head=is_head)
+                by_segment[at, is_link] = assess([part])
+        safety = combined([by_segment[at, is_link] for at in needs if at in live])
+        if note.cid in found.unfindable and is_link:
+            safety = replace(safety, verdict="unreadable")
+        if safety.parts and (len(safety.parts) == len(needs) or safety.verdict == "unreadable"):
+            own[note.cid] = safety
+
+    def with_links(safety: Safety, links: Sequence[ContentNote]) -> Safety | None:
+        for link in links:
+            if link.cid in own:
+                safety = safety.through(own[link.cid], "the catalog" if link.holds_catalog else link.name)
+            elif safety.verdict != "unreadable" and (link.holds_catalog or not found.terms[link.cid].is_over):
+                return None  # a dependency that has expired is reported by itself
+        return safety
+
+    dependencies, whole = Dependencies(found.notes), {}
+    for note in (each for each in found.notes if each.cid in own):
+        if ways := [way for links in dependencies.by_reference(note) if (way := with_links(own[note.cid], links))]:
+            whole[note.cid] = min(ways, key=lambda each: each.losses_survived)
+    return whole
+
+
+def _is_head(note: ContentNote) -> bool:
+    return note.name == CATALOG_HEAD or (note.role in (Role.ADDRESS, Role.ANCHOR) and note.size_bytes == anchor_bytes(0))
 
 
 # -- polling holders --------------------------------------------------------------------------------------------------------
@@ -329,9 +397,10 @@ async def live_fragments(
     ledger: LedgerClient | None,
     found: HomeTerms,
     answers: dict[NodeID, bool] | None = None,
+    holders: dict[SegmentID, set[NodeID]] | None = None,
 ) -> dict[SegmentID, int]:
     """Count each segment's reachable fragments, omitting segments for which no holder is known or found. Records in `answers`
-    whether each known holder answered.
+    whether each known holder answered, and in `holders` who has confirmed a fragment.
     """
     k = {segment: need.k for needs in found.needs.values() for segment, need in needs.items()}
     segments = list(k)
@@ -354,6 +423,8 @@ async def live_fragments(
         held |= others
         if answers is not None:
             answers.update((node, True) for by_index in others.values() for nodes in by_index.values() for node in nodes)
+    if holders is not None:
+        holders.update((segment_id, set(chain(*by_index.values()))) for segment_id, by_index in held.items())
     missing = {segment_id for segment_id in unknown if segment_id not in held}
     return {
         segment_id: live_count(held.get(segment_id, {}), k[segment_id]) for segment_id in segments if segment_id not in missing
@@ -378,4 +449,4 @@ async def _ask(
     network: Network, room: asyncio.Semaphore, node: NodeID, segments: Sequence[SegmentID]
 ) -> dict[SegmentID, list[int]]:
     async with room:
-        return await held_by(network.client, node, segments)
+        return await held_by(network.client, node, segments, network.capped)

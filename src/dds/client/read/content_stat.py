@@ -20,9 +20,10 @@ from dataclasses import dataclass, field, replace
 from itertools import islice
 from typing import Final
 
-from dds.client.discovery.holders import ASKED_AT_ONCE, NODES_ASKED_MAX, indices_held, search_holders
+from dds.client.discovery.holders import ASKED_AT_ONCE, NODES_ASKED_MAX, search_holders
 from dds.client.discovery.manifest_search import ASK_TIMEOUT_S
 from dds.client.discovery.network import Network
+from dds.client.discovery.queries import held_by
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import marked
 from dds.client.read.content_blocks import ContentBlocks
@@ -37,6 +38,7 @@ from dds.primitives.errors import DDSError, FormatError, IntegrityError, NotEnou
 from dds.primitives.hashing import sha256
 from dds.primitives.ids import FragmentRoot, NodeID, SegmentID, id_text
 from dds.protocol.repair.policy import live_count
+from dds.protocol.safety import Part, assess
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import CachedSegment
 from dds.storage.disk.distinct import DistinctBlocks
@@ -286,7 +288,7 @@ class ContentStatistics:
             nodes=len(nodes),
             regions=len({region for region, _ in labels}),
             operators=len({operator for _, operator in labels}),
-            losses_survived=min((segment.live - segment.k for segment in segments), default=0),
+            losses_survived=assess(Part(each.k, each.n, each.live) for each in segments).losses_survived,
             segments=[self._with_share(segment) for segment in segments],
             is_measured=tally is not None,
             attributed_bytes=sum(map(sum, self.shares.values())),
@@ -368,10 +370,10 @@ async def _post_stat(network: Network, content: CID, segment: Segment) -> Segmen
 async def _live_holders(network: Network, segment: Segment) -> dict[int, list[NodeID]]:
     """Return, by index, the known holders that confirm their fragment."""
     nodes = segment.nodes()
-    held = await gather_all([indices_held(network, node, segment.segment_id) for node in nodes])
+    held = await gather_all([held_by(network.client, node, [segment.segment_id], network.capped) for node in nodes])
     live: dict[int, list[NodeID]] = {}
-    for node, indices in zip(nodes, held, strict=True):
-        for index in indices:
+    for node, said in zip(nodes, held, strict=True):
+        for index in said.get(segment.segment_id, ()):
             if 0 <= index < segment.record.width:
                 live.setdefault(index, []).append(node)
     return live

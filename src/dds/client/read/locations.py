@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.ways import part_of
 from dds.client.results import ContentStat, HolderStat, SegmentStat
 from dds.ledger.location_records import Survey
 from dds.ledger.locations import beyond_limit, coming_holders, subnet_limit
@@ -22,6 +23,8 @@ from dds.placement.subnet import UNOBSERVED, counted_subnets
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
 from dds.primitives.text import counted
+from dds.protocol.safety import Part, Safety, assess
+from dds.wire.log import LOGGED_CLASS
 
 Locations = dict[NodeID, tuple[str, str]]  # region and subnet
 
@@ -86,6 +89,17 @@ def _with_locations(stat: ContentStat, known: Locations) -> ContentStat:
         subnet_fragments_max=max(fullest, default=0),
         losses_after_subnet=min((each.live - hit - each.k for each, hit in zip(segments, fullest, strict=True)), default=0),
     )
+
+
+def safety_of(stat: ContentStat, network: Network, *, is_link: bool = False) -> Safety:
+    """`is_link`: it only leads to content, so that its owner reads it in spite of traffic caps."""
+    counts_caps = not (is_link or stat.room or stat.class_name == LOGGED_CLASS)
+
+    def part(each: SegmentStat) -> Part:
+        holders = (holder.node for holder in each.holders if holder.live)
+        return part_of(network, each.k, each.n, holders, each.live, counts_caps=counts_caps, is_head=stat.room == "head")
+
+    return assess(map(part, stat.segments))
 
 
 def live_by_subnet(segment: SegmentStat) -> Counter[str]:

@@ -35,7 +35,7 @@ async def take_census(
 
     async def ask(node: NodeID) -> dict[SegmentID, list[int]]:
         async with room:
-            return await held_by(network.client, node, asked[node])
+            return await held_by(network.client, node, asked[node], network.capped)
 
     held = dict(zip(asked, await gather_all([ask(node) for node in asked]), strict=True))
     found = {}

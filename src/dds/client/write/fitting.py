@@ -16,6 +16,7 @@ from typing import BinaryIO, Final, Protocol, TypeVar
 from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.network import Network
 from dds.client.discovery.pinging import SURVEY_EVERY_S, Survey
+from dds.client.discovery.ways import part_of
 from dds.client.payment.headroom import Purpose, purpose
 from dds.client.payment.offers import Declined, NoSpace
 from dds.client.payment.put_payment import NO_NODES, PutPayment
@@ -43,6 +44,7 @@ from dds.primitives.text import counted
 from dds.primitives.units import GIB
 from dds.protocol.quote import fragment_bytes_max
 from dds.protocol.references import Role
+from dds.protocol.safety import assess
 from dds.protocol.space import Layout
 from dds.runtime.tasks import cancel_all
 from dds.storage.homes.home import Home
@@ -80,6 +82,17 @@ class Fitting:
         self._home = home
         self._counts = NodeCounts(network.now_ms)
 
+    def _with_relays(self, choice: Choice) -> Choice:
+        """Say so if the network's relays fail sooner than the geometry, whichever nodes are selected."""
+        nodes, (k, m) = self.network.storing_nodes(), choice.geometry
+        if not self.network.is_small:
+            return choice
+        safety = assess([part_of(self.network, k, len(nodes), nodes)])
+        if safety.limit is None or safety.losses_survived >= m:
+            return choice
+        said = (*choice.said, f"{safety.limit.text}, whatever its parity; {safety.limit.todo}")
+        return replace(choice, sized=choice.sized if choice.is_narrowed else "", said=said)
+
     async def choose(
         self,
         source: Path | BinaryIO | Facts,
@@ -107,7 +120,7 @@ class Fitting:
             known = len(self.network.candidates(FALLBACK_CLASS))
             if choice.is_default:
                 choice = widen(choice, known, self._counts.at_most(known - len(choice.options.avoid)), data_bytes)
-            return await self._narrowed(choice, known, [STANDARD], survey)
+            return self._with_relays(await self._narrowed(choice, known, [STANDARD], survey))
         ledger = self.network.ledger(config.ledger_access)
         role = storage_role(choice.options.class_name)
         upkeep = is_upkeep(options)
@@ -125,9 +138,9 @@ class Fitting:
         with self._watching_size(choice.options):
             choice = await fit_network(source, choice, nodes, is_one_block=is_one_block, found=found)
         if choice.layout is None or class_of(choice.geometry).name == WIDE_CLASS:
-            return choice
+            return self._with_relays(choice)
         geometries = choice.layout.narrower
-        return await self._narrowed(choice, nodes, geometries[geometries.index(choice.geometry) :], survey)
+        return self._with_relays(await self._narrowed(choice, nodes, geometries[geometries.index(choice.geometry) :], survey))
 
     async def _narrowed(self, choice: Choice, nodes: int, geometries: Sequence[Geometry], survey: Survey | None) -> Choice:
         """Fit a default to the nodes that answer. `geometries`: those that any put may take, from its own down."""

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment
+from dds.client.discovery.ways import part_of
 from dds.client.objects.home_terms import need_of, remembered_segment
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying
@@ -30,7 +31,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, PublisherID
 from dds.protocol.references import promising
-from dds.protocol.safety import fatal_losses
+from dds.protocol.safety import assess, fatal_losses
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, TierNote
 from dds.wire.manifest import Body, Manifest, Run, SegmentRow
@@ -101,6 +102,7 @@ class PackPut:
             operators=len(set(operators)),
             seconds=0.0,
             payment=payment,
+            losses_survived=assess([part_of(self.put.network, needed, len(holders), holders)]).relay_losses,
             class_name=manifest.class_name,
             fatal_losses=fatal_losses([(needed, places_of(self.put.network, holders))]),
         )

@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from dds.client.discovery.fingerprints import Hooks
+from dds.client.discovery.ways import part_of
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying, shares_catalog
 from dds.client.payment.holds import holding
@@ -52,10 +53,10 @@ from dds.primitives.errors import RemoteError, UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import valid_name
 from dds.primitives.units import MIB
-from dds.protocol.nines import bent_subnets, stated_nines
+from dds.protocol.nines import bent_subnets
 from dds.protocol.references import Role, puts
 from dds.protocol.reuse import weakness_notes
-from dds.protocol.safety import fatal_losses
+from dds.protocol.safety import assess, fatal_losses
 from dds.storage.client_state.catalog import ContentNote, TierNote
 from dds.storage.client_state.drafts import DAEMON, NO_JOB
 from dds.storage.fragments.manifest_order import parse_stored
@@ -406,6 +407,11 @@ class Put(PutThread):
         health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]
         held_bytes = 0 if self.desk is None else self.desk.ledger.numbers.held_bytes
         losses = self._segments.stored.losses_survived(self._rows, m)
+        safety = assess(
+            part_of(self.network, each.k, each.n, holders, len(holders))
+            for each, holders in zip(shapes, live.values(), strict=True)
+        )
+        stated = min(losses, safety.losses_survived) if safety.limit else losses
         payment = None if self.desk is None else self.desk.payment()
         shortened = [payment.shortens_others] if payment is not None and payment.shortens_others else []
         result = PutResult(
@@ -426,13 +432,13 @@ class Put(PutThread):
             seconds=time.monotonic() - self._started,
             reused_from_others_bytes=self._ahead.from_others_bytes if self._ahead else 0,
             notes=[*self._notes, *weakness_notes(health, m), *shortened],
-            losses_survived=losses if losses < m else None,
+            losses_survived=stated if stated < m else None,
             payment=payment,
             class_name=self.options.class_name,
             reused_stored_bytes=packer.reused_stored_bytes,
             parity=losses,
             fatal_losses=fatal_losses(zip((each.k for each in shapes), places, strict=True)),
             unread_files=self.unread.files,
-            nines=stated_nines(health, params, self.network.lane_size(self.options.class_name), subnets, held_bytes),
+            nines=safety.nines(params, self.network.lane_size(self.options.class_name), subnets, held_bytes),
         )
         return with_changes(result, self._built)

@@ -95,13 +95,14 @@ class Figures:
         }
 
     async def content(self, content: CID) -> Json:
-        stat = await with_names(await self._client.stat(content), self._client.network)
+        stat = await with_names(await self._client.with_links(await self._client.stat(content)), self._client.network)
         async with self._dating:
             stat = await self._client.with_listed_dates(stat)
         worst = sorted(stat.segments, key=lambda segment: segment.live - segment.k)[:SEGMENTS_SHOWN_MAX]
         names = ("class_name", "content_bytes", "nodes", "regions", "operators", "losses_survived", "term", "paid_until_ms")
         return {
             **{name: getattr(stat, name) for name in names},
+            "links_losses_survived": stat.links_losses_survived,  # not the weakest link's name, which may be private
             "nines": stat.nines,
             "room_warning": stat.room_warning,
             "stored_until_ms": stat.stored_until_ms,

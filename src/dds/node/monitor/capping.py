@@ -23,6 +23,7 @@ from dds.transport.routes import Request, Response, Route, message_response
 from dds.wire.api import CONTENT_REPLY_BYTES_MAX, FOR_REPAIR, ContentReply, TicketReply, TicketRequest, is_metadata, is_upkeep
 from dds.wire.codec import decode
 from dds.wire.forwarding import DELIVERY_PATH, JOIN_PATH
+from dds.wire.holding import WITH_CAP, HoldingAnswer
 
 UPLOADS: Final = ("/v1/uploads/{upload}", "/v1/uploads/{upload}/{root}", "/v1/commit", "/v1/commit/paid")
 READS: Final = ("/v1/fragments/{root}", "/v1/read", "/v1/blocks/{cid}", "/v1/edge/read", LEAVES_PATH)
@@ -48,6 +49,7 @@ class Capping:
             **dict.fromkeys(READS, self._read),
             "/v1/tickets": self._ticket,
             "/v1/content/{cid}": self._manifests,
+            "/v1/segments": self._holding,
         }
 
         async def handle(route: Route, request: Request) -> Response:
@@ -73,6 +75,13 @@ class Capping:
         if request.peer not in encoders_of(reply.encodings):
             self.traffic.count_free(sum(len(each.data) for each in reply.inline))
         return response
+
+    async def _holding(self, route: Route, request: Request) -> Response:
+        """Never refused. A health check learns that it could not read these fragments."""
+        response = await route.handler(request)
+        if request.query_string != WITH_CAP or self.traffic.reached() < Cap.READS:
+            return response
+        return message_response(HoldingAnswer(decode(bytes(response.body), HoldingAnswer).indices, is_capped=True))
 
     async def _read(self, route: Route, request: Request) -> Response:
         share = await asyncio.get_running_loop().run_in_executor(self.node.pool, self.interests.share_read, route, request)

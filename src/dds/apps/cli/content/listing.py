@@ -46,6 +46,7 @@ HEALTH: Final = {
     "no-manifest": "NO MANIFEST",
     "partial": "partial",
     "unknown": "?",
+    "unreadable": "NOT READABLE",
 }
 
 
@@ -238,6 +239,8 @@ def _advise(session: Session, found: HomeList, damaged: Sequence[Path]) -> None:
     if row := next((row for row in found.contents if row.health == "lost" and row.live is not None), None):
         reachable = f"{row.live} of {row.fragments} fragments are reachable"
         session.say(f"LOST {row.live}/{row.fragments}: {reachable}; it cannot be read unless more holders come back")
+    if row := next((row for row in found.contents if _shown_health(row) != row.health), None):
+        session.say(printable(f"{HEALTH[_shown_health(row)]} {row.live}/{row.fragments}: {row.weakest_link}; {row.remedy}"))
     if any(row.class_name == "log" and row.live != row.fragments for row in found.contents):
         session.say("objects of class log show the health of posts.log; 'dds stat NAME' counts their own copies")
     if damaged:
@@ -377,7 +380,7 @@ def _grouped(
     groups: dict[object, list[ContentRow]] = {}
     for number, row in enumerate(rows):
         name = _group_name(row) or (summed and _is_post(row) and not apart(row))
-        groups.setdefault((name, row.health, row.term, row.in_grace) if name else number, []).append(row)
+        groups.setdefault((name, _shown_health(row), row.term, row.in_grace) if name else number, []).append(row)
     return list(groups.values())
 
 
@@ -456,11 +459,17 @@ def _cells(row: ContentRow, mark: str, stored_on: str, *, is_paid: bool) -> list
         printable(row.name) + slash + (" (private)" if row.private else "") + mark,
         _size(row),
         row.class_name,
-        HEALTH[row.health] + live,
+        HEALTH[_shown_health(row)] + live,
         *([_until(row), cost] if is_paid else []),
         stored_on,
         cid_text(row.content),
     ]
+
+
+def _shown_health(row: ContentRow) -> str:
+    from dds.client.objects.listing import is_worse_than_its_health
+
+    return row.verdict if row.verdict and is_worse_than_its_health(row) else row.health
 
 
 def _size(row: ContentRow) -> str:

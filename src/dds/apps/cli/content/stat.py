@@ -115,15 +115,11 @@ def describe(result: ContentStat, *, verbose: bool) -> list[str]:
             if result.partial
             else []
         ),
-        f"may lose     {_losses(result.losses_survived)}{_exception(result)}",
+        f"may lose     {_may_lose(result)}",
         *([f"subnets      {_subnets(result)}"] if result.subnets and result.losses_survived >= 0 else []),
         *([] if result.nines is None else [f"durability   {_durability(result, result.nines)}"]),
         *([f"NO ROOM      {result.room_warning}"] if result.room_warning else []),
-        *(
-            [f"weakest link {printable(result.weakest_link)}; may lose {_losses(result.links_losses_survived or 0)}"]
-            if result.weakest_link
-            else []
-        ),
+        *([f"weakest link {printable(result.weakest_link)}"] if result.weakest_link else []),
         *(["health       is that of its publisher's posts.log: see 'dds list' and 'dds repair' there"] if is_logged else []),
         *([f"sealed       {result.sealed}: each node must store a unique copy"] if result.sealed else []),
         *([f"stored until {term}"] if (term := term_text(result, wall_clock_ms())) else []),
@@ -194,6 +190,14 @@ def _losses(count: int) -> str:
     return f"any {counted(count, 'more node')}" if count else "no more nodes"
 
 
+def _may_lose(result: ContentStat) -> str:
+    """With all that leads to the object. It is readable by its ContentID even if that is not."""
+    losses = result.losses_survived
+    if losses > 0 and result.links_losses_survived is not None:
+        losses = max(0, result.links_losses_survived)
+    return _losses(losses) + (_exception(result) if losses > 0 else "")
+
+
 def _exception(result: ContentStat) -> str:
     from dds.protocol.safety import Place, exception_text, fatal_losses
 
@@ -204,7 +208,7 @@ def _exception(result: ContentStat) -> str:
         )
         for segment in result.segments
     )
-    return exception_text(fatal_losses(segments)) if result.losses_survived > 0 else ""
+    return exception_text(fatal_losses(segments))
 
 
 def _subnets(result: ContentStat) -> str:

@@ -195,7 +195,9 @@ class GroupPuts:
         return replace(
             result,
             payment=payment.payment(),
-            losses_survived=m if result.class_name == SMALL_CLASS else None,
+            losses_survived=m
+            if result.losses_survived is None and result.class_name == SMALL_CLASS
+            else result.losses_survived,
             parity=m,
             nines=stated_nines(
                 [(shape, shape.n)],
@@ -203,6 +205,7 @@ class GroupPuts:
                 self._network.lane_size(result.class_name),
                 subnets,
                 payment.ledger.numbers.held_bytes,
+                relay_losses=result.losses_survived,
             ),
         )
 

@@ -8,17 +8,16 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.ways import part_of
 from dds.client.read.locations import locations_of
 from dds.client.replicated.log.writer import Log
 from dds.client.write.holder_places import places_of
-from dds.erasure.geometry import Geometry
 from dds.ledger.params import Params
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.subnet import UNOBSERVED, counted_subnets
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID
-from dds.protocol.nines import stated_nines
-from dds.protocol.safety import fatal_losses
+from dds.protocol.safety import assess, fatal_losses
 
 
 class PostNines:
@@ -28,6 +27,7 @@ class PostNines:
         self._network = network
         self.located: Log | None = None  # the opening for which the subnets were read; None: read them again
         self.fatal_losses: list[str] | None = None  # of the post that `of` was last called for
+        self.relay_losses: int | None = None  # likewise
         self._locating = asyncio.Lock()
         self._subnets: dict[NodeID, str] = {}
         self._last: tuple[object, float | None] = None, None  # what it was computed from, and the result
@@ -45,15 +45,20 @@ class PostNines:
         """The nines of the post that was appended last."""
         holders, nodes = log.holders, self._network.lane_size(FALLBACK_CLASS)
         copies, width = holders.copies, holders.group.width
-        inputs = set(holders.preferred), holders.group, self._subnets, params, nodes
+        needed = (
+            part_of(self._network, 1, copies, holders.preferred, copies),
+            part_of(self._network, width - copies + 1, width, holders.group.nodes, width),
+        )
+        inputs = needed, holders.group, self._subnets, params, nodes
         if inputs == self._last[0]:
             return self._last[1]
-        needed = [(Geometry(1, copies - 1), copies), (Geometry(width - copies + 1, copies - 1), width)]
+        safety = assess(needed)
+        self.relay_losses = safety.relay_losses
         places = (places_of(self._network, each) for each in (holders.preferred, holders.group.nodes))
-        self.fatal_losses = fatal_losses(zip((shape.k for shape, _ in needed), places, strict=True))
+        self.fatal_losses = fatal_losses(zip((each.k for each in needed), places, strict=True))
         subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
         ledger = self._network.configured_ledger()
-        self._last = inputs, stated_nines(needed, params, nodes, subnets, ledger.numbers.held_bytes if ledger else 0)
+        self._last = inputs, safety.nines(params, nodes, subnets, ledger.numbers.held_bytes if ledger else 0)
         return self._last[1]
 
     def _by_subnet(self, nodes: Sequence[NodeID]) -> Counter[str]:

@@ -268,6 +268,7 @@ class Posting:
             operators=len({operator for _, operator in labels}),
             seconds=seconds,
             class_name=LOGGED_CLASS,
+            losses_survived=self._nines.relay_losses,
             parity=copies - 1,
             fatal_losses=self._nines.fatal_losses,
             link=link_text(manifest.content),

@@ -83,11 +83,12 @@ function termText({ term, stored_text, in_grace, todo }) {
   return [in_grace ? marked("warn", stored_text) : stored_text, todo && el("div", { class: "q" }, "ends unless renewed")];
 }
 
-const needsCare = (row) => row.health !== "healthy" || row.term === "ended" || row.term === "unregistered" || row.in_grace
+const needsCare = (row) => row.health !== "healthy" || ["at-risk", "unreadable"].includes(row.verdict) || row.term === "ended" || row.term === "unregistered" || row.in_grace
   || row.history?.suspicions.length > 0 || !!row.history?.versions[0].partial;
-const healthText = ({ health, live, fragments }) => {
-  const [level, text] = HEALTH[health];
-  return marked(level, text + (live == null ? "" : ` ${live}/${fragments}`));
+const healthText = ({ health, verdict, weakest_link, live, fragments }) => {
+  const isCutOff = weakest_link && verdict !== "safe" && ["healthy", "at-risk"].includes(health);
+  const [level, text] = HEALTH[isCutOff ? (verdict === "unreadable" ? "lost" : verdict) : health];
+  return [marked(level, text + (live == null ? "" : ` ${live}/${fragments}`)), isCutOff && el("div", { class: "q" }, shown(weakest_link))];
 };
 
 function contentRow(row, shared) {
@@ -164,7 +165,7 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
     tiles(
       [bytesText(found.content_bytes), `class ${found.class_name}`],
       [count(found.nodes, "node"), `${count(found.operators, "operator")}, ${count(found.regions, "region")}`],
-      [Math.max(0, found.losses_survived), "more can fail without data loss"],
+      [Math.max(0, found.links_losses_survived), "more can fail without data loss"],
       found.nines !== null && [`${found.nines.toFixed(1)} nines`, "durability over a year"],
       found.stored_text && [found.stored_text, "stored until"],
     ),
