@@ -1,6 +1,8 @@
 """Safe means that a new machine with the key backup can get everything now, and could after the stated losses."""
 
 import asyncio
+import re
+from collections import Counter
 from random import Random
 
 import pytest
@@ -105,3 +107,24 @@ async def the_catalog_is_the_weakest_link(world):
 
 def test_an_object_survives_no_more_losses_than_the_catalog(tmp_path):
     play(the_catalog_is_the_weakest_link, tmp_path)
+
+
+async def most_nodes_are_off(world):
+    it = await Member().begin(world, nodes=5)
+    await it.put("--term", "1y")
+    await it.dds("publish", it.users.write({"index.html": b"hello"}, "site"), "--name", "blog", "--yes")
+    for number in range(2):
+        await it.dds("put", it.users.write({"": b"post %d" % number}, "post"), "--private", "--append-log", "--yes")
+    for node, state in zip(world.nodes[1:], ("safe", "at-risk", "at-risk", "unreadable"), strict=True):
+        world.power_off(node)
+        data = (await world.dds(it.home, "status")).results[0]["data"]
+        rows = [row for row in (await it.dds("list"))["contents"] if row["role"] in ("put", "version")]
+        verdicts = Counter(row["verdict"] for row in rows)
+        assert (data["state"], data["objects"], data["unreadable"]) == (state, len(rows), verdicts["unreadable"]), (data, rows)
+        at_risk = sum(map(int, re.findall(r"(\d+) objects? (?:ha\w+ little|depend)", data["text"])))
+        assert state == "unreadable" or at_risk == verdicts["at-risk"], (data, rows)
+    assert 0 < data["unreadable"] < data["objects"] == 4, data
+
+
+def test_status_counts_the_objects_that_the_list_shows(tmp_path):
+    play(most_nodes_are_off, tmp_path)

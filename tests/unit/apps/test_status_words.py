@@ -37,7 +37,7 @@ NO_BACKUP = Check("safeguard", "warn", "no key backup", "dds key backup FILE", {
 
 
 def status(*checks, row=ROW, trouble="", held=0, is_partial=False, **facts):
-    records = Records(NOW_MS, [row], [Trouble(PHOTO, "photo", trouble, "")] * bool(trouble), {}, held, is_partial)
+    records = Records(NOW_MS, [row], [Trouble(PHOTO, "photo", trouble, "")] * bool(trouble), held, is_partial)
     known = {"network": "village", "is_paid": True, "has_ledger": True, "is_listed": True, "has_terms": True}
     return summarize(Findings(records, list(checks), **known | facts))
 

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from dds.client.alerts.backups import backup_findings
 from dds.client.alerts.notices import read_notices
 from dds.client.alerts.schedules import schedule_sources
 from dds.client.checks.schedules import check_schedules
-from dds.client.objects.health import Trouble, troubles
+from dds.client.objects.health import Trouble, of_row, troubles
 from dds.client.objects.home_terms import HomeTerms, noted_terms
-from dds.client.objects.listing import ContentRow, list_rows
+from dds.client.objects.listing import ContentRow, list_rows, stored_rows
 from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
 from dds.client.payment.renewal_budget import budget_problem
 from dds.client.payment.runway import money_findings
@@ -33,6 +33,7 @@ from dds.storage.client_state.schema import LOSS_ADVICE
 from dds.storage.disk.database import damaged_copies
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
 from dds.storage.homes.home import Home
+from dds.wire.log import LOGGED_CLASS
 
 UNREADABLE: Final = ("lost", "no-manifest", "cut-off")
 OF_HEALTH: Final = (*UNREADABLE, "at-risk", "weak-link")
@@ -46,13 +47,17 @@ class Records:
     now_ms: int
     rows: Sequence[ContentRow] = ()
     troubles: Sequence[Trouble] = ()
-    counts: dict[CID, int] = field(default_factory=dict)  # the objects that a row stands for, if it stands for several
     held: int = 0  # objects that are only on this machine
     is_partial: bool = False  # the home has not read its catalog from the network yet
 
     def count(self, *codes: str) -> int:
-        """The objects with one of these troubles."""
-        return sum(self.counts.get(each, 1) for each in {each.content for each in self.troubles if each.code in codes})
+        """The user's objects with one of these troubles."""
+        troubled = {each.content for each in self.troubles if each.code in codes}
+        return sum(row.count for row in stored_rows(self.rows) if row.content in troubled)
+
+    def has(self, *codes: str) -> bool:
+        """Unlike `count`, it includes addresses, logs and indexes."""
+        return any(each.code in codes for each in self.troubles)
 
 
 def read_records(
@@ -63,8 +68,10 @@ def read_records(
     found = troubles(catalog, now_ms, is_paid=is_paid, of=own, safety=safety)
     listed = list_rows(noted_terms(catalog, own), None, now_ms, is_paid=is_paid, safety=safety)
     rows = with_posts(listed, catalog, now_ms).contents
-    counts = {each: own.count(each) for each in own.alike}
-    return Records(now_ms, rows, found, counts, len(notes_of(held_here(home))), catalog_mode(home) == CatalogMode.RESTORING)
+    known = {each.content for each in found if each.code in OF_HEALTH}
+    posts = [row for row in rows if row.class_name == LOGGED_CLASS and row.content not in known]  # with their log's health
+    found += [each for row in posts for each in of_row(row, row.put_ms, now_ms) if each.code in OF_HEALTH]
+    return Records(now_ms, rows, found, len(notes_of(held_here(home))), catalog_mode(home) == CatalogMode.RESTORING)
 
 
 def content_checks(home: Home, records: Records, books: LedgerSnapshot | None) -> Iterator[Check]:
@@ -89,7 +96,8 @@ def content_checks(home: Home, records: Records, books: LedgerSnapshot | None) -
         yield _health_coverage(records.rows)
         return
     first = min(urgent, key=lambda each: URGENCY.index(each.code) if each.code in URGENCY else len(URGENCY))
-    more = sum(records.counts.get(each, 1) for each in {each.content for each in urgent}) - 1
+    troubled = {each.content for each in urgent}
+    more = sum(row.count - (row.content == first.content) for row in stored_rows(records.rows) if row.content in troubled)
     others = f"; {more:,} more in 'dds list'" if more else ""
     grade: Grade = "fail" if first.code == "unregistered" else "warn"
     yield Check("contents", grade, f"{printable(first.name)}: {first.says}{others}", first.todo, {"code": first.code})

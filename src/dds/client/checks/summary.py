@@ -16,7 +16,7 @@ from dds.client.checks.contents import UNREADABLE, Records
 from dds.client.checks.network import RollCall
 from dds.client.checks.safeguards import BACKUP_NOT_MOVED, NO_ALERTS, NO_KEY_BACKUP, NOT_AT_BOOT, OLD_KEY_BACKUP
 from dds.client.checks.schedules import SCHEDULE, UNSCHEDULED
-from dds.client.objects.listing import SUPPORTING
+from dds.client.objects.listing import ContentRow, stored_rows
 from dds.client.objects.stored_until import earliest_text, first_to_end, is_estimate, until_fields
 from dds.placement.sizing import NODES_MIN
 from dds.primitives.text import counted
@@ -35,6 +35,7 @@ LABELS: Final = {
 }
 LEDGER_STOPPED: Final = "ledger-stopped"
 LEDGER_LOST: Final = "ledger-lost"
+LINK: Final = "an address, log or index"
 ENDING: Final = ("ends", "grace", "not-renewed")
 # By code, or else by name. Failures come before all warnings. A cause comes before its effects, and a loss before a risk.
 ORDER: Final = (
@@ -169,18 +170,14 @@ def _steps(checks: Sequence[Check], *, is_reader: bool) -> list[Check]:
 
 def _data(found: Findings) -> Answer:
     records = found.records
-    counted_rows = [row for row in records.rows if row.role not in SUPPORTING] or records.rows
-    objects = sum(row.count for row in counted_rows)
-    size_bytes = sum(row.size_bytes for row in counted_rows)
-    unchecked = sum(row.count for row in records.rows if row.term != "ended" and row.verdict is None)
-    unchecked = min(unchecked, objects)
-    unreadable = min(records.count(*UNREADABLE), objects)
+    stored = stored_rows(records.rows)
+    objects = sum(row.count for row in stored)
+    size_bytes = sum(row.size_bytes for row in stored)
+    unchecked = sum(row.count for row in stored if _is_unchecked(row))
+    unreadable = records.count(*UNREADABLE)
+    stated = [row.losses_survived for row in records.rows if row.losses_survived is not None]
+    losses = None if any(map(_is_unchecked, records.rows)) else min(stated, default=None)
     facts: dict[str, object] = {"objects": objects, "size_bytes": size_bytes, "unchecked": unchecked, "unreadable": unreadable}
-    losses = (
-        None
-        if unchecked
-        else min((row.losses_survived for row in records.rows if row.losses_survived is not None), default=None)
-    )
     facts["losses_survived"] = losses
     if not found.is_listed:
         return Answer("unknown", "Unknown: this home cannot tell what you have stored.", dict.fromkeys(facts))
@@ -189,33 +186,42 @@ def _data(found: Findings) -> Answer:
     whole = f"{counted(objects, 'object')} ({human_bytes(size_bytes)})"
     risks = _risks(found)
     doubts = _doubts(found, unchecked, objects)
-    if unreadable:
-        text = f"Not readable now: {unreadable:,} of {whole}. Nothing is lost if enough of the holders come back."
+    if records.has(*UNREADABLE):
+        what = f"{unreadable:,} of {whole}" if unreadable else LINK
+        text = f"Not readable now: {what}. Nothing is lost if enough of the holders come back."
         return Answer("unreadable", text, facts)
     if risks:
-        confirmed = _sentence(doubts) if doubts else f"{whole} can be read now." * (not records.count("ended"))
+        confirmed = _sentence(doubts) if doubts else f"{whole} can be read now." * (not records.has("ended"))
         return Answer("at-risk", f"At risk: {'; '.join(risks)}. {confirmed if objects else ''}".strip(), facts)
     if doubts:
         return Answer("unknown", f"Unknown: {'; '.join(doubts)}. This does not mean that anything is lost.", facts)
-    despite = ", although some holders are down" if records.count("silent") else ""
+    despite = ", although some holders are down" if records.has("silent") else ""
     safe = "Safe for now" if any(each.grade != "ok" for each in found.named("renewal", "money")) else "Safe"
     keys = "the key to your data is" if found.named(OLD_KEY_BACKUP) else "your keys are"
     after = f" Any {counted(losses, 'node')} may be lost." if losses else ""
     return Answer("safe", f"{safe}: {whole} can be read{despite}, and {keys} backed up.{after}", facts)
 
 
+def _is_unchecked(row: ContentRow) -> bool:
+    return row.verdict is None and row.term != "ended"
+
+
 def _risks(found: Findings) -> list[str]:
     records = found.records
+    troubles = (
+        (["unregistered"], "is missing from the ledger", "are missing from the ledger"),
+        (["at-risk"], "has little redundancy left", "have little redundancy left"),
+        (["weak-link"], "depends on too few nodes", "depend on too few nodes"),
+        (["ended"], "has expired", "have expired"),
+        (ENDING, "expires soon", "expire soon"),
+    )
     counts = (
-        (records.count("unregistered"), "is missing from the ledger", "are missing from the ledger"),
-        (records.count("at-risk"), "has little redundancy left", "have little redundancy left"),
-        (records.count("weak-link"), "depends on too few nodes", "depend on too few nodes"),
-        (records.count("ended"), "has expired", "have expired"),
-        (records.count(*ENDING), "expires soon", "expire soon"),
+        *((records.count(*codes), one, many) for codes, one, many in troubles),
         (records.held, "is only on this machine", "are only on this machine"),
         (sum(row.count for row in records.rows if row.health == "partial"), "is incomplete", "are incomplete"),
     )
     risks = [f"{counted(count, 'object')} {one if count == 1 else many}" for count, one, many in counts if count]
+    risks += [f"{LINK} {one}" for codes, one, _ in troubles if records.has(*codes) and not records.count(*codes)]
     if found.named("backup-suspicious", "backup-failed", "backup-stopped", "backup-options", UNSCHEDULED):
         risks.append("a backup needs your attention")
     if found.named("backup-partial"):
@@ -237,6 +243,8 @@ def _doubts(found: Findings, unchecked: int, objects: int) -> list[str]:
         doubts.append("the catalog on the network could not be read")
     if unchecked:
         doubts.append(f"{f'{unchecked:,} of ' * (unchecked < objects)}{counted(objects, 'object')} could not be checked")
+    elif any(map(_is_unchecked, found.records.rows)):
+        doubts.append(f"{LINK} could not be checked")
     if objects and found.is_paid and not found.has_terms:
         readable = "" if unchecked else "your data can be read, but "
         doubts.append(f"{readable}the ledger has not confirmed the payment")

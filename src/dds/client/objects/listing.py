@@ -220,6 +220,11 @@ def _with_safety(row: ContentRow, safety: Safety) -> ContentRow:
     return replace(row, health=_HEALTH[verdict]) if is_worse_than_its_health(row) else row  # a segment with more parity
 
 
+def stored_rows(rows: Sequence[ContentRow]) -> Sequence[ContentRow]:
+    """The rows that count as the user's objects: without addresses, logs and indexes, unless there is nothing else."""
+    return [row for row in rows if row.role not in SUPPORTING] or rows
+
+
 def is_worse_than_its_health(row: ContentRow) -> bool:
     """Whether the way to the object, and not its fragments, decides its verdict."""
     return (row.health, row.verdict) in (("healthy", "at-risk"), ("healthy", "unreadable"), ("at-risk", "unreadable"))

@@ -12,7 +12,7 @@ from dataclasses import asdict
 from typing import Final
 
 from dds.client.objects.history_rows import folded
-from dds.client.objects.listing import ContentRow, HistoryRow
+from dds.client.objects.listing import ContentRow, HistoryRow, stored_rows
 from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import until_text
 from dds.client.overview import NodeRow, Observer
@@ -122,6 +122,7 @@ class Figures:
             "beside": [_row(row, now_ms, unit_of) for row in beside],  # versions that have another name too
             "contents": [_row(row, now_ms, unit_of) for row in sorted(found.contents, key=lambda row: -row.put_ms)],
             "gateway": self._home.client_config().public_url(""),
+            "objects": sum(row.count for row in stored_rows(found.contents)),
             "size_bytes": found.size_bytes,
             "rent_month": _about(found.rent_month),
             "notes": [

@@ -127,7 +127,7 @@ const signedIn = (title, draw) => async (place, what) => {
 async function drawMine(place) {
   const list = el("div"), shared = el("div");
   await keepDrawn(list, CONTENTS_MS, async () => {
-    const [{ contents, histories, beside, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
+    const [{ contents, histories, beside, objects, size_bytes, rent_month, notes, gateway }, { sites }] = await Promise.all([askHome("contents"), askHome("sites")]);
     publicGateway = gateway;
     const byContent = new Map(contents.map((row) => [row.content, row])), versions = new Set(histories.flatMap((each) => each.versions.map(({ content }) => content)));
     const others = [...contents.filter((row) => !versions.has(row.content)), ...beside].filter((row) => !sites.some((site) => isOfSite(row, site)))
@@ -135,7 +135,7 @@ async function drawMine(place) {
     fill(siteNames, sites.map(({ name }) => el("option", { value: name })));
     const rows = others.sort((one, other) => needsCare(other) - needsCare(one) || other.put_ms - one.put_ms).slice(0, ROWS_MAX).map((row) => contentRow(row, shared));
     return [
-      quiet(contents.length ? `${count(contents.length, "object")}, ${bytesText(size_bytes)}${rent_month ? `, ${rent_month} a month` : ""}` : "Nothing is stored yet."),
+      quiet(contents.length ? `${count(objects, "object")}, ${bytesText(size_bytes)}${rent_month ? `, ${rent_month} a month` : ""}` : "Nothing is stored yet."),
       sites.length > 0 && [el("h2", null, "Sites"), ...sites.map((site) => siteCard(site, byContent))],
       rows.length > 0 && [el("h2", null, "Files and folders"), table(["Name", "Health", "Stored until", "Monthly cost", "Actions"], rows)],
       others.length > ROWS_MAX && quiet(`Showing ${ROWS_MAX}: those that need attention, then the newest. dds list shows all.`),
