@@ -1,7 +1,7 @@
 """Uploads from a browser: files are collected in the home's spool, quoted, and put once the quote is accepted.
 
     receiving -> quoted -> storing -> stored
-                   ^---------'  the price has risen, or the put failed: the same files can be tried again
+                   ^---------'  the quote no longer holds, or the put failed: the same files can be tried again
 
 Given the name of a site, the files become its newest version. A put continues after its page is closed.
 Uploads that are idle for IDLE_S are removed.
@@ -52,6 +52,7 @@ class Upload:
         self._client, self._directory = client, directory
         self._top = b""
         self._options, self._cost = PutOptions(), 0
+        self._warning = ""  # of a weaker put, as the last quote shows it
         self._site, self._effects, self._quotes = "", list[str](), 0
         self._coming: set[Sequence[bytes]] = set()
         self._cut_off: set[Sequence[bytes]] = set()
@@ -113,6 +114,7 @@ class Upload:
         address = ["The quote includes the site's address."] if site and found.offer is not None else []
         self._expect("receiving", "quoted")
         self._options, self._site, self._effects, self._quotes = options, site, effects, self._quotes + 1
+        self._warning = found.warning
         self.told |= {"state": "quoted", "size": found.content_bytes, "notes": found.notes, "extra": address, "error": None}
         self.told |= {
             "private": options.private,
@@ -142,6 +144,7 @@ class Upload:
             self.told["state"] = "quoted"
         paid = None if result.payment is None else cost_text(result.payment, about_tokens) or about_tokens(0)
         self.told |= {"state": "stored", "link": result.link, "nodes": result.nodes, "paid": paid}
+        self.told["losses_survived"] = result.parity if result.losses_survived is None else result.losses_survived
         await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
 
     async def _store(self) -> PutResult:
@@ -158,6 +161,11 @@ class Upload:
         return done.stored
 
     def _confirm(self, offer: Offer) -> bool:
+        if offer.narrowed and offer.narrowed != self._warning:  # as when the put has found nodes offline
+            self._warning = offer.narrowed
+            self._note_offer(offer)
+            self.told["notes"] = [offer.narrowed]
+            raise InputError("it would be stored less safely than quoted, so nothing was paid", hint="check the new quote")
         if offer.quote.total > self._cost:
             self._note_offer(offer)
             raise InputError("the price has risen since the quote; nothing was paid")

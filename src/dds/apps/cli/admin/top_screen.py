@@ -104,7 +104,7 @@ def _space(space: Space, rows: Sequence[NodeRow]) -> list[str]:
 
 
 def _health(health: str) -> str:
-    return {"lost": "LOST", "no-manifest": "NO MANIFEST"}.get(health, "at risk")
+    return {"lost": "NOT READABLE", "no-manifest": "NO MANIFEST"}.get(health, "at risk")
 
 
 def _told(counts: Mapping[str, int] | None) -> str:

@@ -42,7 +42,7 @@ HEALTH: Final = {
     "healthy": "healthy",
     "expired": "expired",
     "at-risk": "at risk",
-    "lost": "LOST",
+    "lost": "NOT READABLE",
     "no-manifest": "NO MANIFEST",
     "partial": "partial",
     "unknown": "?",
@@ -238,7 +238,7 @@ def _advise(session: Session, found: HomeList, damaged: Sequence[Path]) -> None:
         session.say(f"at risk {row.live}/{row.fragments}: {reachable}; it can be read, but little or no redundancy is left")
     if row := next((row for row in found.contents if row.health == "lost" and row.live is not None), None):
         reachable = f"{row.live} of {row.fragments} fragments are reachable"
-        session.say(f"LOST {row.live}/{row.fragments}: {reachable}; it cannot be read unless more holders come back")
+        session.say(f"NOT READABLE {row.live}/{row.fragments}: {reachable}; it cannot be read unless more holders come back")
     if row := next((row for row in found.contents if _shown_health(row) != row.health), None):
         session.say(printable(f"{HEALTH[_shown_health(row)]} {row.live}/{row.fragments}: {row.weakest_link}; {row.remedy}"))
     if any(row.class_name == "log" and row.live != row.fragments for row in found.contents):

@@ -3,7 +3,7 @@
 const NETWORK_MS = 5000;
 const CONTENTS_MS = 30_000;
 const ROWS_MAX = 200;
-const HEALTH = { healthy: ["good", "healthy"], expired: ["warn", "expired"], "at-risk": ["warn", "at risk"], lost: ["bad", "lost"],
+const HEALTH = { healthy: ["good", "healthy"], expired: ["warn", "expired"], "at-risk": ["warn", "at risk"], lost: ["bad", "not readable now"],
   "no-manifest": ["bad", "no manifest"], partial: ["warn", "partial"], unknown: ["q", "unknown"] };
 
 const ask = async (path) => (await request(`/page/${path}`)).json();
@@ -165,7 +165,8 @@ const drawContent = (place, content) => keepDrawn(place, CONTENTS_MS, async () =
     tiles(
       [bytesText(found.content_bytes), `class ${found.class_name}`],
       [count(found.nodes, "node"), `${count(found.operators, "operator")}, ${count(found.regions, "region")}`],
-      [Math.max(0, found.links_losses_survived), "more can fail without data loss"],
+      found.losses_survived < 0 ? [marked("bad", "Not readable now"), `it needs ${count(-found.losses_survived, "more node")}`]
+        : [Math.max(0, found.links_losses_survived), "more can fail, and it stays readable"],
       found.nines !== null && [`${found.nines.toFixed(1)} nines`, "durability over a year"],
       found.stored_text && [found.stored_text, "stored until"],
     ),

@@ -171,6 +171,7 @@ class Upload {
 
   stored(told, words = "") {
     this.show(`${words}Stored on ${count(told.nodes, "node")}${told.paid ? ` for ${told.paid}` : ""}.`,
+      told.losses_survived != null && quiet(told.losses_survived ? `It survives the loss of any ${count(told.losses_survived, "node")}.` : "The loss of one node can make it unreadable."),
       told.address ? [sentences(told.lines), shareRow(`${told.address}/`)] : shareRow(`/ipfs/${told.link}`),
       told.private && quiet("Anyone with this link can read all of it, and that cannot be revoked. For a link to one file or folder, use Share… in its row, or dds share."));
     const dismiss = button("Dismiss", () => (this.card.remove(), main.focus({ preventScroll: true })));
