@@ -8,6 +8,7 @@ from random import Random
 import pytest
 
 from harness.sim.tester.mishaps import NOTICED_S, SPENT_CAP
+from tests.sim.test_space_warnings import said
 from tests.sim.test_status import Member, steps
 from tests.support.virtual_time import play
 
@@ -128,3 +129,17 @@ async def most_nodes_are_off(world):
 
 def test_status_counts_the_objects_that_the_list_shows(tmp_path):
     play(most_nodes_are_off, tmp_path)
+
+
+async def a_second_port_is_opened(world):
+    it = await Member().begin(world, nodes=3)
+    await world.put_behind_nat(world.nodes[2], is_forwarded=False)
+    await asyncio.sleep(120)
+    assert "open port" not in await said(world, it.home, "network", "invite")
+    await world.put_behind_nat(world.nodes[1], is_forwarded=False)
+    await asyncio.sleep(120)
+    assert "only one node has an open port" in await said(world, it.home, "network", "invite")
+
+
+def test_invitations_ask_for_a_second_open_port_until_there_is_one(tmp_path):
+    play(a_second_port_is_opened, tmp_path)

@@ -67,7 +67,7 @@ ORDER: Final = (
         OUTSIDE,
         *ASPECTS,
     ),
-    *("witnesses", "nodes", "space", "archive", NOT_AT_BOOT, NO_ALERTS),
+    *("relays", "witnesses", "nodes", "space", "archive", NOT_AT_BOOT, NO_ALERTS),
 )
 FOR_READERS: Final = ("disk", "rules-scheduled", "catalog", "alert")  # the warnings that concern a home that only reads
 

@@ -297,11 +297,14 @@ def _tokens(session: Session, home: Home, found: Survey, *, is_needed: bool) -> 
 
 def _invitation(session: Session, home: Home) -> Invitation:
     from dds.client.discovery.invitations import is_local, write_invitation
+    from dds.protocol.safety import OPEN_A_PORT
     from dds.storage.homes.known_nodes import load_known_nodes
 
     made = run_async(write_invitation(home.client_config(), load_known_nodes(home.known_nodes_file)), verbose=session.verbose)
     if any(contacts and is_local(contacts) for contacts in (made.nodes, made.ledger_hosts)):
         session.say("warning: the invitation contains loopback addresses, so it works on this machine only")
+    elif len({each.node_id for each in made.nodes}) < 2:  # it names the nodes that answer at an open port
+        session.say(f"only one node has an open port, so nothing can be read while it is down; {OPEN_A_PORT}")
     return made
 
 
