@@ -7,7 +7,7 @@ retries fail too.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from dds.api.client import Client
@@ -70,6 +70,18 @@ class Reading:
         listed = [each for each in objects if each.only_listed_in is None]
         problem = problem or await self._listed(user, home, listed)
         return problem or (await self._private_keys(home, listed) if user.root_options else "")
+
+    async def problem_with(self, user: User, home: Host, contents: Collection[str]) -> str:
+        """Read those of the promised objects."""
+        began = instant()
+        objects = [each for each in user.promises.due(self._world.now_ms(), began) if each.content in contents]
+        reader = self._world.embed(home, f"{home.name}: reader")
+        try:
+            return await reader.call(self._read(home, objects, [], began))
+        except DDSError as error:
+            return f"nothing of {user.name} can be read: {error.message}"
+        finally:
+            reader.process.end()
 
     async def _private_keys(self, home: Host, due: Sequence[Object]) -> str:
         """The tester has kept the links, but their owner may have only the backup."""

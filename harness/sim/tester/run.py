@@ -70,6 +70,7 @@ from harness.sim.tester.theft.story import THEFT, THEFT_CHANCE, Theft
 from harness.sim.tester.unattended import Unattended
 from harness.sim.tester.uploads import Uploads
 from harness.sim.tester.users import Users, require
+from harness.sim.tester.verdicts import check_verdict
 from harness.sim.tester.volunteers import CHORES, Volunteers
 from harness.sim.tester.watching import Watching
 from harness.sim.tester.world import World
@@ -283,6 +284,8 @@ class Run:
             elif story in LONG_WORK or (self._plan.is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
                 await self._long_work(story or users.stream("long work").choice(LONG_WORK), invariants)
         invariants.check_sums()
+        if self._plan.is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            await check_verdict(users, self._faults, self._reading)
 
     def _draws_theft(self) -> bool:
         is_plain = self._plan.prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
