@@ -13,6 +13,7 @@ from typing import Final
 
 from dds.client.erasing import Withdrawn, purge_due, recording, withdraw_queued
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
+from dds.client.objects.held_versions import held_warnings
 from dds.client.objects.removal import Erasure, Offline, RemovalPlan
 from dds.client.objects.shares import staying_shares
 from dds.client.reader import silent
@@ -110,7 +111,7 @@ async def remove(
         return reference.key in {each.key for each in going[content]}
 
     warnings = await asyncio.to_thread(lambda: [*_several_names(going, names or {}), *_last_versions(catalog, going, {*gone})])
-    warnings += await asyncio.to_thread(lambda: [*_last_of_sources(catalog, going)])
+    warnings += await asyncio.to_thread(lambda: [*_last_of_sources(catalog, going), *held_warnings(catalog, going)])
     warnings += await asyncio.to_thread(staying_shares, catalog, {*contents, *unlisted} if erase else {*gone})
     if count := await asyncio.to_thread(lambda: sum(not catalog.references(cid) for cid in unlisted)):
         warnings.append(f"this includes {counted(count, 'object')} of that name that this home no longer lists")

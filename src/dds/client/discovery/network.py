@@ -51,6 +51,7 @@ from dds.wire.discovery import (
     NODE,
     is_current,
     parse_address,
+    relays_of,
 )
 from dds.wire.providers import BUCKET_BYTES, KEY_BYTES, ProviderKey, content_key, segment_key
 
@@ -137,6 +138,7 @@ class Network:
         self.edge_choice = EdgeChoice()
         self.connections = Connections(client, self._pings)
         self.purse = purse
+        self.capped: set[NodeID] = set()  # at their last health check, their traffic caps made them refuse reads
         self.turn = 0  # spreads small reads over their copies
         self._config = config
         self._directory = Directory(config, client, clock_ms)
@@ -337,6 +339,11 @@ class Network:
 
     def records(self) -> list[NodeRecord]:
         return list(self._nodes.values())
+
+    def relays(self, node: NodeID) -> frozenset[NodeID]:
+        """Return the members through which the node is reached; none if it has an open port, or is unknown."""
+        record = self._directory.latest(node)
+        return frozenset(relays_of(record) if record else ())
 
     def labels(self, node: NodeID) -> tuple[str, str]:
         """Return the node's declared (region, operator). An unknown node counts as its own region and operator."""

@@ -346,7 +346,7 @@ class Storing(Fitting):
             if packed_bytes is None:
                 await payment.space.check_stream(result.content_bytes)
             result = replace(result, notes=[*result.notes, *payment.space.notes])
-        if options.class_name == SMALL_CLASS and options.ack == "all":
+        if options.class_name == SMALL_CLASS and options.ack == "all" and result.losses_survived is None:
             result = replace(result, losses_survived=result.parity)
         return replace(result, link=link_text(result.content))
 
