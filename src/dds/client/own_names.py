@@ -18,7 +18,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
 from dds.protocol.histories import LABEL_MARK, Version, labels_of, source_text, with_runs
-from dds.protocol.references import SITE_PREFIX, Role
+from dds.protocol.references import SHARE_PREFIX, SITE_PREFIX, Role
 from dds.runtime.dates import date_text, date_texts
 from dds.storage.client_state.catalog import Catalog, ContentNote
 
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from dds.protocol.histories import History
     from dds.wire.histories import Source
 
-SHARE_PREFIX: Final = "share/"  # then the NAME/PATH that it was made from
 RIVALS_SHOWN_MAX: Final = 5
 NAME_CHARS_SHOWN_MAX: Final = 80
 

@@ -16,7 +16,7 @@ from urllib.parse import quote
 from dds.client.links import link_text
 from dds.client.name_uses import RESTORE
 from dds.client.objects.shares import name_of, origin_of, shares_of
-from dds.client.own_names import SHARE_PREFIX, split_name
+from dds.client.own_names import split_name
 from dds.client.payment.offers import Confirm, accept
 from dds.client.payment.read_quoter import ReadConsent
 from dds.client.read.paths import find_path, split_path
@@ -39,6 +39,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError
 from dds.primitives.text import counted, printable, valid_name
 from dds.protocol.quote import packed_bytes_max
+from dds.protocol.references import SHARE_PREFIX
 from dds.storage.client_state.daemon_records import Private
 
 SALT_SEED_BYTES: Final = 32
@@ -82,6 +83,7 @@ async def share(
 
     Args:
         key: from a link; without it, this identity's.
+        term: the share ends with it. No automatic renewal extends it.
         consent: to pay for reading beyond the free allowance.
 
     Raises:

@@ -65,6 +65,7 @@ WIDE_CLASS: Final = "wide"  # the default on a network with nodes to spare beyon
 CUSTOM_CLASS: Final = "custom"
 HOT_CLASS: Final = "hot"
 ARCHIVE_CLASS: Final = "archive"
+SHARES_CONTRACT: Final = "shares"  # pays for shares of any class, and never renews
 CLASSES: Final = {"standard": STANDARD, HOT_CLASS: HOT, ARCHIVE_CLASS: ARCHIVE}
 SIZED_CLASSES: Final = {  # chosen by the network's disks
     SMALL_CLASS: (*SMALL_GEOMETRIES, *HEAVY_SMALL),
@@ -98,12 +99,12 @@ def contract_class(name: str, k: int, m: int) -> str:
 def built_in_contracts() -> list[str]:
     """The names of all contracts that puts can open, except those of custom geometries."""
     sized = (contract_class(name, *each) for name, geometries in SIZED_CLASSES.items() for each in geometries)
-    return [*CLASSES, *sized]
+    return [*CLASSES, *sized, SHARES_CONTRACT]
 
 
 def default_contracts() -> list[str]:
     """The names of the contracts of the geometries that the network's size chooses between."""
-    return [name for name in built_in_contracts() if name not in (HOT_CLASS, ARCHIVE_CLASS)]
+    return [name for name in built_in_contracts() if name not in (HOT_CLASS, ARCHIVE_CLASS, SHARES_CONTRACT)]
 
 
 def class_geometry(name: str, k: int | None = None, m: int | None = None) -> Geometry:

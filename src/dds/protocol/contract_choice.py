@@ -13,7 +13,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.erasure.geometry import default_contracts
+from dds.erasure.geometry import SHARES_CONTRACT, default_contracts
 from dds.ledger.params import Params
 from dds.ledger.records import Contract
 from dds.primitives.money import short_tokens
@@ -60,7 +60,10 @@ def choose_contract(funds: Funds, class_name: str, former: Collection[bytes] = (
         is_named = contract.class_name == class_name
         return funds.is_funded(identifier), identifier in former, is_named, funds.money(identifier), contract.rent_bytes
 
-    followed = [each for each in former if each in funds.contracts and funds.is_funded(each)]
+    paying = [each for each in former if each in funds.contracts]
+    if shares := [each for each in paying if funds.contracts[each].class_name == SHARES_CONTRACT]:
+        return shares[0]  # any other would renew it
+    followed = [each for each in paying if funds.is_funded(each)]
     return max([*funds.alike(class_name), *followed], key=preference, default=None)
 
 

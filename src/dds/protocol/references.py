@@ -18,6 +18,7 @@ CATALOG_PREFIX: Final = "catalog/"  # a file's name has no slash, so it never be
 SITE_PREFIX: Final = "site/"
 ADDRESS_PREFIX: Final = "/ipns/"  # another publisher's site that this one renews
 STORE_PREFIX: Final = "bucket/"
+SHARE_PREFIX: Final = "share/"  # then the NAME/PATH that it was made from
 SHARED_PREFIX: Final = "shared/"  # several references, none of them a put
 INDEX_MARK: Final = "-index/"
 HEAD_ENDING: Final = ".head"

@@ -12,6 +12,7 @@ from dds.client.keys.succession import Succession
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import budget_limit, limit_text, set_budget
+from dds.erasure.geometry import SHARES_CONTRACT
 from dds.ledger.key_records import WorkingKey
 from dds.ledger.records import CONTRACTS, NOTICES, RENEWAL_BUDGETS, contract_id
 from dds.ledger_client.client import LedgerClient
@@ -39,7 +40,8 @@ class Settings(Message, frozen=True):
 async def changed_settings(ledger: LedgerClient, account: bytes, key: WorkingKey, since_ms: int) -> Settings:
     changed = [*dict.fromkeys(each.entry for each in key.changes if each.time_ms >= since_ms)]
     budget = await ledger.find(RENEWAL_BUDGETS, account) if RENEWAL_BUDGETS.key(account) in changed else None
-    names = [each[1:] for each in changed if each[:1] == CONTRACTS.prefix][:CONTRACTS_MAX]
+    shares = contract_id(account, SHARES_CONTRACT)
+    names = [each[1:] for each in changed if each[:1] == CONTRACTS.prefix and each[1:] != shares][:CONTRACTS_MAX]
     found = filter(None, await find_all(ledger, CONTRACTS, names))
     terms = tuple(Terms(each.class_name, each.term_epochs, each.price_max, each.renews) for each in found)
     notice = await ledger.find(NOTICES, account) if NOTICES.key(account) in changed else None
@@ -51,6 +53,9 @@ async def keep_renewing(succession: Succession, last: Settings) -> None:
     ledger = succession.new.ledger()
     key = succession.new.network.key
     plan = succession.plan
+    shares = contract_id(key.public, SHARES_CONTRACT)
+    if (contract := await ledger.find(CONTRACTS, shares)) is not None and contract.renews:  # it was set back to the defaults
+        await Executor(ledger, key).stop_renewing(shares)
     if last.limit is not None:
         limit = max(last.limit, await budget_limit(ledger, key) or 0)
         await set_budget(ledger, key, limit)

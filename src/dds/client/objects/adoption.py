@@ -26,7 +26,7 @@ from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
 from dds.client.transfer.manifest import require_enough, spread_manifest
-from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES, Geometry, contract_class
+from dds.erasure.geometry import CLASSES, CUSTOM_CLASS, SHARES_CONTRACT, SIZED_CLASSES, Geometry, contract_class
 from dds.ledger.records import CONTRACTS, Holding, Segment
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
@@ -179,6 +179,9 @@ class Adoption:
             raise UnavailableError("it is no longer paid for: its term has ended", hint=RESCUE)
         name = theirs.class_name
         geometry = theirs.k, theirs.m
+        if name == SHARES_CONTRACT and adopted.note.class_name in CLASSES:  # its reader keeps it as ordinary content
+            name = adopted.note.class_name
+            geometry = CLASSES[name]
         if adopted.note.class_name in (CUSTOM_CLASS, *SIZED_CLASSES):
             # Their contract may be named for another geometry, and the catalog records this one's.
             widest = max((run for each in segments if each for run in each.stripes), key=lambda run: (run.k, run.m))

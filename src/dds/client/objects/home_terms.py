@@ -16,13 +16,14 @@ from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Found, Resolver, own_manifest
 from dds.client.discovery.segments import Segment, open_segment, stripes_of
 from dds.client.discovery.upkeep import upkeep
+from dds.client.objects.shares import origin_of
 from dds.client.payment.books import read_books
 from dds.client.payment.contracts import cancelled
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
-from dds.erasure.geometry import contract_class
+from dds.erasure.geometry import SHARES_CONTRACT, contract_class
 from dds.erasure.savings import rows_of
 from dds.ledger import rent
 from dds.ledger.records import (
@@ -203,6 +204,8 @@ def note_put(catalog: Catalog, network: str, manifest: Manifest, ends_ms: int | 
 
 def contract_of(catalog: Catalog, publisher: bytes, note: ContentNote) -> bytes:
     """Return the ID of the contract that the object's class names. Another may stand in for it (payment/contracts.py)."""
+    if origin_of(note.name):
+        return contract_id(publisher, SHARES_CONTRACT)
     tier = catalog.tier(note.cid)
     name = note.class_name if tier.k is None or tier.m is None else contract_class(note.class_name, tier.k, tier.m)
     return contract_id(publisher, name)

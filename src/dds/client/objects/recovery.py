@@ -23,11 +23,12 @@ from dds.client.objects.expiry import STORE_AGAIN
 from dds.client.objects.home_terms import HomeTerms, load_terms, present_need
 from dds.client.objects.receipts import HeldReceipts, last_holders
 from dds.client.objects.renewal import TERM, Renewal, RenewalOffer, RenewalResult, Renewed, require_balance
+from dds.client.objects.shares import origin_of
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.executor import Executor, Held, new_contract
 from dds.client.payment.holds import holding
-from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, contract_class
+from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, SHARES_CONTRACT, contract_class
 from dds.ledger import rent
 from dds.ledger.records import (
     ENDED,
@@ -173,7 +174,8 @@ class Recovering:
             end = books.epoch + parse_term(self.term or TERM, params.epoch_ms)
         k, n = max(((need.k, need.n) for need in needs.values()), default=(1, 2))
         k, m = (tier.k, tier.m) if tier.k and tier.m else CLASSES.get(note.class_name, (k, n - k))
-        contract = new_contract(contract_class(note.class_name, k, m), k, m, params)
+        name = SHARES_CONTRACT if origin_of(note.name) else contract_class(note.class_name, k, m)
+        contract = new_contract(name, k, m, params)
         missing = {segment: need for segment, need in needs.items() if self._is_missing(books, segment, need)}
         return _Lost(note, needs, missing, contract, end, adopted)
 

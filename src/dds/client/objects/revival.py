@@ -17,6 +17,7 @@ from dds.client.objects.home_terms import needs_of_home
 from dds.client.objects.recovery import Recovering, accepting_up_to, find_revivable
 from dds.client.objects.renewal import RenewalOffer, RenewalResult, require_balance
 from dds.client.objects.segment_lock import using_segments
+from dds.client.objects.shares import origin_of
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID
@@ -40,7 +41,7 @@ class Reviver:
     ledger: LedgerClient
 
     async def ended(self, contents: Sequence[CID], *, is_unasked: bool = False) -> list[CID]:
-        """Return the objects that can be revived. `is_unasked` excludes removed objects and cancelled contracts.
+        """Return the objects that can be revived. `is_unasked` excludes removed objects, cancelled contracts and shares.
 
         Raises:
             RemoteError, UnavailableError: the ledger is unreachable, or the holders of an unlisted object are.
@@ -58,8 +59,12 @@ class Reviver:
         found = await find_revivable(self.ledger, needs)
         released = await asyncio.to_thread(self.catalog.compaction.forgotten) if is_unasked and foreign else set()
 
+        shares = {note.cid for note in notes if origin_of(note.name)}
+
         def is_removed(cid: CID) -> bool:
-            return any(each.is_removed or (cid in foreign and at in released) for at, each in found[cid].items())
+            return cid in shares or any(
+                each.is_removed or (cid in foreign and at in released) for at, each in found[cid].items()
+            )
 
         return [cid for cid in contents if cid in found and not (is_unasked and is_removed(cid))]
 

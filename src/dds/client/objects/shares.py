@@ -10,12 +10,13 @@ import shlex
 from collections.abc import Collection
 from typing import Final
 
-from dds.client.own_names import SHARE_PREFIX, split_name
+from dds.client.own_names import split_name
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.text import and_more, printable
 from dds.protocol.histories import LABEL_MARK
-from dds.protocol.references import foremost
+from dds.protocol.references import SHARE_PREFIX, foremost
 from dds.storage.client_state.catalog import Catalog, ContentNote
+from dds.storage.client_state.term_records import RenewalState
 
 LINKS_NOTE: Final = (
     "a private link opens the whole object, and its key opens every version with the same key, later ones too; "
@@ -53,6 +54,15 @@ def shares_of(catalog: Catalog, origins: Collection[str] | None = None) -> list[
         return notes
     starts = tuple(f"{SHARE_PREFIX}{each.rstrip('/')}/" for each in origins)
     return [note for note in notes if f"{note.name}/".startswith(starts)]
+
+
+def due_shares(catalog: Catalog, now_ms: int) -> list[ContentNote]:
+    """The shares whose term is over, as far as the home's records show."""
+    notes = [] if catalog.refusal else shares_of(catalog)
+    contents = [note.cid for note in notes]
+    due = {cid for cid, end in catalog.terms.ends(contents).items() if end.ends_ms <= now_ms}
+    due |= {cid for cid, kept in catalog.terms.kept(contents).items() if kept.state != RenewalState.PAID}
+    return [note for note in notes if note.cid in due]
 
 
 def staying_shares(catalog: Catalog, erased: Collection[CID]) -> list[str]:

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
+from dds.protocol.references import SHARE_PREFIX
 from dds.runtime.dates import about_date, date_text
 
 if TYPE_CHECKING:
@@ -59,8 +60,9 @@ def is_estimate(item: ContentRow | ContentStat) -> bool:
 
 
 def first_to_end(rows: Iterable[ContentRow]) -> ContentRow | None:
-    """Return the row that ends first, or None if no row has a term."""
-    return min((row for row in rows if row.term != "none"), key=lambda row: row.stored_until_ms or 0, default=None)
+    """Return the row that ends first, or None if no row has a term. Shares are meant to end, so they count last."""
+    termed = (row for row in rows if row.term != "none")
+    return min(termed, key=lambda row: (row.name.startswith(SHARE_PREFIX), row.stored_until_ms or 0), default=None)
 
 
 def until_fields(item: ContentRow | ContentStat | None) -> dict[str, object]:

@@ -19,11 +19,11 @@ from dds.client.payment.books import find_all, read_books
 from dds.client.payment.headroom import Purpose
 from dds.client.payment.holds import Hold
 from dds.client.payment.put_terms import TERM, PutTerms
-from dds.erasure.geometry import built_in_contracts
+from dds.erasure.geometry import SHARES_CONTRACT, built_in_contracts
 from dds.ledger.params import Params
 from dds.ledger.pins import pins_of
 from dds.ledger.price_limit import NO_LIMIT
-from dds.ledger.records import SEGMENTS, Contract, SponsorEntry
+from dds.ledger.records import SEGMENTS, Contract, SponsorEntry, contract_id
 from dds.ledger.rent import Quote
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.results import TxDone
@@ -216,6 +216,9 @@ class Executor:
         spare = max(0, await spendable() - sum(costs)) // max(1, len(costs))
         bounded = [replace_fields(each, cost_max=each.cost_max + spare) for each in payments]
         opening = [self.opening[each] for each in dict.fromkeys(contracts) if each in self.opening]
+        if shares := next((each for each in opening if each.class_name == SHARES_CONTRACT), None):
+            await self._open_for_shares(shares)
+            opening.remove(shares)
         outcomes = await self.ledger.submit_many(self.key, [*opening, *bounded], escrow_max=[0] * len(opening) + costs)
         for opened in outcomes[: len(opening)]:
             if isinstance(opened, LedgerRefused) and opened.refusal != CONTRACT_EXISTS:  # another put has just opened it
@@ -226,6 +229,13 @@ class Executor:
             if isinstance(done, TxDone):
                 self._count(done)
         return outcomes[len(opening) :]
+
+    async def _open_for_shares(self, body: OpenContract) -> None:
+        """The ledger opens every contract with renewal on. Nothing is bought until it has confirmed that it is off."""
+        stop = SetRenewing(contract_id(self.key.public, SHARES_CONTRACT), False)
+        for outcome in await self.ledger.submit_many(self.key, [body, stop]):
+            if isinstance(outcome, LedgerRefused) and outcome.refusal != CONTRACT_EXISTS:
+                raise outcome
 
     def _count(self, done: TxDone) -> None:
         for event in done.events:
@@ -310,6 +320,9 @@ class Executor:
             await self.ledger.submit(self.key, SetContract(name, contract.term_epochs, price_max))
         if renews and not contract.renews:
             await self.ledger.submit(self.key, SetRenewing(name, True))
+
+    async def stop_renewing(self, name: bytes) -> None:
+        await self.ledger.submit(self.key, SetRenewing(name, False))
 
     async def restore_encodings(
         self, account: bytes, since_ms: int, epoch: int, entries: Collection[SegmentEntry]

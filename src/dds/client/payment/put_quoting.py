@@ -20,6 +20,7 @@ from dds.client.payment.space import SpaceCheck
 from dds.client.payment.unused_reservations import Holders, UnusedReservations, left_reservations
 from dds.erasure.geometry import (
     ARCHIVE_CLASS,
+    SHARES_CONTRACT,
     Geometry,
     built_in_contracts,
 )
@@ -188,7 +189,7 @@ class PutQuoting:
         pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
         pools[identifier] = 0 if pool is None else pool.pool
         budgeted = None
-        if self.has_budget:
+        if self.has_budget and identifier != contract_id(publisher, SHARES_CONTRACT):
             budgeted = LedgerSnapshot(params, chain, chain.epoch, {}, {}, budget=Budget(budget.limit, balance, contracts))
         funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, budgeted)
         identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier
@@ -196,7 +197,11 @@ class PutQuoting:
             funds = replace(funds, contracts={each: contracts[each] for each in contracts.keys() & {identifier}})
         self._reservations = 0 if found[identifier] is None else found[identifier].reservations
         contract = living(publisher, found).get(identifier)
-        if contract is None and identifier == contract_id(publisher, self.class_name):
+        is_share = identifier == contract_id(publisher, SHARES_CONTRACT)
+        if is_share:
+            if contract is None or contract.renews:  # a kill may have come between opening it and turning that off
+                self._payer.executor.opening[identifier] = new_contract(SHARES_CONTRACT, *self._payer.geometry, params)
+        elif contract is None and identifier == contract_id(publisher, self.class_name):
             self._payer.executor.opening[identifier] = new_contract(self.class_name, *self._payer.geometry, params)
         standing = None if self.standing is None else await asyncio.to_thread(self.standing.of, identifier)
         if standing is None and contract is not None and contract.opened_epoch >= self.ledger.upgrade.since_epoch:
@@ -209,7 +214,7 @@ class PutQuoting:
             self.class_name,
             (params, chain, contract),
             now_ms=wall_clock_ms(),
-            term=self.term,
+            term=self.term or ("1" if is_share and self.replaces else ""),  # a moved share keeps its end
             standing_epochs=standing,
             price_max=price_max,
             until_ms_min=self.until_ms_min,

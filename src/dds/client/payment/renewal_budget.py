@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.client.payment.books import find_all, read_books
 from dds.client.revoked import require_current
-from dds.erasure.geometry import CUSTOM_CLASS, contract_class
+from dds.erasure.geometry import CUSTOM_CLASS, SHARES_CONTRACT, contract_class
 from dds.ledger.months import month_price
 from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, contract_id
@@ -126,7 +126,7 @@ def budget_state(books: LedgerSnapshot) -> Funded:
     used = [each for each in budget.contracts.values() if each.cancelled_epoch < 0 and each.staying_bytes]
     cost = _month_cost(books, budget)
     covered = max(0, budget_outlook(books, budget).horizon - books.epoch) * books.params.epoch_ms if cost else None
-    skipped = [each.class_name for each in used if not each.renews]
+    skipped = [each.class_name for each in used if not each.renews and each.class_name != SHARES_CONTRACT]
     return Funded(cost, 0, covered, skipped, budget_problem(books, budget), budget.limit)
 
 

@@ -16,7 +16,7 @@ from typing import BinaryIO, Final, TypeVar
 
 from dds.client.discovery.network import Network
 from dds.client.links import link_text
-from dds.client.objects.shares import is_share
+from dds.client.objects.shares import is_share, origin_of
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
 from dds.client.payment.offers import Confirm, Declined, NoSpace, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
@@ -48,11 +48,13 @@ from dds.content.builder import FILE_LINKS_MAX, Sink
 from dds.content.chunking import FIXED
 from dds.content.private import Keys
 from dds.erasure.geometry import (
+    SHARES_CONTRACT,
     SMALL_CLASS,
     STANDARD,
     Geometry,
     class_geometry,
 )
+from dds.ledger.records import contract_id
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import quoted, separately
 from dds.placement.policy import AUTO, Facts
@@ -308,6 +310,8 @@ class Storing(Fitting):
         payment = self.payment(options, confirm)
         if payment is not None and isinstance(source, KeptSource) and source.room is not None:
             payment.space = None  # an anchor, which a catalog or a removal may need
+        if payment is not None and isinstance(source, KeptSource) and origin_of(source.name):
+            payment.contract = contract_id(self.network.key.public, SHARES_CONTRACT)
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir, measured)
         if options.ack == "all" or isinstance(source, KeptSource):
             if (job := job_of(plain_source(source))) is not None and payment is not None:

@@ -1,4 +1,4 @@
-"""The daemon's renewal round: revives what has ended, and moves the settings of older releases to the renewal budget.
+"""The daemon's renewal round: removes ended shares, revives other ended objects, and sees to the renewal budget.
 
 It also pays for marked objects that the ledger will not renew.
 A health check older than a day is repeated before anything is paid. client/objects/renewal_loop.py does the rest.
@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Final
 
 from dds.client.objects.renewal_loop import Keeper, is_due
+from dds.client.objects.shares import due_shares
 from dds.client.payment.renewal_budget import fund_renewals, provide_budget
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept
@@ -51,6 +52,7 @@ class RenewalJob(Part):
             UnavailableError, RemoteError: the network or the ledger does not answer.
         """
         catalog = await self.session.catalog()
+        await self._end_shares(catalog, now_ms)
         await revive_kept(self.session, now_ms)
         await self._fund(catalog)
         keeps = await asyncio.to_thread(catalog.care.kept)
@@ -70,6 +72,19 @@ class RenewalJob(Part):
             keeper = Keeper(network, catalog, ledger)
             await keeper.recover(sorted(lost))
             await keeper.renew([cid for cid in due if cid not in lost], now_ms)
+
+    async def _end_shares(self, catalog: Catalog, now_ms: int) -> None:
+        """A failure must not keep anything from being renewed."""
+        if not await asyncio.to_thread(due_shares, catalog, now_ms):
+            return
+        from dds.client.ended_shares import remove_ended_shares
+
+        try:
+            async with self.session.client() as client:
+                if ended := await remove_ended_shares(client):
+                    event(_log, logging.INFO, "removed shares whose term is over", shares=len(ended))
+        except DDSError as error:
+            event(_log, logging.WARNING, "shares whose term is over were not removed", error=error)
 
     async def _fund(self, catalog: Catalog) -> None:
         if not (limit := (await self.session.config()).renew_limit):

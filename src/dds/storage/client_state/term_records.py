@@ -23,7 +23,7 @@ from typing import Final, Protocol, TypeVar
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
-from dds.protocol.references import CATALOG_PREFIX
+from dds.protocol.references import CATALOG_PREFIX, SHARE_PREFIX
 from dds.storage.client_state.needs_index import IS_CURRENT, MOVED
 from dds.storage.disk.database import Database
 from dds.storage.disk.sqlite_file import connect_read_only
@@ -275,7 +275,7 @@ WITH due AS (
     WHERE ends_ms <= :soon AND (state IS NOT {RenewalState.PAID:d} OR kept_ms <= :soon)
     UNION ALL SELECT cid, ends_ms, kept_ms, state FROM aheads WHERE state = {RenewalState.GRACE:d} AND ends_ms > :soon
 ) SELECT ends_ms, since_ms, kept_ms, state FROM due CROSS JOIN ends USING(cid, ends_ms) CROSS JOIN contents USING(cid)
-WHERE cid NOT IN (SELECT cid FROM contents WHERE name GLOB '{OWN_PREFIX}*')
+WHERE cid NOT IN (SELECT cid FROM contents WHERE name GLOB '{OWN_PREFIX}*' OR name GLOB '{SHARE_PREFIX}*')
 """  # noqa: S608 - constants. A grace period is always reported, however long it is
 
 

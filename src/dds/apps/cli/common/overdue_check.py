@@ -9,6 +9,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
+from dds.client.ended_shares import remove_ended_shares
+from dds.client.objects.shares import due_shares
 from dds.client.session import ClientSession, open_client
 from dds.client.undo.watch import Watch
 from dds.primitives.text import printable
@@ -24,6 +26,9 @@ def catch_up(home: Home, run: Callable[[Coroutine[Any, Any, None]], None], bytes
         with await asyncio.to_thread(Catalog, home.catalog_file) as catalog:
             for each in await Watch(home, connect).catch_up(catalog, wall_clock_ms()):
                 print(printable(f"warning: {each.found}; {each.todo}"), file=sys.stderr, flush=True)
+            if await asyncio.to_thread(due_shares, catalog, wall_clock_ms()):
+                async with connect() as client:
+                    await remove_ended_shares(client)
 
     @asynccontextmanager
     async def connect() -> AsyncIterator[ClientSession]:

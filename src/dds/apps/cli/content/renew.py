@@ -45,7 +45,9 @@ def register(app: typer.Typer) -> None:
 def renew(
     session: Session,
     contents: ContentsArgument = None,
-    everything: Annotated[bool, typer.Option("--all", help="Select every object stored from this home.")] = False,
+    everything: Annotated[
+        bool, typer.Option("--all", help="Select every object stored from this home, except shares.")
+    ] = False,
     term: Annotated[
         str,
         typer.Option(metavar="TERM", help="How much time to add, such as 30d, 18 months or 5y. [default: 30d]"),
@@ -88,7 +90,7 @@ def renew(
     addresses = [address for text in contents or () if (address := find_address(text))]
     contents = [text for text in contents or () if not find_address(text)]
     if everything or keep is not None:
-        chosen = own_contents(session, contents, everything=everything)
+        chosen = _without_shares(session, own_contents(session, contents, everything=everything), are_named=not everything)
     else:
         own, others = own_and_foreign(session, contents)
         chosen = [*own, *others]
@@ -118,6 +120,21 @@ def renew(
         session.say("The interrupted renewal completed and was paid once. Run the command again to extend the term further.")
     if failed:
         raise typer.Exit(1)
+
+
+def _without_shares(session: Session, chosen: Sequence[CID], *, are_named: bool) -> list[CID]:
+    """A share lasts longer only if its owner names it, and gives the term."""
+    from dds.client.objects.shares import shares_of
+    from dds.storage.client_state.catalog import Catalog
+
+    if not chosen:
+        return []
+    with Catalog(session.open_home().catalog_file) as catalog:
+        shares = {note.cid for note in shares_of(catalog)}.intersection(chosen)
+    if shares and are_named:
+        hint = command_hint(f"renew {cid_text(min(shares))} --term TERM", session)
+        raise InputError("a share is never renewed automatically", hint=f"to extend it, run: {hint}")
+    return [cid for cid in chosen if cid not in shares]
 
 
 def _require_all_names(session: Session, named: Sequence[str]) -> None:

@@ -1,0 +1,95 @@
+"""A share ends with its term, while automatic renewal keeps the original. The real programs, in virtual time."""
+
+from harness.sim.tester.world import DAY_S
+from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_shares import archived, stranger
+from tests.sim.test_working_keys import now, protect
+from tests.support.virtual_time import play
+
+DAY_MS = DAY_S * 1000
+SHARE = "share/photos/trip/a.jpg"
+
+
+async def shared(world):
+    it, me = await begin(world)
+    await it.dds(it.home, "renew --auto on")
+    await archived(it)
+    return it, me
+
+
+async def share_for_a_week(it):
+    return await it.dds(it.home, "share photos/trip/a.jpg --term 7d --yes")
+
+
+async def require_a_week(it, me):
+    rows = {row["name"]: row for row in await me.rows()}
+    assert rows[SHARE]["stored_until_ms"] == rows[SHARE]["paid_until_ms"] < it.world.now_ms() + 8 * DAY_MS
+    assert rows["photos"]["renews"]
+
+
+async def opens(it, link, reader):
+    return (await it.world.dds(stranger(it.world, reader), "get", link, "-o", it.users.write({}, "out"))).ok
+
+
+async def the_owner_stays_away(world):
+    it, me = await shared(world)
+    said = await say(it, "share photos/trip/a.jpg --term 7d --yes")
+    assert "stored until 20" in said and "renewals" not in said and "may end earlier" not in said
+    await require_a_week(it, me)
+    (made,) = (await it.dds(it.home, "share --list"))["shares"]
+    assert await opens(it, made["link"], "friend")
+    for _ in range(8):
+        await world.leap(10 * DAY_S)
+        await world.pass_epochs(1)
+    assert not await opens(it, made["link"], "finder")
+
+
+def test_a_share_expires_under_automatic_renewal_and_says_when(tmp_path):
+    play(the_owner_stays_away, tmp_path)
+
+
+async def others_are_renewed_and_moved(world):
+    it, me = await shared(world)
+    made = await share_for_a_week(it)
+    await it.dds(it.home, "renew --all --term 1y --yes")
+    await it.dds(it.home, "renew --all --keep")
+    assert "never renewed automatically" in (await world.dds(it.home, "renew --keep", made["content"])).error
+    assert not (await it.dds(it.home, "renew --auto on"))["not_renewing"]
+    await world.pass_epochs(2)
+    await it.dds(it.home, "tier move", made["content"], "--to", "custom", "-k", 1, "-m", 3, "--yes")
+    await require_a_week(it, me)
+    await it.dds(it.home, "contract set shares --renew")
+    await it.dds(it.home, "share photos/will.txt --yes")
+    await require_a_week(it, me)
+
+
+def test_nothing_that_is_meant_for_other_objects_extends_a_share(tmp_path):
+    play(others_are_renewed_and_moved, tmp_path)
+
+
+async def the_key_is_revoked(world):
+    it, me = await shared(world)
+    backup = await protect(it)
+    since = await now(world)
+    await share_for_a_week(it)
+    await it.dds(it.home, "key revoke laptop --yes --since", since, *backup)
+    await require_a_week(it, me)
+
+
+def test_a_revocation_does_not_turn_the_renewal_of_shares_on(tmp_path):
+    play(the_key_is_revoked, tmp_path)
+
+
+async def the_owner_returns(world):
+    it, me = await shared(world)
+    await share_for_a_week(it)
+    extended = await it.dds(it.home, "share photos/will.txt --term 7d --yes")
+    await it.dds(await it.users.restore(it.owner), "renew", extended["content"], "--term", "30d", "--yes")
+    await world.leap(7.3 * DAY_S)
+    await world.pass_epochs(1)
+    await it.dds(it.home, "list")
+    assert await me.names() == ["photos", "share/photos/will.txt"]
+
+
+def test_an_ended_share_is_removed_unless_another_home_has_extended_it(tmp_path):
+    play(the_owner_returns, tmp_path)
