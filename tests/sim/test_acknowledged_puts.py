@@ -20,7 +20,7 @@ SHARED = Random(0).randbytes(40)
 
 async def folder_with_a_stored_file(world, own_bytes):
     """The file is paid for longer than the folder asks, so sharing it costs no rent."""
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     it.first = await it.dds(it.home, "put", it.users.write({"": SHARED}, "first"), "--term", "2y", "--public", "--yes")
     it.folder = it.users.write({"shared": SHARED, "own": Random(1).randbytes(own_bytes)}, "folder")
     set_limit(it.home.home, 0)

@@ -126,6 +126,7 @@ async def a_bad_night_removes_nothing_and_is_told_without_a_daemon(world):
 
 async def kept_versions_stay_paid_for_a_year_after_the_last_backup(world):
     it = await Owner().begin(world)
+    await it.dds(it.home, "renew --auto off")
     (it.folder / "draft.jpg").write_bytes(it.random.randbytes(50_000))
     first, photos = await it.backup("--keep-monthly", 12), files_in(it.folder)
     (it.folder / "draft.jpg").unlink()
@@ -144,6 +145,7 @@ async def kept_versions_stay_paid_for_a_year_after_the_last_backup(world):
 
 async def a_night_is_quoted_for_its_change_and_expired_versions_are_revived(world):
     it = await Owner().begin(world)
+    await it.dds(it.home, "renew --auto off")
     (it.folder / "film").write_bytes(it.random.randbytes(6_000_000))
     first = await it.backup("--term", "30d")
     await world.leap(DAY_S)

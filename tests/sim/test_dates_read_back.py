@@ -11,7 +11,7 @@ DAY_MS = 86_400_000
 
 
 async def the_notice_outlasts_a_term(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     await me.put("archive", data(1), "--term", "2y")
     assert "prepaid" not in await say(it, "wallet notice 1y --yes")
     await me.put("draft", data(2), "--term", "5d")

@@ -47,7 +47,7 @@ async def everyday_commands(world):
     def file(name, size=100_000):
         return v.users.write({"": Random(name).randbytes(size)}, name)
 
-    v = await small.village(world, 4, with_content=False)
+    v = await small.village(world, 4, with_content=False, renews=False)
     say = partial(run, v)
     await v.dds(v.home, "catalog off")  # its cost is reported separately
     assert "quote: at most" in await say("put", file("photo"), status=2)

@@ -190,7 +190,7 @@ def test_no_replaced_key_passes_for_current(tmp_path):
 
 
 async def expired_data_is_read_from_the_nodes_disks(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     backup = await back_up(it)
     await me.put("photo", data(1), "--term", "7d")
     await me.put("note", b"a post", "--append-log")

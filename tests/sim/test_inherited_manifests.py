@@ -111,7 +111,7 @@ def test_an_heir_erases_reuses_repacks_and_restores(tmp_path):
 
 
 async def every_manifest_is_forged(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     root = account_text(it.home.home.identity().public)
     photo = await me.put("photo", data(1), "--term", "1y")
     album = await put_folder(it, {"a": data(1), "b": data(2, 1_200_000)}, "album")
@@ -214,7 +214,7 @@ def test_one_publisher_cannot_use_up_a_readers_attempts(tmp_path):
 
 
 async def a_lost_share_is_not_repaired_yet(world):
-    it, _ = await begin(world, 3)
+    it, _ = await begin(world, 3, renews=False)
     stored = await put_folder(it, {"a": data(1, 300_000)}, "tree", "--segment")
     (manifest,) = await served(it, stored)
     backup = await back_up(it)

@@ -126,6 +126,7 @@ def test_tokens_need_a_key_backup(tmp_path):
 
 async def a_blogger_has_lost_the_ledger_and_a_node(world):
     it = await Member().begin(world, nodes=3)
+    await it.dds("renew --auto off")
     await it.dds("key protect", "--name", "laptop", *it.users.backup_options(it.user), "--yes")
     await it.dds("publish", it.users.write({"index.html": b"expired"}, "site"), "--name", "blog", "--term", "10d", "--yes")
     kept = await it.dds("put", it.users.write({"notes.txt": b"hello"}, "notes"), "--term", "1y", "--yes")

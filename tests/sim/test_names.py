@@ -45,12 +45,12 @@ class Owner:
         return host
 
 
-async def begin(world):
-    return Owner(world, await village(world, 4, with_content=False))
+async def begin(world, *, renews=True):
+    return Owner(world, await village(world, 4, with_content=False, renews=renews))
 
 
 async def a_copy_in_another_home_is_removed(world):
-    me = await begin(world)
+    me = await begin(world, renews=False)
     content = (await me.put("wedding", PHOTO, "--term", "10y"))["content"]
     laptop = me.other_home("laptop")
     await me.put("copy", PHOTO, "--term", "7d", home=laptop)
@@ -102,7 +102,7 @@ async def posts_keep_each_name(world):
 
 
 async def a_post_is_put_again_for_less(world):
-    me = await begin(world)
+    me = await begin(world, renews=False)
     first = await me.put("post", b"hello", "--append-log")
     again = await me.put("copy", b"hello", "--term", "2d")
     (row,) = await me.rows(first["content"])
@@ -123,14 +123,14 @@ async def identical_files_are_put_together(world):
 
 
 async def a_weaker_copy_leaves_the_originals_redundancy(world):
-    me = await begin(world)
+    me = await begin(world, renews=False)
     await me.put("wedding", PHOTO, "--class", "custom", "-k", "1", "-m", "3", "--term", "1y")
     await me.put("copy", PHOTO, "--class", "custom", "-k", "1", "-m", "1", "--term", "7d", "--dedup", "off")
     assert [(row["fragments"], row["names"]) for row in await me.rows()] == [(4, ["copy", "wedding"])]
 
 
 async def files_are_named_like_the_products_own_objects(world):
-    me = await begin(world)
+    me = await begin(world, renews=False)
     laptop = me.other_home("laptop")
     sizes = dict.fromkeys(("access.log", "a.head", "blog.site.head", "upload.0123456789abcdef.txt"), ANCHOR_BYTES)
     sizes |= dict.fromkeys(("posts.log", "s3.buckets.log"), anchor_bytes(1 << 20))

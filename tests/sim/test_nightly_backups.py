@@ -51,7 +51,7 @@ class Owner:
 
     async def begin(self, world, files, file_bytes):
         self.world = world
-        self.village = await village(world, 4, with_content=False)
+        self.village = await village(world, 4, with_content=False, renews=False)
         self.home = self.village.home
         self.random = Random(1)
         self.file_bytes = file_bytes

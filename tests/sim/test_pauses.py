@@ -18,11 +18,9 @@ class Edited:
 
     async def begin(self, world, words, *, renews=False, file_bytes=150_000):
         self.world, self.words = world, words
-        self.village = await village(world, 4, with_content=False)
+        self.village = await village(world, 4, with_content=False, renews=renews)
         self.home = self.village.home
         self.folder = self.village.users.write({f"{at}.jpg": Random(at).randbytes(file_bytes) for at in range(FILES)}, "photos")
-        if renews:
-            await self.village.dds(self.home, "renew", "--auto", "on", "--yes")
         self.first_files = files_in(self.folder)
         self.first = await self.store()
         for at in range(2):

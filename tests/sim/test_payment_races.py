@@ -23,7 +23,7 @@ async def removed_during_a_renewal(world):
             await asyncio.sleep(1)
         return await renew(*args, **options)
 
-    it, states, renew = await village(world, 4, with_content=False), [], Lifecycle.renew
+    it, states, renew = await village(world, 4, with_content=False, renews=False), [], Lifecycle.renew
     content, Lifecycle.renew = await put(it, 1, size=300_000), late  # each play has a process of its own
     renewing = asyncio.create_task(it.dds(it.home, "renew", "--all", "--yes"))
     while not states:
@@ -39,7 +39,7 @@ def test_renewing_everything_does_not_bring_back_what_is_removed_meanwhile(tmp_p
 
 
 async def small_part_of_a_stranger_s_segment(world):
-    it, shared = await village(world, 4, with_content=False), Random(0).randbytes(70_000)
+    it, shared = await village(world, 4, with_content=False, renews=False), Random(0).randbytes(70_000)
     for home, size in (world.founder, 3_000_000), (it.home, 1_100_000):
         told = await it.dds(home, "put", it.users.write({"a": shared, "b": Random(size).randbytes(size)}, "folder"), "--yes")
         await asyncio.sleep(60)
@@ -51,7 +51,7 @@ def test_blocks_found_on_the_network_are_copied_where_sharing_would_exceed_the_q
 
 
 async def payments_that_a_restore_forgets(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     theirs = (await it.dds(world.founder, "put", it.users.write({"": bytes(range(256))}, "theirs"), "--yes"))["content"]
     own = await put(it, 1, size=300_000)
     await it.faults.ledger_restored()
@@ -73,7 +73,7 @@ async def money_runs_out_after_a_fast_put(world, is_removed):
             raise InsufficientBalance("insufficient balance")
         return await paid(*args)
 
-    it, funds, paid = await village(world, 5, with_content=False), [], PutPayment.register
+    it, funds, paid = await village(world, 5, with_content=False, renews=False), [], PutPayment.register
     PutPayment.register = register
     await Objects(it.users).start_daemon(it.home)
     told = await it.dds(it.home, "put", it.users.write({"": Random(0).randbytes(300_000)}, "photo"), "--ack", "fast", "--yes")
@@ -108,7 +108,7 @@ async def term_shortened_by_another_put(world):
     def putting(seed, term):
         return it.dds(it.home, "put", it.users.write({"": Random(seed).randbytes(300_000)}, f"{seed}"), "--term", term, "--yes")
 
-    it, states, close_at_once = await village(world, 5, with_content=False), [], PutPayment._close
+    it, states, close_at_once = await village(world, 5, with_content=False, renews=False), [], PutPayment._close
     PutPayment._close = close
     slow = asyncio.create_task(putting(0, "30d"))
     while not states:
@@ -126,7 +126,7 @@ async def growth_between_a_post_and_its_packing(world, nodes):
     async def stat():
         return await it.dds(it.home, "stat", post["content"])
 
-    it = await village(world, 3, with_content=False)
+    it = await village(world, 3, with_content=False, renews=False)
     post = await it.dds(it.home, "put", it.users.write({"": Random(0).randbytes(3000)}, "post"), "--append-log", "--yes")
     for _ in range(nodes - 3):
         await Changes(it.users, None)._join()
@@ -149,7 +149,7 @@ async def posts_from_before_and_after_growth(world):
         path = it.users.write({"": Random(number).randbytes(3000)}, f"post-{number}")
         return await it.dds(it.home, "put", path, "--append-log", "--yes")
 
-    it = await village(world, 3, with_content=False)
+    it = await village(world, 3, with_content=False, renews=False)
     early = await post(0)
     for _ in range(17):
         await Changes(it.users, None)._join()
@@ -175,7 +175,7 @@ async def post_put_briefly_by_an_unaware_home(world):
             assert (row["term"], row["health"]) == ("paid", "healthy"), row
         await it.dds(world.founder, "get", post["content"], "-o", it.users.write({}, "out"))
 
-    it = await village(world, 5, with_content=False)
+    it = await village(world, 5, with_content=False, renews=False)
     other, path = await it.users.restore(it.owner), it.users.write({"": Random(0).randbytes(3000)}, "post")
     post = await it.dds(it.home, "put", path, "--append-log", "--yes")
     await it.dds(other, "put", path, "--term", "2d", "--yes")
@@ -198,7 +198,7 @@ async def post_packed_and_replaced_by_an_unshared_home(world):
         rows = (await it.dds(other, "list", "--no-health"))["contents"]
         return next(row["paid_until_ms"] for row in rows if row["content"] == post["content"])
 
-    it = await village(world, 5, with_content=False)
+    it = await village(world, 5, with_content=False, renews=False)
     other = await it.users.restore(it.owner)
     for home in (it.home, other):
         await it.dds(home, "catalog off")

@@ -17,7 +17,7 @@ async def price(it):
 
 
 async def small_disk_asks_more(world):
-    it = await village(world, 3, with_content=False)
+    it = await village(world, 3, with_content=False, renews=False)
     await it.dds(world.founder, "stake ask", 2, "--price", DEAR, "--wallet", world.operator_of(2))
     await world.pass_epochs(2)
     stored = await put(it, "photos")
@@ -29,7 +29,7 @@ def test_a_put_reaches_a_needed_node_that_asks_more_and_pays_the_market_price(tm
 
 
 async def price_rises(world, limit):
-    it = await village(world, 3, with_content=False)
+    it = await village(world, 3, with_content=False, renews=False)
     await it.dds(it.home, "contract open", "custom", "-k", 1, "-m", 2, *(("--price-max", limit) if limit else ()), "--yes")
     photos = await put(it, "photos", "--class", "custom", "-k", 1, "-m", 2, "--term", f"{TERM_EPOCHS}h")
     for each in await contracts(it):  # the catalog has another

@@ -115,6 +115,7 @@ def test_a_resumed_put_replaces_a_reservation_that_other_bytes_have_used(tmp_pat
 
 async def a_put_outlasts_its_own_term(world):
     owner = await Owner.create(world, 30)
+    await owner.dds("renew --auto off")
     put = await owner.running(0.1, "--term", "3d")
     for step in range(5):
         await owner.reach(put, 0.15 * (step + 1))
@@ -323,6 +324,7 @@ async def a_long_put_waits_a_day_for_its_link_and_its_ledger(world):
 async def slow_put(world, words):
     """Returns the owner, the command, and the program that uploads."""
     owner = await Owner.create(world, 14)
+    await owner.dds("renew --auto off")
     patch(sys, stdin=io.TextIOWrapper(io.BytesIO(Random(0).randbytes(owner.photos * PHOTO_BYTES))))
     if "--ack" in words:
         with_daemon(owner.host.home)

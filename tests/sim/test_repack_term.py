@@ -21,7 +21,7 @@ DRAFT = {"b": PHOTO, "c": Random(3).randbytes(300_000)}
 
 
 async def trimmed_album(world):
-    it, me = await begin(world, 5)
+    it, me = await begin(world, 5, renews=False)
     files = {"a": Random(2).randbytes(1_200_000), "b": PHOTO}
     old = await it.dds(it.home, "put", it.users.write(files, "album"), "--term", "10y", "--yes")
     return it, me, old, await it.dds(it.home, "put", it.users.write({"b": PHOTO}, "album"), "--yes")

@@ -33,7 +33,7 @@ async def rooms(client, needs):
 
 
 async def everything_is_reencoded_to_noise(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     photo = await me.put("photo", data(1), "--term", "10y")
     backup = await protect(it)
     await world.pass_epochs(2)
@@ -61,7 +61,7 @@ def test_a_revocation_brings_back_the_bytes_and_the_term(tmp_path):
 
 
 async def the_owner_moves_and_a_stranger_stores_the_same(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     await protect(it)
     photo = await me.put("photo", data(1), "--term", "1y")
     await me.put("scratch", data(2), "--term", "1d")

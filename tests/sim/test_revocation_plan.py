@@ -154,7 +154,7 @@ def test_each_later_change_is_kept_and_named_and_the_owner_decides_on_erasures(t
 
 
 async def an_object_was_repacked_and_renewed_since(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     backup = await protect(it)
     first = await put_folder(it, {"a": data(1), "secret": data(2, 900_000)}, "first")
     second = await put_folder(it, {"a": data(1), "b": data(3)}, "second")
@@ -217,7 +217,7 @@ def test_a_declined_plan_leaves_the_key_frozen_and_a_finished_revocation_is_not_
 
 
 async def newer_objects_are_out_of_reach(world):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     backup = await protect(it)
     since = await now(world)
     await world.pass_epochs(1)
@@ -271,7 +271,7 @@ def test_a_home_from_an_old_disk_image_undoes_no_erasure(tmp_path, words):
 
 
 async def an_object_has_the_block_of_a_removed_one(world):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     backup = await protect(it)
     since = await now(world)
     await me.rm((await put_folder(it, {"a": data(1), "b": data(2)}, "first"))["content"])
@@ -285,7 +285,7 @@ async def an_object_has_the_block_of_a_removed_one(world):
 
 
 async def an_object_is_paid_under_a_further_contract(world):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     backup = await protect(it)
     await put_folder(it, {"a": data(1)}, "first")
     since = await now(world)
@@ -302,7 +302,7 @@ def test_a_date_from_after_the_chosen_time_is_kept(story, tmp_path):
 
 
 async def a_tiny_object_has_a_block_of_a_large_segment(world, is_poor):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     backup = await back_up(it)
     if is_poor:
         await it.dds(it.home, "wallet send", account_of(world.founder), "199.998", "--yes")

@@ -36,6 +36,7 @@ async def story(world):
     second.home.identity_file.write_bytes(first.home.identity_file.read_bytes())
     for home in first, second:
         await dds(home, "catalog off")
+    await dds(first, "renew --auto off")
     photo = users.write({"": PHOTO}, "photo")
     content = (await dds(first, "put", photo, "--term", "10y", "--yes"))["content"]
     holders = await newest_copy(first)

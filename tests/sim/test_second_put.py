@@ -32,7 +32,7 @@ def watch(path):
 
 
 async def again(world, command, *options, later=(), bytes_max=MIB):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     site = it.users.write({"film": FILM, "index.html": b"one"}, "site")
     reads = watch(site / "film")
     page_reads = watch(site / "index.html")

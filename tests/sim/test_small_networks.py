@@ -34,8 +34,8 @@ from tests.support.virtual_time import play
 PHOTO = Random(1).randbytes(1_200_000)
 
 
-async def village(world, nodes, *, with_content=True, **params):
-    """A funded owner and, with `with_content`, its photo, site and bucket."""
+async def village(world, nodes, *, with_content=True, renews=True, **params):
+    """A funded owner and, with `with_content`, its photo, site and bucket. Without `renews`, it turns automatic renewal off."""
 
     async def dds(home, *words):
         answer = await world.dds(home, *words)
@@ -59,6 +59,8 @@ async def village(world, nodes, *, with_content=True, **params):
     made = SimpleNamespace(**locals(), disasters=Disasters(users, faults, reading, ledger))
     await asyncio.sleep(1)
     require(await world.pay(owner.account))
+    if not renews:
+        await dds(home, "renew --auto off")
     if with_content:
         await buckets.put((1_500_000,))
         await buckets.put_small()
@@ -178,7 +180,7 @@ async def a_post_is_listed_without_the_ledger(world):
 
 
 async def a_site_with_a_build_key_expires(world):
-    v, options = await village(world, 4, with_content=False), ("--name", "blog", "--term", "10d", "--yes")
+    v, options = await village(world, 4, with_content=False, renews=False), ("--name", "blog", "--term", "10d", "--yes")
     await v.dds(v.home, "publish", v.users.write({"index.html": b"old"}, "site"), *options)
     await v.dds(v.home, "site key", "blog", "--out", world.root / "builder", "--budget", 5)
     await world.leap(35 * DAY_S)

@@ -33,7 +33,7 @@ async def capped_nodes_revive(world):
     async def terms():
         return {(await it.dds(it.home, "stat", each))["term"] for each in (own, adopted)}
 
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     own, adopted = [await put(it, seed, "--term", "3d", size=300_000) for seed in (1, 2)]
     world.connect(patron := world.new_host("patron"))
     require(await world.pay(id_text(patron.home.identity().public)))

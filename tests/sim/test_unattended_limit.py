@@ -9,7 +9,7 @@ from tests.support.virtual_time import play
 
 
 async def unpaid_merge(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     world.connect(other := world.new_host("laptop"))
     shutil.copy(it.home.home.identity_file, other.home.identity_file)
     photo = it.users.write({"": PHOTO}, "photo")

@@ -61,7 +61,7 @@ async def an_expired_site_has_dead_holders(world):
     async def presence(client):
         return (await client.heads.look_up(client.heads.key("blog.site").name)).presence
 
-    it, _ = await begin(world, 7)
+    it, _ = await begin(world, 7, renews=False)
     await it.dds(it.home, "catalog off")
     assert await in_session(it, presence) is Presence.ABSENT
     site = await publish(it, 1, "--term", "2d", *NARROW)
@@ -98,7 +98,7 @@ async def an_expired_log_cannot_be_revived(world):
         with pytest.raises(UnavailableError, match="holders do not answer"):
             await client.logs.keep(key(client), BRIEF)
 
-    it, _ = await begin(world, 7)
+    it, _ = await begin(world, 7, renews=False)
     await it.dds(it.home, "catalog off")
     holders = await in_session(it, write)
     await expire(it)

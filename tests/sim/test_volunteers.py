@@ -34,7 +34,7 @@ async def listen(it, host):
 
 
 async def traffic_runs_out(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     content = await put(it, 1, size=9_000_000)
     host = next(each for each in reversed(world.nodes) if any(each.home.node.root.rglob("*.frag")))
     told = await listen(it, host)
@@ -67,7 +67,7 @@ def test_a_traffic_cap_stops_new_data_but_no_audits_and_totals_survive_a_kill(tm
 
 
 async def other_news(world):
-    it, host, beats = await village(world, 4, with_content=False), world.nodes[3], []
+    it, host, beats = await village(world, 4, with_content=False, renews=False), world.nodes[3], []
     told, monitor.ping = await listen(it, host), lambda url: beats.append(world.scheduler.now_s)
     await it.dds(host, "node set", "--role", "ssn", "--role", "witness", "--role", "origin")
     await world.pay(id_text(host.home.identity().public))

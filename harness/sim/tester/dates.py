@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Final
 
+from dds.ledger.price_limit import NO_LIMIT
 from harness.sim.tester.oracle import SLACK_MS, Promises, instant, row_of
 
 DAY_MS: Final = 86_400_000
@@ -71,7 +72,7 @@ def harms(before: Listing, after: Listing, words: Collection[object], *, announc
     """Describe what a command with these words has done to names that it was not about."""
     rents = {each.content: each.rent for each in before.rows}
     joined = [each for each in after.rows if each.rent > rents.get(each.content, 0)]
-    if before.budget != after.budget:
+    if before.budget != after.budget and (before.budget, after.budget) != (None, NO_LIMIT):  # a first put turns it on
         yield f"changes the renewal budget from {before.budget} to {after.budget}"
     for name, old in before.names.items():
         if old.content in words:

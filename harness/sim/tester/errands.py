@@ -38,6 +38,7 @@ class Errands(Objects):
         self._world.connect(home)
         user = await self._users.add("newcomer", home, is_backed_up=is_backed_up)
         await self._world.pay(user.account)
+        await self._world.dds(home, "renew", "--auto", "off")
         return user, home
 
     async def renew_by_daemon(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from itertools import count
 from typing import Final
 
 from dds.ledger.params import Params
@@ -23,6 +24,7 @@ class Lifetimes(Objects):
         super().__init__(users)
         self._faults = faults
         self._mishaps = mishaps
+        self._visits = count()
 
     async def extend(self) -> None:
         """Renew an object whose segments end on different dates."""
@@ -47,8 +49,7 @@ class Lifetimes(Objects):
         world = self._world
         user, home = self._users.pick()
         changes = Changes(self._users, self._faults)
-        for _ in range(2):
-            await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[-1])}, "--term", "1d")
+        await self._leave_expiring()
         if (removed := await self._put(user, home, {"": self._large()}, "--term", LONG_TERMS[0])).content:
             await self._remove(user, home, removed, erases=self._random.random() < 1 / 2)
         await changes.absence((2,))
@@ -57,6 +58,17 @@ class Lifetimes(Objects):
         await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[-1])}, "--term", LONG_TERMS[0])
         await self._faults.end()
         await changes.absence((22,))
+
+    async def _leave_expiring(self) -> None:
+        """A visitor turns automatic renewal off, stores for a day, and never returns."""
+        world = self._world
+        world.connect(home := world.new_host(f"visitor-{next(self._visits)}"))
+        visitor = await self._users.add(home.name, home)
+        await world.pay(visitor.account)
+        await world.dds(home, "renew", "--auto", "off")
+        for _ in range(2):
+            await self._put(visitor, home, {"": self._random.randbytes(LARGE_BYTES[-1])}, "--term", "1d")
+        self._users.all.remove(visitor)
 
     async def _renew(self, home: Host, stored: Object) -> None:
         if stored.content:

@@ -62,6 +62,7 @@ class Watching(Objects):
         for event, earliest in ((self._fill, half), (self._join, 0)):
             if random.random() < EVENT_CHANCE:
                 steps.insert(earliest + random.randint(0, half), event)
+        is_off = await self._stop_default_renewal()
         self._world.history.note("dates are watched")
         self._users.watch = self._watch
         try:
@@ -75,11 +76,20 @@ class Watching(Objects):
         if self._harms:
             raise Violation(" | ".join(self._harms))
         self._users.watch = None
+        if is_off and not (await self._list(self._home))["renew_limit"]:
+            require(await self._world.dds(self._home, "renew", "--auto", "on"))
         for host in self._filled:
             require(await self._world.dds(host, "node set", "--capacity", CAPACITY_BYTES))
         if self._filled:
             await self._world.next_epoch()  # from which the selection of nodes sees their space
         self._world.history.note("dates are no longer watched")
+
+    async def _stop_default_renewal(self) -> bool:
+        """An unlimited budget puts every date beyond the horizon, which would hide what a command does to an escrow's."""
+        if (await self._list(self._home))["contents"]:  # their promises may count on it
+            return False
+        require(await self._world.dds(self._home, "renew", "--auto", "off"))
+        return True
 
     # -- watching -----------------------------------------------------------------------------------------------------------
 

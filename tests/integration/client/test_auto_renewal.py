@@ -2,20 +2,12 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
-import pytest
-
-from dds.ledger.records import RENEWAL_BUDGETS, Course, RenewalBudget
-from dds.primitives.money import TOKEN, format_tokens
+from dds.ledger.records import Course
+from dds.primitives.money import format_tokens
 from dds.storage.client_state.term_records import DAY_MS
 from tests.integration.client.test_home_terms import TERM, Capture, answer, balance, escrow, sponsor
 from tests.integration.client.test_renewing_itself import desk
-from tests.integration.node.test_sealed_content import connect
-from tests.support.ledger.ledger_desk import CREATOR, LedgerDesk
-from tests.support.network.in_thread import in_thread
-from tests.support.network.paid_network import paid_network
+from tests.support.ledger.ledger_desk import LedgerDesk
 
 __all__ = ["desk"]  # the fixture
 
@@ -44,25 +36,3 @@ def test_only_its_limit_bounds_the_price_and_a_contract_can_opt_out(desk: Ledger
     assert sponsor(desk, "a").course == Course.PAID and sponsor(desk, "a").end_epoch >= 1 + 2 * TERM
     desk.run("contract", "set", "custom", "--no-renew")
     assert answer(desk, capsys, "renew", "--auto", "1")["not_renewing"] == ["custom-2-1"]
-
-
-@pytest.mark.parametrize("is_script", [True, False])
-def test_the_first_put_offers_it_and_asks_only_a_person(
-    tmp_path: Path, capsys: Capture, monkeypatch: pytest.MonkeyPatch, is_script: bool
-) -> None:
-    questions: list[str] = []
-    monkeypatch.setattr("typer.confirm", lambda question, **_: questions.append(question) or True)
-    for stream in (sys.stdin, sys.stdout):
-        monkeypatch.setattr(stream, "isatty", lambda: True)
-    with in_thread(paid_network(tmp_path, 3)) as (paid, _):
-        source = connect(paid)
-        put = ["put", str(source), "--class", "custom", "-k", "2", "-m", "1", *["--yes"] * is_script]
-        assert paid.desk.run(*put) == 0
-        assert ("renew --auto 1" in capsys.readouterr().err) == is_script
-        assert paid.desk.home.client_config().renew_limit == (0 if is_script else TOKEN)
-        source.write_bytes(source.read_bytes()[::-1] * 4)
-        assert paid.desk.run(*put) == 0
-        said = capsys.readouterr().err
-        assert "--auto" not in said
-        assert paid.desk.replica.find(RENEWAL_BUDGETS, CREATOR.public) == (None if is_script else RenewalBudget(TOKEN))
-        assert len(questions) == (0 if is_script else 3)

@@ -144,11 +144,10 @@ async def test_private_content_is_audited_without_its_key_and_the_audit_says_wha
         source = connect(paid, reading_deposit=TOKEN)
         source.write_bytes(Random(2).randbytes(2_400_000))
         put = ("put", str(source), "--private", "--sealed", "-y", "--class", "custom", "-k", "2", "-m", "1")
-        link, size, safety, cost, private, hint = (await dds(*put, stderr=subprocess.STDOUT)).splitlines()
+        link, size, safety, cost, private = (await dds(*put, stderr=subprocess.STDOUT)).splitlines()
         assert size.startswith("stored 2.3 MiB in ") and private.startswith("private: ")
-        assert "renew --auto" in hint  # after a home's first put only
         assert safety.startswith("on 3 nodes in ") and safety.split(", but")[0].endswith("survives the loss of any 1 node")
-        assert cost.startswith("paid ") and "; stored until 20" in cost
+        assert cost.startswith("paid ") and "with renewals at today's price; 20" in cost
         assert "sealed" in await dds("contract", "show", id_text(paid.segment(only_segment(paid)).sponsors[0].contract))
         said = await dds("audit", link.partition("#")[0])
         assert "every byte is proven: 3 of 3" in said and "paid nothing" in said

@@ -15,6 +15,7 @@ from dds.client.replicated.log.logs import ANCHOR_ENDING
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks, anchor_ends_ms
+from dds.ledger.price_limit import NO_LIMIT
 from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.protocol.buckets.errors import REPAIR_HINT
@@ -46,7 +47,7 @@ class Terms:
         client, ledger, key = self._client, self._ledger, self._client.network.key
         if ledger is None:
             return
-        if limit := client.home.client_config().renew_limit:
+        if (limit := client.home.client_config().first_budget) != NO_LIMIT:
             await ensure_budget(ledger, key, limit)
         before = await budget_limit(ledger, key)
         self.funded = await provide_budget(ledger, key, client.catalog, self.chosen_limit)

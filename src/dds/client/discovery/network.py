@@ -185,6 +185,10 @@ class Network:
     def configured_ledger(self) -> LedgerClient | None:
         return self.ledger(self._config.ledger) if self._config.ledger else None
 
+    @property
+    def first_budget(self) -> int:
+        return self._config.first_budget
+
     def require_ledger(self) -> None:
         """Call before a write: without a ledger, nodes neither repair nor delete.
 

@@ -14,6 +14,7 @@ from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import budget_limit, limit_text, set_budget
 from dds.erasure.geometry import SHARES_CONTRACT
 from dds.ledger.key_records import WorkingKey
+from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger.records import CONTRACTS, NOTICES, RENEWAL_BUDGETS, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.amounts import duration_text
@@ -57,9 +58,13 @@ async def keep_renewing(succession: Succession, last: Settings) -> None:
     if (contract := await ledger.find(CONTRACTS, shares)) is not None and contract.renews:  # it was set back to the defaults
         await Executor(ledger, key).stop_renewing(shares)
     if last.limit is not None:
-        limit = max(last.limit, await budget_limit(ledger, key) or 0)
+        earlier = await budget_limit(ledger, key)
+        is_off_here = not last.limit and not succession.new.network.first_budget  # so it was the owner who turned it off
+        limit = 0 if is_off_here else max(last.limit, earlier or 0)
         await set_budget(ledger, key, limit)
-        plan.differ(Aspect.SETTING, "automatic renewal", f"was changed; it is {f'on, {limit_text(limit)}' if limit else 'off'}")
+        if (earlier, limit) != (None, NO_LIMIT):  # which the key's first put has set by default
+            state = f"on, {limit_text(limit)}" if limit else "off"
+            plan.differ(Aspect.SETTING, "automatic renewal", f"was changed; it is {state}")
     names = [contract_id(key.public, each.class_name) for each in last.contracts]
     for name, terms, contract in zip(names, last.contracts, await find_all(ledger, CONTRACTS, names), strict=True):
         if contract is not None and terms != Terms(terms.class_name, contract.term_epochs, contract.price_max, contract.renews):

@@ -22,6 +22,7 @@ from dds.client.objects.removal import note_borrowed
 from dds.client.objects.renewal import RenewalResult
 from dds.client.payment.books import find_all, read_books
 from dds.client.payment.executor import new_contract
+from dds.client.payment.renewal_budget import ensure_budget_before_paying
 from dds.client.read.completeness import by_best_manifest
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
@@ -197,6 +198,7 @@ class Adoption:
         Raises:
             NotEnoughNodes: too few nodes accepted a manifest.
         """
+        await ensure_budget_before_paying(self.ledger, self.network.key, self.network.first_budget)
         for each in self.contents:
             if each.manifest.publisher == self.network.key.public:
                 for segment in sorted(each.needs.keys() - await asyncio.to_thread(self.catalog.terms.needed, each.needs)):

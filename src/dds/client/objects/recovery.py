@@ -28,6 +28,7 @@ from dds.client.payment.books import find_all, read_books
 from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.executor import Executor, Held, new_contract
 from dds.client.payment.holds import holding
+from dds.client.payment.renewal_budget import ensure_budget_before_paying
 from dds.erasure.geometry import ARCHIVE_CLASS, CLASSES, SHARES_CONTRACT, contract_class
 from dds.ledger import rent
 from dds.ledger.records import (
@@ -216,6 +217,8 @@ class Recovering:
         return RecoveryPlan(offer, self._problems, books, notes, lost, paid)
 
     async def _recover(self, books: LedgerSnapshot, lost: Sequence[_Lost], bodies: Mapping[SegmentID, Held]) -> None:
+        if books.budget is None:  # a new or restored ledger lacks it too
+            await ensure_budget_before_paying(self.ledger, self.network.key, self.network.first_budget)
         for each in lost:
             if each.adopted is not None:
                 await take_over(self.network, self.catalog, each.adopted, each.contract)

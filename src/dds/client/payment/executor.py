@@ -23,7 +23,7 @@ from dds.erasure.geometry import SHARES_CONTRACT, built_in_contracts
 from dds.ledger.params import Params
 from dds.ledger.pins import pins_of
 from dds.ledger.price_limit import NO_LIMIT
-from dds.ledger.records import SEGMENTS, Contract, SponsorEntry, contract_id
+from dds.ledger.records import RENEWAL_BUDGETS, SEGMENTS, Contract, SponsorEntry, contract_id
 from dds.ledger.rent import Quote
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.results import TxDone
@@ -65,6 +65,7 @@ from dds.wire.ledger import (
     SealStripes,
     SegmentEntry,
     SetContract,
+    SetRenewalBudget,
     SetRenewing,
     Transfer,
     WithdrawEscrow,
@@ -76,6 +77,14 @@ FEES: Final = ("fee", "fee-burned")
 TOO_LATE: Final = ("segment-ended", "not-sponsored", "no-such-segment", "stripe-released")  # refusal codes
 REPLACED_PINS_KEPT: Final = 4  # for a ledger that is restored from a backup
 CONTRACT_EXISTS: Final = "contract-exists"
+BUDGET_FRESH_MS: Final = 30_000  # an older sight of a missing budget is checked again: another home may have turned it off
+
+
+class FirstBudget(NamedTuple):
+    """The renewal budget of an identity that had none at `seen_ms`."""
+
+    limit: int
+    seen_ms: int
 
 
 class Sealing(NamedTuple):
@@ -112,6 +121,7 @@ class Executor:
     key: SigningKey
     clock_ms: Callable[[], int] = wall_clock_ms
     opening: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts to open, by ID
+    budgeting: list[FirstBudget] = field(default_factory=list, kw_only=True)  # at most one; it goes with the next payment
     spent: dict[str, int] = field(default_factory=lambda: {"rent": 0, "fee": 0, "repair-reserve": 0})
     problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # why segments could not be extended
 
@@ -219,7 +229,12 @@ class Executor:
         if shares := next((each for each in opening if each.class_name == SHARES_CONTRACT), None):
             await self._open_for_shares(shares)
             opening.remove(shares)
-        outcomes = await self.ledger.submit_many(self.key, [*opening, *bounded], escrow_max=[0] * len(opening) + costs)
+        budget = await self._missing_budget()
+        free = [*budget, *opening]
+        outcomes = await self.ledger.submit_many(self.key, [*free, *bounded], escrow_max=[0] * len(free) + costs)
+        if budget and isinstance(outcomes[0], TxDone):  # a key that cannot set it cannot pay either, and is told so below
+            self.budgeting.clear()
+        outcomes = outcomes[len(budget) :]
         for opened in outcomes[: len(opening)]:
             if isinstance(opened, LedgerRefused) and opened.refusal != CONTRACT_EXISTS:  # another put has just opened it
                 outcomes = [opened if isinstance(each, LedgerRefused) else each for each in outcomes]
@@ -229,6 +244,12 @@ class Executor:
             if isinstance(done, TxDone):
                 self._count(done)
         return outcomes[len(opening) :]
+
+    async def _missing_budget(self) -> list[SetRenewalBudget]:
+        is_stale = any(abs(self.clock_ms() - each.seen_ms) > BUDGET_FRESH_MS for each in self.budgeting)
+        if is_stale and await self.ledger.find(RENEWAL_BUDGETS, self.key.public) is not None:
+            self.budgeting.clear()
+        return [SetRenewalBudget(each.limit) for each in self.budgeting]
 
     async def _open_for_shares(self, body: OpenContract) -> None:
         """The ledger opens every contract with renewal on. Nothing is bought until it has confirmed that it is off."""

@@ -96,7 +96,7 @@ class Payer:
             plans = [plan_reuse(terms, chain, *each) for each in zip(found, reused, strict=True)]
             steps = [step for _, step in plans if step is not None]
             books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, {}, clock=(rent or Rent()).clock)
-            executor = Executor(self.ledger, self.key, opening=self.executor.opening)
+            executor = Executor(self.ledger, self.key, opening=self.executor.opening, budgeting=self.executor.budgeting)
             await self.shielded(executor.pay(books, {at: wish for at, (wish, _) in zip(ids, plans, strict=True)}, steps))
             self.spent.add(executor.spent["rent"], executor.spent["fee"], executor.spent["repair-reserve"])
             self.paid_price = max((step.price for step in steps), default=self.paid_price)

@@ -417,6 +417,7 @@ def open_payment(
     confirm: Confirm,
     shared: SharedByPuts,
     standing: StandingTerms | None = None,
+    first_budget: int | None = None,
 ) -> PutPayment:
     """Create the payment for one put. All puts of a session share `ledger` and `shared`."""
     geometry = class_geometry(options.class_name, options.k, options.m)
@@ -426,6 +427,7 @@ def open_payment(
         ledger, key, name, geometry, options.term, options.price_max, confirm, shared, standing, usual=Geometry(k, m)
     )
     payment.sealed, payment.until_ms_min = options.sealed, options.until_ms_min
+    payment.first_budget = first_budget
     return payment
 
 

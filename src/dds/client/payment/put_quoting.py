@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from dds.client.payment.contracts import default_ids, find_contracts, find_pools, living
-from dds.client.payment.executor import new_contract
+from dds.client.payment.executor import FirstBudget, new_contract
 from dds.client.payment.offers import Confirm, Offer, Spent
 from dds.client.payment.put_payer import Payer
 from dds.client.payment.put_plan import Demand, Missing, plan_put
@@ -81,6 +81,7 @@ class PutQuoting:
     until_ms_min: int = 0  # the term is extended to reach this time
     cost_max: int = 0  # set by `begin`: the quote, or what the spending limits leave if that is less
     has_budget: bool = False  # the identity has a renewal budget; set by `offer` and `begin`
+    first_budget: int | None = field(default=None, kw_only=True)  # set with the first payment, if the identity has none
     usual: Geometry | None = field(default=None, kw_only=True)  # the contract's, if that is another
     replaces: Collection[SegmentID] = field(default=(), kw_only=True)  # the money that renews these renews the new data
     contract: bytes | None = field(default=None, kw_only=True)  # pays, whatever the class
@@ -168,7 +169,9 @@ class PutQuoting:
         names = list(default_ids(publisher)) if identifier in default_ids(publisher) else [identifier]
         replaced = sorted(self.replaces)[:REPLACED_READ_MAX]
         wanted: list[Wanted] = [(PARAMS, b""), (RENEWAL_BUDGETS, publisher), (ENDOWMENTS, identifier)]
-        wanted += [*((CONTRACTS, each) for each in names), *((SEGMENTS, each) for each in replaced)]
+        others = [each for name in built_in_contracts() if (each := contract_id(publisher, name)) not in names]
+        others = others if len(names) == 1 else []  # a budget renews them from the same money
+        wanted += [*((CONTRACTS, each) for each in (*names, *others)), *((SEGMENTS, each) for each in replaced)]
         if segment is not None:
             wanted += [(SEGMENTS, segment), *self.ledger.numbers.ahead()]
         chain, account, params, budget, pool, *rest = await self.ledger.find_before_signing(self.key, wanted)
@@ -176,20 +179,22 @@ class PutQuoting:
             raise UnavailableError("the ledger has no parameters yet", hint="check that it is initialized: dds ledger status")
         entries = iter(rest)
         found = {name: next(entries) for name in names}
+        beside = {name: next(entries) for name in others}
         former = {each.contract for _ in replaced for each in paying(next(entries))}
         self._absent = segment if next(entries, None) is None else None
         self.has_budget = budget is not None and budget.limit > 0
+        if budget is None and self.first_budget is not None:
+            self._payer.executor.budgeting[:] = [FirstBudget(self.first_budget, wall_clock_ms())]
+            self.has_budget = self.first_budget > 0
         self.sealed &= self.class_name != ARCHIVE_CLASS  # archive data is always sealed
         balance = 0 if account is None else account.balance
-        others = (
-            {contract_id(publisher, name) for name in built_in_contracts()} if self.has_budget and len(names) == 1 else set()
-        )
-        found |= await find_contracts(self.ledger, sorted((former | others) - found.keys()))
+        found |= await find_contracts(self.ledger, sorted(former - found.keys()))
         contracts = living(publisher, found)
         pools = await find_pools(self.ledger, [each for each in contracts if each != identifier])
         pools[identifier] = 0 if pool is None else pool.pool
         budgeted = None
-        if self.has_budget and identifier != contract_id(publisher, SHARES_CONTRACT):
+        if budget is not None and budget.limit and identifier != contract_id(publisher, SHARES_CONTRACT):
+            contracts = living(publisher, beside) | contracts
             budgeted = LedgerSnapshot(params, chain, chain.epoch, {}, {}, budget=Budget(budget.limit, balance, contracts))
         funds = Funds(params, chain.lane(storage_role(self.class_name)).price, contracts, pools, budgeted)
         identifier = self.contract or choose_contract(funds, self.class_name, former) or identifier

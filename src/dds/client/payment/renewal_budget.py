@@ -1,5 +1,8 @@
 """Sets and reads an identity's renewal budget on the ledger. The ledger does the renewing.
 
+Renewal is on unless the owner has turned it off: an identity's first put sends the budget with its payment (executor.py),
+and all else that takes on content calls `ensure_budget`.
+
 Source: docs/spec/lifetime.md.
 """
 
@@ -8,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -21,6 +25,7 @@ from dds.ledger.records import CONTRACTS, RENEWAL_BUDGETS, contract_id
 from dds.ledger.rent import quote_rent
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import storage_role
+from dds.primitives.errors import LedgerRefused
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens, short_tokens
@@ -54,9 +59,18 @@ async def set_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
 
 
 async def ensure_budget(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
-    """Set a budget only if the identity never had one. A home's setting must not undo what its owner decided elsewhere."""
+    """Set a budget only if the identity never had one. A home's setting must not undo what its owner decided elsewhere.
+
+    `limit`: the home's `first_budget`. Raises RemoteError, UnavailableError, LedgerRefused.
+    """
     if await budget_limit(ledger, key) is None:
         await ledger.submit(key, SetRenewalBudget(limit))
+
+
+async def ensure_budget_before_paying(ledger: LedgerClient, key: SigningKey, limit: int) -> None:
+    """A key whose budget is refused cannot pay either, and the refusal of its payment tells the user what to do."""
+    with suppress(LedgerRefused):
+        await ensure_budget(ledger, key, limit)
 
 
 async def fund_renewals(ledger: LedgerClient, key: SigningKey, catalog: Catalog, limit: int) -> Funded:

@@ -22,6 +22,7 @@ from dds.client.objects.abandoned import abandoned_drafts
 from dds.client.objects.health import look, troubles
 from dds.client.objects.home_terms import LIST_PATIENCE_S
 from dds.client.objects.listing import scope
+from dds.client.payment.renewal_budget import ensure_budget
 from dds.client.undo.large_removals import note_large_removals
 from dds.client.undo.schedule import DUE, INCOMPLETE_SINCE
 from dds.placement.roles import STORAGE_ROLES
@@ -124,12 +125,16 @@ class Watch:
         from dds.client.undo.daily_check import check_releases  # a daemon without content never loads the whole client
 
         async with self._client() as client:
+            ledger = client.network.configured_ledger()
+            if ledger is not None and await asyncio.to_thread(catalog.contents, limit=1):  # stored by an earlier release
+                with suppress(DDSError):  # the check matters more, and tomorrow's tries again
+                    await ensure_budget(ledger, client.network.key, client.network.first_budget)
             if is_command:
                 return await check_releases(
                     client, settle_s=COMMAND_SETTLE_S, reading_s=COMMAND_READING_S, walk_s_max=COMMAND_WALK_S_MAX
                 )
             coverage = await check_releases(client)
-            if (ledger := client.network.configured_ledger()) is not None:  # a server has no other way to learn of an expiry
+            if ledger is not None:  # a server has no other way to learn of an expiry
                 await look(client.network, catalog, ledger, now_ms, LIST_PATIENCE_S, health=False, summed=True)
             return coverage
 

@@ -376,14 +376,14 @@ class Storing(Fitting):
         )
 
     async def fund_renewals(self) -> list[str]:
-        """Apply `renew_limit` and return notes for the put, which succeeds whatever happens here."""
+        """Return notes on a budget that this home has chosen. The put succeeds whatever happens here."""
         config, network = self._home.client_config(), self.network
         if not (config.ledger and config.renew_limit):
             return []
         ledger = network.ledger(config.ledger_access)
         try:
             with separately():  # renew_limit bounds it
-                funded = await fund_renewals(ledger, network.key, self._catalog, config.renew_limit)
+                funded = await fund_renewals(ledger, network.key, self._catalog, config.first_budget)
         except DDSError as error:
             return [f"the renewal budget was not checked: {error.message}"]
         return [funded.problem] if funded.problem else []
@@ -445,11 +445,11 @@ class Storing(Fitting):
         return replace(result, notes=choice.notes_before(result.notes))
 
     def payment(self, options: PutOptions, confirm: Confirm) -> PutPayment | None:
-        address = self._home.client_config().ledger
-        if not address:
+        config = self._home.client_config()
+        if not config.ledger:
             return None
-        ledger = self.network.ledger(address)
-        payment = open_payment(ledger, self.network.key, options, confirm, self._shared, self._standing)
+        ledger = self.network.ledger(config.ledger)
+        payment = open_payment(ledger, self.network.key, options, confirm, self._shared, self._standing, config.first_budget)
         if not is_upkeep(options):
             payment.space = SpaceCheck(self.network, ledger, self._counts, options)
         return payment

@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.client.objects.renewal_loop import Keeper, is_due
 from dds.client.objects.shares import due_shares
-from dds.client.payment.renewal_budget import fund_renewals, provide_budget
+from dds.client.payment.renewal_budget import ensure_budget, fund_renewals
 from dds.ledger.records import PARAMS
 from dds.node.home.reviving import revive_kept
 from dds.node.home.rounds import ScheduledJob
@@ -46,7 +46,7 @@ class RenewalJob(Part):
         return {"home-renew": self.rounds}
 
     async def renew(self, now_ms: int) -> None:
-        """Makes no request if nothing is due and automatic renewal is off.
+        """Makes no request if nothing is due and this home has not chosen a limit.
 
         Raises:
             UnavailableError, RemoteError: the network or the ledger does not answer.
@@ -68,7 +68,7 @@ class RenewalJob(Part):
         network = await self.session.network()
         ledger = self.session.ledger(network)
         if ledger is not None:
-            await provide_budget(ledger, network.key, catalog)
+            await ensure_budget(ledger, network.key, network.first_budget)
             keeper = Keeper(network, catalog, ledger)
             await keeper.recover(sorted(lost))
             await keeper.renew([cid for cid in due if cid not in lost], now_ms)
@@ -87,12 +87,12 @@ class RenewalJob(Part):
             event(_log, logging.WARNING, "shares whose term is over were not removed", error=error)
 
     async def _fund(self, catalog: Catalog) -> None:
-        if not (limit := (await self.session.config()).renew_limit):
+        if not (await self.session.config()).renew_limit:
             return
         network = await self.session.network()
         if (ledger := self.session.ledger(network)) is None:
             return
-        funded = await fund_renewals(ledger, network.key, catalog, limit)
+        funded = await fund_renewals(ledger, network.key, catalog, network.first_budget)
         if funded.problem and not self._is_short:
             event(_log, logging.WARNING, "not everything will be renewed", why=funded.problem)
         self._is_short = bool(funded.problem)

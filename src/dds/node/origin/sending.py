@@ -94,9 +94,9 @@ class Sending:
 
     def _payment(self, network: Network, options: PutOptions, confirm: Confirm) -> PutPayment | None:
         ledger, standing = self._session.ledger(network), StandingTerms(self._session.home.terms_dir)
-        return (
-            None if ledger is None else open_payment(ledger, self._session.identity, options, confirm, self._shared, standing)
-        )
+        if ledger is None:
+            return None
+        return open_payment(ledger, self._session.identity, options, confirm, self._shared, standing, network.first_budget)
 
     def _source(self, job: Job) -> KeptSource:
         assert job.blocks is not None, "copied before it is sent"

@@ -42,12 +42,13 @@ import msgspec
 
 from dds import platforms
 from dds.primitives.errors import ConfigError, DDSError, InputError
-from dds.primitives.money import TOKEN
+from dds.primitives.money import AMOUNT_MAX, TOKEN
 from dds.primitives.node_names import checked_name
 from dds.primitives.units import GIB, MIB
 from dds.storage.disk.config_file import (
     CONFIG_FILE_BYTES_MAX,
     NOT_A_KEY,
+    UNITS_MAX,
     BaseUnits,
     Size,
     checked,
@@ -130,18 +131,26 @@ class ClientConfig:
     archive_after_days: ArchiveDays = 0  # 'dds tier' archives content that is unread for this long; 0: never
     ledger_hosts: LedgerHosts = ()  # further hosts of the same ledger, for failover
     ledger_genesis: GenesisHash = ""  # heads of any other ledger are refused
-    renew_limit: BaseUnits = 0  # base units for renewals in 30 days, if the identity has no budget on the ledger yet; 0: none
+    renew_limit: BaseUnits = 0  # base units for renewals in 30 days, if the identity has no budget on the ledger yet; 0: any
     auto_compact: bool = True  # removals and the daemon repack segments where that saves more than it costs
     cache: Literal["gateway", "all", "off"] = "gateway"  # which reads use the disk cache
     cache_bytes_max: Memory = GIB
     public_gateways: Gateways = ()  # of the network; links for readers name the first
     unattended_limit: BaseUnits = dataclasses.field(default=UNATTENDED_LIMIT, kw_only=True)  # paid unasked in 30 days
     dns: DnsResolver = dataclasses.field(default="", kw_only=True)  # the resolver for links with a site's own domain
+    auto_renew: bool = dataclasses.field(default=True, kw_only=True)  # like renew_limit, only until the ledger has a budget
     directory: str = dataclasses.field(default="", compare=False, metadata=NOT_A_KEY)  # of the file
 
     @property
     def ledger_access(self) -> LedgerAccess:
         return _ledger_access(self)
+
+    @property
+    def first_budget(self) -> int:
+        """The limit of automatic renewal for an identity that has none on the ledger; 0: off."""
+        if not self.auto_renew:
+            return 0
+        return self.renew_limit if 0 < self.renew_limit < UNITS_MAX else AMOUNT_MAX
 
     def public_url(self, path: str) -> str | None:
         """The link at which a reader without DDS opens a path such as /ipns/NAME/; None if the network names no gateway."""

@@ -17,7 +17,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_text, ask_yes
 from dds.apps.cli.common.ledger_session import LedgerSession, with_ledger
 from dds.apps.cli.common.session import Session, command_hint
-from dds.apps.cli.content.auto_renew import ON, set_auto_renewal
+from dds.apps.cli.content.auto_renew import OFF, ON, set_auto_renewal
 from dds.primitives.errors import InputError, UnavailableError
 
 if TYPE_CHECKING:
@@ -48,12 +48,13 @@ class Renewal:
             return await budget_limit(desk.client, desk.key), await balance_of(desk, desk.key)
 
         limit, balance = with_ledger(self.session, read)
-        self._was_turned_off = limit == 0
+        self._was_turned_off = (config.first_budget if limit is None else limit) == 0
         if limit:
             return Standing("done", f"on, {limit_text(limit)}, from an account with {short_tokens(balance)}")
         if not balance:
             return Standing("later", "not yet: this account has no tokens")
-        return Standing("missing", "off", f"run: {command_hint(f'renew --auto {ON}', self.session)}")
+        state = "off" if self._was_turned_off else "not chosen yet; your first put turns it on"
+        return Standing("missing", state, f"run: {command_hint(f'renew --auto {ON}', self.session)}")
 
     def make(self) -> None:
         """There is no monthly limit, because one that data or prices outgrow ends content while its owner is away."""
@@ -62,6 +63,8 @@ class Renewal:
         if ask_yes(question, default=not self._was_turned_off):
             set_auto_renewal(self.session, ON)
             self.session.say(f"to set a monthly limit: {command_hint('renew --auto AMOUNT', self.session)}")
+        elif not self._was_turned_off:
+            set_auto_renewal(self.session, OFF)
 
 
 class Alerts:

@@ -1,16 +1,16 @@
-"""The setting `renew_limit`: `dds renew --auto`, and the offer to switch it on after a home's first put."""
+"""`dds renew --auto`: sets the budget on the ledger, and records it in config.toml in case the ledger is replaced."""
 
 from __future__ import annotations
 
-import sys
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.session import Session, command_hint, fields, with_client
 from dds.primitives.errors import ConfigError, DDSError, RemoteError, UnavailableError
-from dds.primitives.money import AMOUNT_MAX, TOKEN, format_tokens, parse_tokens, short_tokens
+from dds.primitives.money import AMOUNT_MAX, parse_tokens, short_tokens
+from dds.storage.disk.config_file import UNITS_MAX
 from dds.storage.homes.addresses import no_ledger
+from dds.storage.homes.home import write_client_config
 
 if TYPE_CHECKING:
     from dds.client.payment.renewal_budget import Funded
@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
 OFF: Final = "off"
 ON: Final = "on"  # with no monthly limit
-OFFERED_LIMIT_MIN: Final = TOKEN  # per month: about a TiB of fragments at the starting price
-OFFERED_PUTS: Final = 24  # the offered limit also renews this many times the first put
 
 
 def parse_limit(amount: str) -> int:
@@ -33,11 +31,12 @@ def set_auto_renewal(session: Session, amount: str) -> None:
     if not session.open_home().client_config().ledger:
         raise no_ledger()
     limit = parse_limit(amount)
-    before = _write_limit(session, limit)
+    before = session.open_home().client_config()
+    _write_limit(session, limit)
     try:
         funded = with_client(session, lambda client: _set_on_ledger(client, limit))
     except ConfigError:
-        _write_limit(session, before)
+        write_client_config(session.open_home().config_file, before)
         raise
     except DDSError as error:
         error.hint = "the limit is saved in this home, but may not be in effect: run the command again"
@@ -73,9 +72,12 @@ def keep_by_budget(session: Session, *, keep: bool) -> bool:
         ledger, key = client.ledger(), client.network.key
         if not keep:
             return budget_state(await read_budget_books(ledger, key, client.catalog))
-        if limit := client.home.client_config().renew_limit:
-            await client.fund_renewals(limit)
-        return await provide_budget(ledger, key, client.catalog, replacing=0)
+        config = client.home.client_config()
+        if config.renew_limit:
+            await client.fund_renewals(config.first_budget)
+        funded = await provide_budget(ledger, key, client.catalog, replacing=0)
+        write_client_config(client.home.config_file, replace(config, auto_renew=True))
+        return funded
 
     try:
         funded = with_client(session, work)
@@ -94,51 +96,11 @@ def keep_by_budget(session: Session, *, keep: bool) -> bool:
     return not funded.not_renewing
 
 
-def is_first_put(session: Session) -> bool:
-    """Call before the put, to learn whether `offer_auto_renewal` is due after it."""
-    from dds.storage.disk.read_only import has_rows
-    from dds.storage.homes.build_home import build_site_of
-
+def _write_limit(session: Session, limit: int) -> None:
     home = session.open_home()
-    config = home.client_config()
-    if build_site_of(home):  # its owner has set its budget
-        return False
-    return bool(config.ledger) and not config.renew_limit and not has_rows(home.catalog_file, "contents")
-
-
-def offer_auto_renewal(session: Session, paid: int, *, yes: bool) -> None:
-    """Ask a user who has just accepted the quote at a terminal; otherwise print one line. `paid` is the cost of that put."""
-    limit = OFFERED_LIMIT_MIN
-    while limit < OFFERED_PUTS * paid:
-        limit *= 10
-    is_script = yes or session.json or session.quiet or session.open_home().client_config().accept_quotes
-    question = f"Keep everything renewed from your account, for at most {format_tokens(limit)} per month?"
-    if is_script or not (sys.stdin.isatty() and sys.stdout.isatty()) or not ask_yes(question):
-        command = command_hint(f"renew --auto {limit // TOKEN}", session)
-        session.say(
-            f"hint: content ends with its term; to keep it renewed for at most {format_tokens(limit)} per month: {command}"
-        )
-        return
-    _write_limit(session, limit)
-
-    try:
-        funded = with_client(session, lambda client: _set_on_ledger(client, limit))
-        lines = [] if funded is None else _lines(session, limit, funded)
-    except DDSError as error:  # the put has succeeded
-        lines = [f"the limit is saved, and the next put or the daemon sends it to the ledger: {error.message}"]
-    for line in lines:
-        session.say(line)
-
-
-def _write_limit(session: Session, limit: int) -> int:
-    """Returns the limit that the home had."""
-    from dds.storage.disk.config_file import UNITS_MAX
-    from dds.storage.homes.home import write_client_config
-
-    home = session.open_home()
-    before = home.client_config()
-    write_client_config(home.config_file, replace(before, renew_limit=min(limit, UNITS_MAX)))
-    return before.renew_limit
+    write_client_config(
+        home.config_file, replace(home.client_config(), renew_limit=min(limit, UNITS_MAX), auto_renew=limit > 0)
+    )
 
 
 def _lines(session: Session, limit: int, funded: Funded) -> list[str]:

@@ -65,7 +65,7 @@ def renew(
         typer.Option(
             metavar="AMOUNT|on|off",
             help="Keep everything renewed from your account, for at most AMOUNT tokens per month, or with 'on' for whatever "
-            "it costs. Renewals continue while you are offline.",
+            "it costs, which is the default. Renewals continue while you are offline.",
         ),
     ] = None,
 ) -> None:
