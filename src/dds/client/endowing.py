@@ -14,15 +14,16 @@ from dataclasses import dataclass
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adopted
 from dds.client.objects.dependencies import Dependencies, is_replaceable
-from dds.client.objects.home_terms import contents_near
+from dds.client.objects.home_terms import contents_near, needs_of_home
 from dds.client.payment.books import find_all, read_books
 from dds.client.session import ClientSession
 from dds.client.stores.packs import InternalPacks
+from dds.client.stores.posts.choice import noted_anchor
 from dds.ledger.records import CHAIN, CONTRACTS, ENDOWMENTS, SEGMENTS
 from dds.ledger.rent import sponsored_bytes
 from dds.placement.roles import storage_role
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, UnavailableError
 from dds.protocol.gifts import Pool, divide
 from dds.protocol.keeping import own_sponsors
 from dds.runtime.logs import TOLD
@@ -47,9 +48,22 @@ class Gift:
 async def gift_for_object(client: ClientSession, found: Adopted, amount: int, anchors: Sequence[CID] = ()) -> Gift:
     """`anchors` adds those that the catalog may lack, such as another publisher's. Raises as `patronage.endowing`."""
     await client.refresh_catalog()
-    needed = await asyncio.to_thread(Dependencies.needed_by, client.catalog, [found.note.cid])
-    wanted = dict.fromkeys([*anchors, *(note.cid for note in needed if not is_replaceable(note))])
+    posts = await _packed_posts(client) if found.note.cid == await asyncio.to_thread(noted_anchor, client.catalog) else []
+    needed = await asyncio.to_thread(Dependencies.needed_by, client.catalog, [found.note.cid, *posts])
+    wanted = dict.fromkeys([*anchors, *posts, *(note.cid for note in needed if not is_replaceable(note))])
     return await _divide(client, amount, await _pool_of(client, found), list(wanted))
+
+
+async def _packed_posts(client: ClientSession) -> list[CID]:
+    """Pack the log, whose endowment its posts would leave behind. One post stands for all that need the same stripes."""
+    logged = [row.cid for row in await asyncio.to_thread(client.catalog.posts.unpacked)]
+    await client.pack()
+    notes = await asyncio.to_thread(client.catalog.contents_of, logged)
+    needs = await needs_of_home(client.network, client.catalog, notes)
+    if len(needs) < len(logged):
+        hint = "run 'dds repair posts.log', and then endow the small objects by their names"
+        raise UnavailableError("not all small objects in the log could be packed, so nothing was given", hint=hint)
+    return [*{frozenset(each.items()): cid for cid, each in sorted(needs.items())}.values()]
 
 
 async def gift_for_contract(client: ClientSession, contract: bytes, amount: int) -> Gift:

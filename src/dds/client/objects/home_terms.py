@@ -36,6 +36,7 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import SegmentID
+from dds.protocol.references import POSTS_NAME, Role
 from dds.protocol.renewal_forecast import after_renewals, in_grace
 from dds.protocol.terms import LedgerSnapshot, content_end, is_released, paid_until_ms
 from dds.runtime.tasks import cancel_all
@@ -51,6 +52,9 @@ MANIFESTS_AT_ONCE: Final = 32
 MANIFESTS_PATIENCE_S: Final = 20.0  # for all unread manifests together; the next command continues with the rest
 LIST_PATIENCE_S: Final = 5.0  # shorter, for commands that only display
 CONTENTS_PER_PAGE: Final = 1000
+POSTS_KEPT: Final = (
+    "posts-kept"  # a time in the catalog: the forecast for the log of posts without its endowments; 0: it has none
+)
 
 T = TypeVar("T")
 HomeNeeds = Mapping[CID, Mapping[SegmentID, Need]]
@@ -410,7 +414,22 @@ def _with_terms(catalog: Catalog, found: HomeTerms, now_ms: int) -> HomeTerms:
     moved = [cid for cid, each in forecasts.items() if cid not in changed and cid in kept and kept[cid].state == each.state]
     catalog.terms.move_kept(found.spread({cid: forecasts.pop(cid).kept_ms for cid in moved}))
     catalog.terms.note_kept(found.spread(forecasts))
+    _note_posts_kept(catalog, found)
     return found
+
+
+def _note_posts_kept(catalog: Catalog, found: HomeTerms) -> None:
+    """An endowment of the log pays for no pack of its posts, so their dates must not count it."""
+    log = next((note for note in found.notes if note.name == POSTS_NAME and note.role == Role.ANCHOR), None)
+    if (books := found.books) is None or log is None or log.cid not in found.needs:
+        return
+    stripes, kept_ms = {at: need.stripes for at, need in found.needs[log.cid].items()}, None
+    if any(
+        each.contract in books.endowed for at in stripes if (segment := books.segments.get(at)) for each in segment.sponsors
+    ):
+        kept_ms = kept_until_ms(books, after_renewals(replace(books, endowed={})), stripes)
+    if (kept_ms or 0) != catalog.care.due_ms(POSTS_KEPT):
+        catalog.care.set_due(POSTS_KEPT, kept_ms or 0)
 
 
 def _paid_term(books: LedgerSnapshot, ahead: LedgerSnapshot, stripes: Mapping[SegmentID, int]) -> Term | None:

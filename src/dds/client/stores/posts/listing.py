@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import replace
 
-from dds.client.objects.home_terms import HomeTerms, noted_terms
+from dds.client.objects.home_terms import POSTS_KEPT, HomeTerms, noted_terms
 from dds.client.objects.listing import ContentRow, HomeList, end_order, list_rows
 from dds.client.stores.posts.choice import noted_anchor
 from dds.protocol.references import puts
@@ -38,6 +38,7 @@ def with_posts(found: HomeList, catalog: Catalog, now_ms: int) -> HomeList:
         return found
     content, privates = noted_anchor(catalog), catalog.care.privates([post.cid for post in posts])
     anchor = listed.get(content) if content else None
+    anchor = anchor and _without_endowment(anchor, catalog.care.due_ms(POSTS_KEPT))
     rows = [
         replace(
             _promised_row(post, now_ms) if anchor is None else _with_dates(anchor, post, now_ms),
@@ -73,6 +74,22 @@ def _longer(stored: ContentRow, logged: ContentRow) -> ContentRow:
     logged = replace(logged, name=stored.name, put_ms=stored.put_ms, rent_month=stored.rent_month)
     logged = replace(logged, role=stored.role, owner=stored.owner, names=stored.names)
     return max(stored, logged, key=lambda row: (row.stored_until_ms or 0, row.paid_until_ms or 0))
+
+
+def _without_endowment(anchor: ContentRow, kept_ms: int) -> ContentRow:
+    """Keep only the renewals that a post still gets once it is packed. `kept_ms`: their end, or 0 if those are all."""
+    if not kept_ms or anchor.paid_until_ms is None or anchor.stored_until_ms is None:
+        return anchor
+    renews = kept_ms > anchor.paid_until_ms
+    stored_ms = min(anchor.stored_until_ms, max(kept_ms, anchor.paid_until_ms))
+    return replace(
+        anchor,
+        renews=renews,
+        kept_until=iso_text(kept_ms) if renews else None,
+        kept_until_ms=kept_ms if renews else None,
+        stored_until=iso_text(stored_ms),
+        stored_until_ms=stored_ms,
+    )
 
 
 def _with_dates(anchor: ContentRow, post: PostRow, now_ms: int) -> ContentRow:

@@ -354,6 +354,7 @@ class Posts:
             if records:
                 await asyncio.to_thread(self._record, found.start, records[-1].position + 1, posts, is_synced, (), found.gaps)
             spent, refused = await self._store_all(posts, begun_end, top_up)
+            await asyncio.to_thread(self._pass_mark_on, [each.content for each in posts])
             kept = await self._drop_denylisted(refused, must_empty=bool(without))
             excused = {*without, *(each.content for each in refused)}
             kept += await asyncio.to_thread(self._unstored, records, [each for each in posts if each not in refused], excused)
@@ -388,6 +389,13 @@ class Posts:
             await asyncio.to_thread(self._note_privates, some)
             refused += (await self._packs.store(some, lambda amount, term_ms: False))[1]
         return refused
+
+    def _pass_mark_on(self, posts: Collection[CID]) -> None:
+        """`renew --keep` of the log has kept its posts, so it must keep them in their segments too."""
+        catalog, anchor = self._catalog, noted_anchor(self._catalog)
+        if anchor is not None and (mark := catalog.care.kept([anchor]).get(anchor)):
+            packed = {note.cid for note in catalog.contents_of(posts)}
+            catalog.care.keep(sorted(packed - catalog.care.kept(packed).keys()), mark.term)
 
     def _unstored(self, records: Sequence[Logged], posts: Sequence[LoggedPost], excused: Collection[CID]) -> list[int]:
         """The positions of those that packing has missed. Truncating has no notice period, so this does not trust it."""
