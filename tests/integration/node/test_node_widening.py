@@ -66,8 +66,9 @@ async def test_holders_widen_default_content_while_its_publisher_is_off(tmp_path
         connect(paid)
         await resize(paid, 3)
         async with open_client(paid.desk.home) as client:
+            await paid.ledger.submit(CREATOR, SetRenewalBudget(0))
             puts = [await put(client, data[0])]
-            assert paid.segment(puts[0][1]).tiering is None and not (await upgraded(paid, client)).allowed, "no budget yet"
+            assert paid.segment(puts[0][1]).tiering is None and not (await upgraded(paid, client)).allowed, "renewal is off"
             await paid.ledger.submit(CREATOR, SetRenewalBudget(TOKEN))
             puts += [await put(client, data[1]), await put(client, data[2], PutOptions(class_name="custom", k=1, m=2))]
             assert (await upgraded(paid, client)).allowed == 1

@@ -40,6 +40,7 @@ from dds.wire.ledger import (
     EPOCH_MAX,
     KEY_CONSENT_TAG,
     AddKey,
+    AllowWidening,
     AnyBody,
     CancelReservations,
     ContentPart,
@@ -122,8 +123,9 @@ class Executor:
     clock_ms: Callable[[], int] = wall_clock_ms
     opening: dict[bytes, OpenContract] = field(default_factory=dict)  # contracts to open, by ID
     budgeting: list[FirstBudget] = field(default_factory=list, kw_only=True)  # at most one; it goes with the next payment
+    consents: dict[bytes, AllowWidening] = field(default_factory=dict, kw_only=True)  # by segment; sent with its registration
     spent: dict[str, int] = field(default_factory=lambda: {"rent": 0, "fee": 0, "repair-reserve": 0})
-    problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # why segments could not be extended
+    problems: dict[SegmentID, DDSError] = field(default_factory=dict)  # why segments could not be extended or widened
 
     # -- extending --------------------------------------------------------------------------------------------------------
 
@@ -185,7 +187,8 @@ class Executor:
 
     async def register(self, terms: PutTerms, entry: SegmentEntry, cost: int, *, is_draft: bool = False) -> TxDone:
         purchase = RegisterDrafts([entry]) if is_draft else RegisterSegments([entry])
-        return await self._buy(terms.contract, Pay(purchase, terms.price, cost, term_epochs=terms.epochs))
+        payment = Pay(purchase, terms.price, cost, term_epochs=terms.epochs)
+        return await self._buy(terms.contract, payment, self.consents.pop(entry.segment_id, None))
 
     async def reencode(self, terms: PutTerms, entry: SegmentEntry, cost: int, *, keeps_end: bool) -> TxDone:
         return await self._buy(
@@ -212,13 +215,15 @@ class Executor:
         """Each in its own transaction, so that one that is already closed does not block the others."""
         await self.ledger.submit_many(self.key, [CancelReservations([each]) for each in sorted(reservations)])
 
-    async def _buy(self, contract: bytes, payment: Pay) -> TxDone:
-        (outcome,) = await self._buy_all([contract], [payment])
+    async def _buy(self, contract: bytes, payment: Pay, consent: AllowWidening | None = None) -> TxDone:
+        (outcome,) = await self._buy_all([contract], [payment], consent)
         if isinstance(outcome, LedgerRefused):
             raise outcome
         return outcome
 
-    async def _buy_all(self, contracts: Sequence[bytes], payments: Sequence[Pay]) -> list[TxDone | LedgerRefused]:
+    async def _buy_all(
+        self, contracts: Sequence[bytes], payments: Sequence[Pay], consent: AllowWidening | None = None
+    ) -> list[TxDone | LedgerRefused]:
         """Each payment comes with its planned cost. The ledger's state may have changed since, so each may also take its part
         of what the spending limits have to spare, and the ledger refuses anything beyond.
         """
@@ -230,8 +235,12 @@ class Executor:
             await self._open_for_shares(shares)
             opening.remove(shares)
         budget = await self._missing_budget()
-        free = [*budget, *opening]
-        outcomes = await self.ledger.submit_many(self.key, [*free, *bounded], escrow_max=[0] * len(free) + costs)
+        before: list[AnyBody] = [*budget, *opening]
+        after = [] if consent is None else [consent]
+        escrow_max = [0] * len(before) + costs + [0] * len(after)
+        outcomes = await self.ledger.submit_many(self.key, [*before, *bounded, *after], escrow_max=escrow_max)
+        if consent is not None and isinstance(refusal := outcomes.pop(), LedgerRefused):
+            self.problems[SegmentID(consent.segment_id)] = refusal
         if budget and isinstance(outcomes[0], TxDone):  # a key that cannot set it cannot pay either, and is told so below
             self.budgeting.clear()
         outcomes = outcomes[len(budget) :]

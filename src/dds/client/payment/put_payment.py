@@ -63,6 +63,7 @@ from dds.runtime.logs import TOLD
 from dds.storage.client_state.standing_terms import StandingTerms
 from dds.storage.disk.clock import wall_clock_ms
 from dds.wire.ledger import (
+    AllowWidening,
     SegmentEntry,
     stripe_runs,
 )
@@ -242,6 +243,13 @@ class PutPayment(PutQuoting):
             return False
         await self._complete(record)
         return True
+
+    def add_consent(self, consent: AllowWidening) -> None:
+        """It is sent with its segment's registration, and so costs no further exchange."""
+        self._payer.executor.consents[consent.segment_id] = consent
+
+    def refused_consent(self, segment_id: SegmentID) -> DDSError | None:
+        return self._payer.executor.problems.get(segment_id)
 
     async def reencode(self, reserved: Reserved, record: EncodingRecord, payload: bytes, receipts: Sequence[bytes]) -> None:
         """Replace a stored segment's encoding. Needs a receipt for every index.

@@ -204,6 +204,7 @@ class PutQuoting:
         contract = living(publisher, found).get(identifier)
         is_share = identifier == contract_id(publisher, SHARES_CONTRACT)
         if is_share:
+            self.has_budget = False  # it neither renews nor widens a share
             if contract is None or contract.renews:  # a kill may have come between opening it and turning that off
                 self._payer.executor.opening[identifier] = new_contract(SHARES_CONTRACT, *self._payer.geometry, params)
         elif contract is None and identifier == contract_id(publisher, self.class_name):

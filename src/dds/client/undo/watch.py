@@ -126,7 +126,9 @@ class Watch:
 
         async with self._client() as client:
             ledger = client.network.configured_ledger()
-            if ledger is not None and await asyncio.to_thread(catalog.contents, limit=1):  # stored by an earlier release
+            if ledger is not None and await asyncio.to_thread(
+                lambda: bool(catalog.contents(limit=1))
+            ):  # stored by an earlier release
                 with suppress(DDSError):  # the check matters more, and tomorrow's tries again
                     await ensure_budget(ledger, client.network.key, client.network.first_budget)
             if is_command:

@@ -26,7 +26,7 @@ from dds.client.write.placing import Placing, Wanted
 from dds.client.write.put_origin import PutOrigin
 from dds.client.write.segment_sender import SegmentSender
 from dds.client.write.stored_segments import StoredSegments
-from dds.client.write.widening import allow_widening
+from dds.client.write.widening import widening_consent
 from dds.erasure.geometry import SIZED_CLASSES, Geometry, class_geometry
 from dds.erasure.layout import SlotRange
 from dds.erasure.segment_builder import ClosedSegment
@@ -222,9 +222,11 @@ class NewSegments:
         self.encoded_bytes += sum(fragment.size for row in closed.record.records for fragment in row)
         try:
             outcome = await self._placing.finish(sender, self._reserved.get(segment), closed, encoding, manifest)
+            await self._prepare_widening(closed.record, sender)
             if not await self._register(segment, closed.record, payload, outcome.receipts):
                 return await self._joined(segment, closed)
-            await self._allow_widening(closed.record, sender)
+            if self.desk is not None and (refusal := self.desk.refused_consent(closed.record.segment_id)):
+                self._note_not_widened(refusal)
         except NotEnoughNodes as error:
             if not sender.enough.is_set():
                 if USED_RESERVATION in error.message:  # failing cancels it, so the next attempt gets a new one
@@ -256,8 +258,8 @@ class NewSegments:
         """Register the segment. Returns False if another put of the same blocks registered it first."""
         return self.desk is None or await self.desk.register(self._reserved[segment], record, payload, receipts)
 
-    async def _allow_widening(self, record: EncodingRecord, sender: SegmentSender) -> None:
-        """Consent to widening now, while the data is spooled. Skipped without a renewal budget, which would pay for it."""
+    async def _prepare_widening(self, record: EncodingRecord, sender: SegmentSender) -> None:
+        """Make the consent now, while the data is spooled. Skipped without a renewal budget, which would pay for widening."""
         payment, is_default = self.desk, self.options.by_default or self.options.class_name in SIZED_CLASSES
         if payment is None or not payment.has_budget or not is_default or payment.sealed or sender.room is not None:
             return
@@ -269,9 +271,14 @@ class NewSegments:
             return await asyncio.to_thread(sender.read, ranges)
 
         try:
-            await allow_widening(self.network, payment.ledger, payment.terms.contract, StoredSegment(record, stripe_data))
+            stored = StoredSegment(record, stripe_data)
+            if consent := await widening_consent(self.network, payment.ledger, payment.terms.contract, stored):
+                payment.add_consent(consent)
         except DDSError as error:
-            self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
+            self._note_not_widened(error)
+
+    def _note_not_widened(self, error: DDSError) -> None:
+        self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
 
     async def _joined(self, segment: int, closed: ClosedSegment) -> SentSegment:
         """Use the segment that another put registered meanwhile, and that this put now sponsors.

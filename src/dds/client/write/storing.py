@@ -69,7 +69,7 @@ from dds.primitives.errors import DDSError, InputError, LedgerRefused, NotEnough
 from dds.primitives.ids import ID_BYTES
 from dds.primitives.units import SLOT_BYTES_MIN
 from dds.protocol.quote import packed_bytes_max
-from dds.protocol.references import anchor_reference
+from dds.protocol.references import CATALOG_PREFIX, anchor_reference
 from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
@@ -312,6 +312,8 @@ class Storing(Fitting):
             payment.space = None  # an anchor, which a catalog or a removal may need
         if payment is not None and isinstance(source, KeptSource) and origin_of(source.name):
             payment.contract = contract_id(self.network.key.public, SHARES_CONTRACT)
+        if payment is not None and isinstance(source, KeptSource) and source.name.startswith(CATALOG_PREFIX):
+            payment.first_budget = None  # a new key has a catalog before any content, and before `dds setup` has asked
         packed_bytes = None if payment is None else await dag_bytes(source, options, self._home.spool_dir, measured)
         if options.ack == "all" or isinstance(source, KeptSource):
             if (job := job_of(plain_source(source))) is not None and payment is not None:

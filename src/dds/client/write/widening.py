@@ -22,13 +22,18 @@ def named_encoding(network: Network, record: EncodingRecord) -> Encoding:
     return Encoding(record.class_name, record.root(), sha256(payload), stripe_runs(record.stripes), signature)
 
 
-async def allow_widening(network: Network, ledger: LedgerClient, contract: bytes, stored: StoredSegment) -> None:
-    """Give the consent, unless the segment already has the widest default geometry.
-
-    Raises:
-        DDSError: the segment cannot be read, or the ledger refuses.
-    """
+async def widening_consent(
+    network: Network, ledger: LedgerClient, contract: bytes, stored: StoredSegment
+) -> AllowWidening | None:
+    """None if the segment already has the widest default geometry. Raises DDSError if it cannot be read."""
     record = stored.record
-    if steps := widening_steps(record.loss_tolerance, record.data_bytes, held_bytes=ledger.numbers.load_bytes):
-        wider = [named_encoding(network, await restripe(stored, *step)) for step in steps]
-        await ledger.submit(network.key, AllowWidening(contract, record.segment_id, named_encoding(network, record), wider))
+    if not (steps := widening_steps(record.loss_tolerance, record.data_bytes, held_bytes=ledger.numbers.load_bytes)):
+        return None
+    wider = [named_encoding(network, await restripe(stored, *step)) for step in steps]
+    return AllowWidening(contract, record.segment_id, named_encoding(network, record), wider)
+
+
+async def allow_widening(network: Network, ledger: LedgerClient, contract: bytes, stored: StoredSegment) -> None:
+    """Give the consent for a registered segment. Raises DDSError."""
+    if consent := await widening_consent(network, ledger, contract, stored):
+        await ledger.submit(network.key, consent)
