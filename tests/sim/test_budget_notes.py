@@ -17,7 +17,7 @@ NOBODY = account_text(bytes(32))
 
 
 async def with_budget(world, limit="1"):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     photos = await put(it, "photos")
     await it.dds(it.home, "wallet send", NOBODY, format_tokens(await balance(it) - 25 * 10**8), "--yes")
     await it.dds(it.home, "renew", "--auto", limit, "--yes")
@@ -65,7 +65,7 @@ async def a_put_that_outgrows_the_limit_names_one_that_suffices(world):
 
 
 async def taking_a_removal_back_is_free_but_shares_the_escrow_again(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     photos = await put(it, "photos")
     await fund(it)
     path = it.users.write({"": Random(1).randbytes(900_000)}, "video")
@@ -78,7 +78,7 @@ async def taking_a_removal_back_is_free_but_shares_the_escrow_again(world):
 
 
 async def packing_reports_its_cost_and_an_erasure_stays_within_the_limit(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     await it.dds(it.home, "catalog off")
     first, _ = [await put(it, name, "--append-log", size=900) for name in "ab"]
     before = await balance(it)

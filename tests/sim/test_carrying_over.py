@@ -31,8 +31,8 @@ async def say(it, command, *words, status=0):
     return text
 
 
-async def begin(world, nodes=4):
-    it = await village(world, nodes, with_content=False)
+async def begin(world, nodes=4, *, renews=True):
+    it = await village(world, nodes, with_content=False, renews=renews)
     return it, Owner(world, it)
 
 
@@ -45,7 +45,7 @@ async def endow_as_stranger(it, site, amount="0.0002"):
 
 
 async def an_endowed_site_is_published_again(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     first = await publish(it, 1)
     await it.dds(it.home, "endow", first["address"], "0.0002", "--yes")
     promised = await days(it, first)
@@ -60,7 +60,7 @@ async def an_endowed_site_is_published_again(world):
 
 
 async def a_build_server_publishes_an_endowed_site(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     first = await publish(it, 1)
     builder = world.new_host("builder")
     await it.dds(it.home, "site key", "blog", "--out", builder.home.root, "--budget", "1")
@@ -70,7 +70,7 @@ async def a_build_server_publishes_an_endowed_site(world):
 
 
 async def an_endowed_site_is_rolled_back(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     first = await publish(it, 1)
     await endow_as_stranger(it, await publish(it, 2), "0.1")
     await it.dds(it.home, "site rollback", "blog", "--yes")
@@ -78,7 +78,7 @@ async def an_endowed_site_is_rolled_back(world):
 
 
 async def a_strangers_gift_does_not_bind_the_publisher(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     patron = await endow_as_stranger(it, first := await publish(it, 1))
     folder = it.users.write({"index.html": Random(1).randbytes(200_000)}, "same")
     assert "you named a shorter term" in await say(it, "publish", folder, "--name", "blog", "--term", "40d", "--yes")
@@ -98,7 +98,7 @@ async def a_blog_is_endowed_with_a_tenth_of_the_account(world):
             "blog",
         )
 
-    it, _ = await begin(world, 5)
+    it, _ = await begin(world, 5, renews=False)
     patron = await endow_as_stranger(it, first := await publish(it, 1), "0.000001")
     await it.dds(it.home, "wallet send", patron.account, format_tokens(await balance(it) - 10**9).split()[0], "--yes")
     await it.dds(it.home, "endow", first["address"], "0.0001", "--yes")
@@ -113,7 +113,7 @@ async def a_blog_is_endowed_with_a_tenth_of_the_account(world):
 
 
 async def an_endowment_has_the_listed_date_and_stays_with_its_encoding(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     stored = await put(it, "photo")
     date = DATE.search(await say(it, "endow", stored["content"], "0.0002", "--yes"))[1]
     assert date in await say(it, "list") and date in await say(it, "endow", stored["content"], "--show")
@@ -123,7 +123,7 @@ async def an_endowment_has_the_listed_date_and_stays_with_its_encoding(world):
 
 
 async def a_repack_ends_when_its_sources_did(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     files = {"kept": PHOTO, "dropped": Random(2).randbytes(900_000)}
     old = await it.dds(it.home, "put", it.users.write(files, "old"), "--yes")
     new = await it.dds(it.home, "put", it.users.write({"kept": PHOTO}, "new"), "--yes")
@@ -134,7 +134,7 @@ async def a_repack_ends_when_its_sources_did(world):
 
 
 async def a_funded_object_is_moved_by_its_name(world):
-    it, me = await begin(world, 22)
+    it, me = await begin(world, 22, renews=False)
     await me.put("photo", PHOTO, "--term", "1y")
     await fund(it)
     await world.pass_epochs(2)
@@ -172,7 +172,7 @@ def test_an_endowment_beyond_max_cost_is_explained():
 
 
 async def a_weaker_copy_is_put_for_longer(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     await me.put("wedding", PHOTO, *copies(4))
     for years, options in enumerate([(), (*copies(2), "--dedup", "off")], 1):
         copy = await me.put("copy", PHOTO, *options, "--term", f"{years}y")
@@ -188,7 +188,7 @@ async def a_weaker_copy_is_put_for_longer(world):
 
 
 async def a_copy_is_put_in_a_class_without_money(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     wedding = await me.put("wedding", PHOTO)
     await fund(it)
     before = await days(it, wedding)
@@ -197,7 +197,7 @@ async def a_copy_is_put_in_a_class_without_money(world):
 
 
 async def a_copy_is_put_in_a_class_that_does_not_renew(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     scratch = await put(it, "scratch", *copies(4))
     await it.dds(it.home, "contract set", scratch["payment"]["contract"], "--no-renew")
     wedding = await me.put("wedding", PHOTO)
@@ -211,7 +211,7 @@ async def a_copy_is_put_in_a_class_that_does_not_renew(world):
 
 
 async def a_weaker_class_reuses_the_segments(world):
-    it, me = await begin(world, 12)
+    it, me = await begin(world, 12, renews=False)
     wedding = await me.put("wedding", PHOTO)
     assert (await me.put("copy", PHOTO, *copies(2), "--term", "1y"))["reused_bytes"]
     assert (await row(it, wedding))["class_name"] == "small" and await days(it, wedding) >= 365
@@ -219,14 +219,14 @@ async def a_weaker_class_reuses_the_segments(world):
 
 
 async def an_unsealed_copy_is_put(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     await me.put("wedding", PHOTO[:70_000], "--sealed")
     await me.put("copy", PHOTO[:70_000], "--dedup", "off", "--term", "1y")
     assert (await it.dds(it.home, "stat", "wedding"))["sealed"] == "all"
 
 
 async def a_stronger_copy_replaces_the_first(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     await me.put("wedding", PHOTO, *copies(2), "--term", "1y")
     copy = await me.put("copy", PHOTO, *copies(4))
     assert "of unused rent is refunded" in str(copy["notes"])

@@ -20,7 +20,7 @@ DAY_MS = 1000 * DAY_S
 
 
 async def chosen_period(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     assert (await it.dds(it.home, "wallet notice"))["notice_ms"] == 14 * DAY_MS
     for period in "2y", "soon", "0":
         assert not (await world.dds(it.home, "wallet notice", period, "--yes")).ok
@@ -44,7 +44,7 @@ def test_the_stated_refund_arrives_after_the_chosen_period(tmp_path):
 
 
 async def erased_in_time(world, is_new_home):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     await it.dds(it.home, "wallet notice", "200d", "--yes")
     expired = await put(it, 0, "--term", "1d")
     await world.leap(3 * DAY_S)

@@ -59,7 +59,7 @@ async def ask(it, price):
 
 
 async def commands_beside_funded_photos(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     photos = await put(it, "photos", "--term", "2y")  # so that the catalog needs no more
     await fund(it)
     before = await contracts(it)
@@ -85,7 +85,7 @@ def test_puts_and_renewals_leave_the_contract_alone_and_are_refunded_to_the_acco
 
 
 async def first_put_with_options(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     await put(it, "scratch", "--term", "2d", "--max-price", "1.1")
     (contract,) = await contracts(it)
     assert (contract["term_epochs"], contract["price_max"], contract["escrow"]) == (720, NO_LIMIT, 0)
@@ -96,7 +96,7 @@ def test_the_options_of_a_first_put_do_not_become_the_contracts(tmp_path):
 
 
 async def new_version_after_growth(world, command, options):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     first = await publish(it, 1)
     await fund(it, command)
     await Changes(it.users, None).grow(1)
@@ -117,7 +117,7 @@ def test_a_sites_funding_follows_it_into_another_geometry(tmp_path, command, opt
 
 
 async def re_encoding(world, is_upgrade):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     photos = await put(it, "photos", "--term", "1y")
     await fund(it)
     await Changes(it.users, None).grow(1)
@@ -146,7 +146,7 @@ async def asks_rise_during_a_put(world):
 
     SegmentBuilder.__init__.__kwdefaults__["stripes_max"] = 2  # each play has a process of its own
     world.found = partial(world.found, capacity_bytes_min=1_000_000)
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     prices = [(await put(it, "first", "--term", "1y"))["payment"]["price"]]
     asked = [*prices]
     reserve_at_once, PutPayment.reserve = PutPayment.reserve, reserve
@@ -167,7 +167,7 @@ def test_a_put_that_fills_the_nodes_finishes_although_their_asks_rise_within_an_
 
 
 async def price_above_the_contracts_limit(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     first = await publish(it, 1)
     await it.dds(it.home, "contract set", (await contracts(it))[0]["contract"], "--price-max", "2 ECHO")
     before = await contracts(it)
@@ -189,7 +189,7 @@ async def transactions_of_a_put(world):
             sent.extend(type(each.purchase).__name__ for each in bodies)
         return await submit_many(ledger, key, bodies, **named)
 
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     await put(it, "first", "--term", "3y")
     account = it.home.home.identity().public
     sent = []
@@ -204,7 +204,7 @@ def test_a_put_of_one_segment_takes_two_transactions_whatever_its_term(tmp_path)
 
 
 async def weakening_move(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     photos = await put(it, "photos", "--term", "1y")
     await world.pass_epochs(2)
     plans = []
@@ -220,7 +220,7 @@ def test_a_move_says_before_its_quote_that_it_lowers_parity_or_the_date(tmp_path
 
 
 async def long_term_on_nodes_with_the_default_offer(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     for number in range(4):
         await it.dds(world.founder, "stake ask", number, "--term", TERM_OFFERED, "--wallet", world.operator_of(number))
     await it.dds(it.home, "contract open", "--term", "1y", "--yes")

@@ -29,7 +29,7 @@ class Album:
     @classmethod
     async def create(cls, world, **network):
         self = cls()
-        self.it = await village(world, 4, with_content=False, **network)
+        self.it = await village(world, 4, with_content=False, **network, renews=False)
         self.folder = self.it.users.write({f"{at}.jpg": Random(at).randbytes(PHOTO_BYTES) for at in range(10)}, "photos")
         self.quotes = []
         self.on_quote = lambda: None

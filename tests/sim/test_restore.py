@@ -61,7 +61,7 @@ async def undo(it, removal, home=None):
 
 
 async def a_script_removes_everything(world, options):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     files = {"photo": data(1), "diary": data(2), "note": data(3, 900), "brief": data(4)}
     photo = await me.put("photo", files["photo"], "--term", "10y")
     await me.put("diary", files["diary"], "--private", "--term", "1y")
@@ -106,7 +106,7 @@ def test_a_new_machine_restores_a_home_on_day_13(tmp_path, options):
 
 
 async def removals_are_undone_as_printed(world):
-    it = await village(world, 4, with_content=False)
+    it = await village(world, 4, with_content=False, renews=False)
     me = Owner(world, it)
     await it.dds(it.home, "catalog off")
     stored = await me.put("it's a photo", data(1), "--term", "2y")
@@ -136,7 +136,7 @@ def test_rm_prints_the_command_that_undoes_it(tmp_path):
 
 
 async def a_build_overwrites_a_site(world):
-    it, _ = await begin(world)
+    it, _ = await begin(world, renews=False)
     good = await publish(it, 1, "--keep", "2", "--term", "2y")
     await publish(it, 2)
     await it.dds(it.home, "site rollback", "blog", "--yes")
@@ -470,7 +470,7 @@ def test_restoring_an_erased_object_needs_two_of_three_holders(tmp_path):
 
 
 async def a_restore_is_killed(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     stored = await me.put("photo", data(1), "--term", "1y")
     await me.rm("photo", "--erase")
     began_s = world.scheduler.now_s
@@ -490,7 +490,7 @@ def test_a_killed_restore_is_finished_by_repeating_it(tmp_path):
 
 
 async def a_post_is_removed_from_an_expired_log(world, options):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     await me.put("kept", data(1, 900), "--append-log")
     await me.put("regretted", data(2, 900), "--append-log")
     await wait_days(world, 40)
@@ -522,7 +522,7 @@ def test_only_an_erasure_removes_a_post_that_could_not_be_restored(tmp_path):
 
 
 async def an_object_is_removed_after_the_catalog_has_expired(world, options):
-    it, me = await begin(world, 4)
+    it, me = await begin(world, 4, renews=False)
     await me.put("kept", data(1, 900), "--append-log")
     await me.put("regretted", data(2, 900), "--append-log")
     await it.dds(it.home, "compact", "--yes")

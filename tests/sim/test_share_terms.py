@@ -82,13 +82,14 @@ def test_a_revocation_does_not_turn_the_renewal_of_shares_on(tmp_path):
 
 async def the_owner_returns(world):
     it, me = await shared(world)
-    await share_for_a_week(it)
+    ended = await share_for_a_week(it)
     extended = await it.dds(it.home, "share photos/will.txt --term 7d --yes")
     await it.dds(await it.users.restore(it.owner), "renew", extended["content"], "--term", "30d", "--yes")
     await world.leap(7.3 * DAY_S)
     await world.pass_epochs(1)
     await it.dds(it.home, "list")
     assert await me.names() == ["photos", "share/photos/will.txt"]
+    assert [await opens(it, ended["link"], "finder"), await opens(it, extended["link"], "friend")] == [False, True]
 
 
 def test_an_ended_share_is_removed_unless_another_home_has_extended_it(tmp_path):

@@ -73,6 +73,7 @@ def id_of(host):
 
 async def following_the_steps_makes_a_home_safe(world):
     it = await Member().begin(world, is_backed_up=False)
+    await it.dds("renew --auto off")
     world.connect(reader := world.new_host("reader"))
     status = await it.status(reader)
     assert (status["data"]["state"], status["next"], status["nodes"]["asked"]) == ("empty", [], 4)
@@ -143,6 +144,7 @@ async def outages_are_neither_safe_nor_lost(world):
 
 async def a_term_runs_out(world):
     it = await Member().begin(world)
+    await it.dds("renew --auto off")
     await it.put("--term", "30d")
     assert (await it.status())["data"]["state"] == "safe"
     await world.leap(27 * DAY_S)

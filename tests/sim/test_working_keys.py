@@ -45,7 +45,7 @@ def files_with(seed, directory):
 
 
 async def a_home_is_protected_and_its_key_replaced(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     files = {"photo": data(1), "diary": data(2), "note": data(3, 900)}
     photo = await me.put("photo", files["photo"], "--term", "10y")
     diary = await me.put("diary", files["diary"], "--private", "--term", "1y")
@@ -95,7 +95,7 @@ async def killed_after_each_transaction(world, home, *words):
 
 
 async def a_migration_is_killed_again_and_again(world):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     files = {"diary": data(2), "note": data(3, 900)}
     diary = await me.put("diary", files["diary"], "--private", "--term", "10y")
     await me.put("note", files["note"], "--append-log")
@@ -233,7 +233,7 @@ def test_no_key_is_replaced_without_a_backup_that_has_it(tmp_path):
 
 
 async def the_ledger_forgets_a_migration(world):
-    it, me = await begin(world)
+    it, me = await begin(world, renews=False)
     diary = await me.put("diary", data(1), "--private", "--term", "1y")
     snapshot = world.snapshot(world.ledger)
     backup = await protect(it)
@@ -299,7 +299,7 @@ def test_an_outage_leaves_a_revocation_unfinished_and_lets_no_forged_name_win(tm
 
 
 async def logged_posts_pass_to_the_heir(world):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     regretted = await me.put("regretted", data(1, 900), "--append-log")
     desktop = await it.users.restore(it.owner)
     await me.put("brief", data(2, 900), "--term", "2d")
@@ -392,7 +392,7 @@ def test_an_expired_object_blocks_no_succession(tmp_path):
 
 
 async def a_thiefs_segment_lists_an_object_for_ten_years(world):
-    it, me = await begin(world, 3)
+    it, me = await begin(world, 3, renews=False)
     backup = await protect(it)
     photo = await me.put("photo", data(1), "--term", "1y")
     await it.dds(it.home, "catalog sync")

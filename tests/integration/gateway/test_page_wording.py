@@ -3,7 +3,7 @@
 from functools import partial
 from pathlib import Path
 
-from dds.client.objects.stored_until import until_text
+from dds.client.objects.stored_until import explained_text
 from dds.gateway.page import actions
 from dds.gateway.page.changes import Action, Change
 from tests.sim.test_everyday_output import JARGON
@@ -28,7 +28,7 @@ async def test_renewing_and_removing_show_the_listed_date_and_no_contracts(tmp_p
         proposal, result = await dialog(partial(actions.renew, client, [content], "1y"))
         (row,) = (await client.contents()).contents
         assert "from your account" in proposal
-        assert f"photo is stored until {until_text(row, client.network.now_ms())}." in result
+        assert f"photo is stored until {explained_text(row, client.network.now_ms())}." in result
         proposal, result = await dialog(partial(actions.remove, client, content))
         for text in proposal, result:
             assert "Refund: about" in text

@@ -14,6 +14,7 @@ from dds.client.checks.schedules import check_schedules
 from dds.client.objects.health import Trouble, of_row, troubles
 from dds.client.objects.home_terms import HomeTerms, noted_terms
 from dds.client.objects.listing import ContentRow, list_rows, stored_rows
+from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import earliest_text, first_to_end, until_fields
 from dds.client.payment.renewal_budget import budget_problem
 from dds.client.payment.runway import money_findings
@@ -122,7 +123,7 @@ def _renewal_problem(paid: list[ContentRow], books: LedgerSnapshot | None) -> tu
     if books.budget is not None and (problem := budget_problem(books, books.budget)):
         found, _, todo = problem.partition(": ")
         return found, todo
-    if not (count := sum(row.count for row in paid if not row.renews and not row.kept_term)):
+    if not (count := sum(row.count for row in paid if not (row.renews or row.kept_term or origin_of(row.name)))):
         return None
     if books.budget is not None and books.budget.limit:
         return f"the renewal budget does not renew {counted(count, 'object')}", "to see why, run: dds contract list"

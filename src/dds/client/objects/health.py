@@ -27,6 +27,7 @@ from dds.client.objects.listing import (
     scope,
     word_for,
 )
+from dds.client.objects.shares import origin_of
 from dds.client.objects.stored_until import is_estimate, until_text
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
@@ -127,6 +128,8 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
 
     if row.term == "unregistered":
         return [trouble("unregistered", UNREGISTERED, RECOVER)]
+    if row.term == "ended" and origin_of(row.name):  # a share is meant to end
+        return []
     if row.term == "ended":
         date = "" if row.paid_until_ms is None else f" on {date_text(row.paid_until_ms)}"
         return [trouble("ended", f"its term ended{date}", PUT_AGAIN if row.health == "lost" else RESCUE)]
@@ -157,7 +160,7 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
     if row.problem is not None:
         found.append(trouble("not-renewed", f"it could not be renewed: {row.problem}", row.hint or ""))
     ends_ms, last_ms = row.paid_until_ms, row.stored_until_ms
-    if ends_ms is None or last_ms is None:
+    if ends_ms is None or last_ms is None or origin_of(row.name):
         return found
     if row.term == "unknown":
         if last_ms <= now_ms:

@@ -204,7 +204,7 @@ def list_rows(
     if live is None and looked:
         notes.append(f"health was last checked on {date_text(min(looked))}")
     budget = None if found.books is None else found.books.budget
-    if found.books is not None and budget is not None and budget.limit:
+    if rows and found.books is not None and budget is not None and budget.limit:
         is_on = f"automatic renewal is on, {limit_text(budget.limit)} ('dds renew --auto' changes it)"
         notes.append(budget_problem(found.books, budget) or is_on)
     return HomeList(

@@ -488,6 +488,7 @@ def _until(row: ContentRow, count: int = 1) -> str:
 def totals(found: HomeList) -> str:
     """Format the totals as one line."""
     from dds.client.objects.expiry import RECOVER
+    from dds.client.objects.shares import origin_of
     from dds.client.objects.stored_until import first_to_end
 
     parts = [f"{contents_text(_count(found.contents))}, {human_bytes(found.size_bytes)}"]
@@ -501,7 +502,7 @@ def totals(found: HomeList) -> str:
     if grace:
         todo = grace[0].todo if _count(grace) == 1 else "dds renew"
         parts.append(f"{_count(grace):,} in the grace period, paid from the repair reserve: renew with '{todo}'")
-    short = _count(row for row in found.contents if row.renews is False and not row.in_grace)
+    short = _count(row for row in found.contents if row.renews is False and not (row.in_grace or origin_of(row.name)))
     if short:
         problem = f"{short:,} will not renew automatically" if found.renew_limit != 0 else "automatic renewal is off"
         parts.append(f"{problem}: see 'dds renew --help'")

@@ -12,7 +12,6 @@ import typer
 
 from dds.apps.cli.common.asking import GiveUpOption
 from dds.apps.cli.common.session import Session, command, command_hint, fields, progress_on, with_client
-from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import ExcludeOption, FollowOption, HiddenOption, QuietOption
 from dds.apps.cli.content.put import (
     ClassName,
@@ -118,10 +117,7 @@ def publish(
         versions = [CID(each.content) for each in done.site.versions]
         return replace(done, notes=[*done.notes, *await sponsorship_notes(client.network, done.removed, versions)])
 
-    is_first = is_first_put(session)
-    done = run_publication(session, work)
-    if is_first and done.stored is not None and done.stored.payment is not None:
-        offer_auto_renewal(session, done.stored.payment.total, yes=yes)
+    run_publication(session, work)
 
 
 def with_build_key(session: Session) -> Session:

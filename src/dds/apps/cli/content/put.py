@@ -15,7 +15,6 @@ from dds.apps.cli.common.asking import ask_yes
 from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import typed_name
 from dds.apps.cli.common.session import Session, command, fields, progress_on, with_client
-from dds.apps.cli.content.auto_renew import is_first_put, offer_auto_renewal
 from dds.apps.cli.content.cid import (
     STDIN,
     Chunker,
@@ -226,7 +225,6 @@ def put(
             hint="add --ack all, or set upload_bytes_per_s in the daemon's node.toml",
         )
 
-    is_first = is_first_put(session)
     stored: list[PutResult] = []
 
     async def store(client: ClientSession, path: str, report: Callable[[Progress], None]) -> PutResult:
@@ -234,7 +232,7 @@ def put(
         chosen = asked if path == STDIN and ack is None else replace(asked, ack=usual)  # a stream cannot be handed over
         return await client.put(source, chosen, report, confirm=confirm)
 
-    async def finish(client: ClientSession, path: str, result: PutResult) -> int:
+    async def finish(client: ClientSession, path: str, result: PutResult) -> None:
         if asked.log and result.class_name != "log":
             result = replace(result, notes=[*result.notes, NOT_LOGGED_NOTE])
         if index:
@@ -251,12 +249,11 @@ def put(
                 tell_scope(session, result.content, is_private=True)
         for line in result.warnings:
             replace(session, quiet=False).say(f"warning: {line}")
-        return 0 if result.payment is None else result.payment.total
 
-    async def work(client: ClientSession) -> int:
+    async def work(client: ClientSession) -> None:
         import asyncio
 
-        spent, config = 0, client.home.client_config()
+        config = client.home.client_config()
         for batch in _batches(
             paths, replace(asked, ack=usual), may_group=bool(config.ledger) and (yes or config.accept_quotes)
         ):
@@ -265,19 +262,16 @@ def put(
                 results = await asyncio.gather(*puts, return_exceptions=True) if len(puts) > 1 else [await puts[0]]
             for path, result in zip(batch, results, strict=True):
                 if not isinstance(result, BaseException):
-                    spent += await finish(client, path, result)
+                    await finish(client, path, result)
                 elif len(batch) > 1:
                     session.say(f"{path}: not stored")
             if failure := next((each for each in results if isinstance(each, BaseException)), None):
                 raise failure
         if len(paths) > 1 and (until := await puts_until(session, client, stored)):
             session.say(f"the first to end is stored until {until}")
-        return spent
 
     with exits.resumable(STDIN not in paths and dedup != "off" and usual == "all"):
-        spent = with_client(session, work, is_put=True)
-    if is_first:
-        offer_auto_renewal(session, spent, yes=yes)
+        with_client(session, work, is_put=True)
     if any(each.warnings for each in stored):
         from typer import Exit
 
