@@ -94,7 +94,7 @@ def test_the_examples_do_what_their_pages_say(tmp_path):
         assert address.startswith("/ipns/k51") and page == "b'<h1>Hello</h1>'"
         assert (tmp_path / "hello-folder/index.html").read_text() == "<h1>Hello</h1>" and entry == "index.html file 14"
         assert version.endswith(f" oldest {page}")
-        assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days", quote)
+        assert re.fullmatch(r"at most 0\.\d+ ECHO for .* on the nodes, 30 days; anyone can read it", quote)
         assert rest == ["3 of 3 shares proven", "b'Hello'", "10000 b'01234'", "4000", "city,people", "Oslo,717710", ""]
 
         (running,) = (block.script for block in shell_blocks(APP) if "gateway run" in block.script)

@@ -11,6 +11,7 @@ from dataclasses import replace
 from datetime import UTC
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
@@ -21,6 +22,7 @@ from dds.apps.cli.common.session import Session
 from dds.apps.cli.content.own_contents import older_versions
 from dds.apps.cli.content.renew import quote_lines, result_line
 from dds.client.objects.renewal import RenewalOffer, Renewed
+from dds.client.objects.withdrawing import Withdrawal
 from dds.client.payment.books import read_books
 from dds.ledger.params import Params
 from dds.ledger.pins import first_pin
@@ -111,6 +113,12 @@ def answer(desk: LedgerDesk, capsys: Capture, *argv: str, code: int = exits.OK) 
     capsys.readouterr()
     assert desk.run("--json", *argv) == code
     return json.loads(capsys.readouterr().out)
+
+
+def remove(desk: LedgerDesk, capsys: Capture, name: str) -> Any:
+    """These objects exist only on the ledger: no node runs that could take a withdrawal."""
+    with patch.object(Withdrawal, "run", AsyncMock()):
+        return answer(desk, capsys, "rm", name, "--yes")
 
 
 def pass_epochs(desk: LedgerDesk, count: int) -> None:
@@ -331,7 +339,7 @@ def test_removing_ends_the_rent_of_what_no_other_content_needs(desk: LedgerDesk,
     assert desk.run("rm", "going") == exits.BAD_INPUT  # nobody is there to ask
     assert "stored together with other objects of yours, so you keep paying" in capsys.readouterr().err
     assert sponsor(desk, "own").end_epoch == 1001
-    found = answer(desk, capsys, "rm", "going", "--yes")
+    found = remove(desk, capsys, "going")
     assert (found["segments"], found["shared_segments"], found["refund_from"]) == (1, 1, when(7 + NOTICE))
     assert (sponsor(desk, "own").end_epoch, sponsor(desk, "shared").end_epoch) == (6 - LAG + NOTICE, 1001)
     assert [row["name"] for row in answer(desk, capsys, "list", "--no-health")["contents"]] == ["staying"]
@@ -341,7 +349,7 @@ def test_what_comes_back_is_about_what_was_said(desk: LedgerDesk, capsys: Captur
     desk.run("contract", "set", "custom", "--term", "1000")
     store(desk, "a")
     content(desk, "one", a=3)
-    said, before = answer(desk, capsys, "rm", "one", "--yes")["refund"], escrow(desk)
+    said, before = remove(desk, capsys, "one")["refund"], escrow(desk)
     judge_until(desk, NOTICE + 6)
     assert 0 < said <= escrow(desk) - before <= said * 1.02
 
@@ -351,7 +359,7 @@ def test_a_removed_segment_is_not_counted_on_by_the_next_put(desk: LedgerDesk, c
         known = add(catalog, "chunks")
         catalog.add_content(ContentNote(cid_of(b"x"), "x", 1, "custom", "file", 1))
         catalog.terms.set_needs(cid_of(b"x"), {known: Need(1, 2, 3)})
-    answer(desk, capsys, "rm", "x", "--yes")
+    remove(desk, capsys, "x")
     with Catalog(desk.home.catalog_file) as catalog:
         assert catalog.segment(known) is None
 

@@ -27,6 +27,7 @@ from tests.integration.client.test_home_terms import (
     content,
     escrow,
     pass_epochs,
+    remove,
     sponsor,
     store,
     when,
@@ -151,13 +152,13 @@ def test_a_contract_says_what_keeps_it_from_renewing_and_what_helps(desk: Ledger
 def test_a_contracts_end_is_not_that_of_what_was_removed(desk: LedgerDesk, capsys: Capture) -> None:
     store(desk, "b")
     content(desk, "going", b=3)
-    answer(desk, capsys, "rm", "going", "--yes")
+    remove(desk, capsys, "going")
     (row,) = answer(desk, capsys, "list", "--no-health")["contents"]
     (contract,) = answer(desk, capsys, "contract", "list")["contracts"]
     assert (contract["segments"], contract["paid_until"]) == (2, row["paid_until"])
     assert desk.run("contract", "list") == exits.OK
     assert "1 (+1 removed)" in capsys.readouterr().out
-    answer(desk, capsys, "rm", "site", "--yes")
+    remove(desk, capsys, "site")
     assert answer(desk, capsys, "contract", "show", "custom")["paid_until"] is None
     assert desk.run("contract", "show", "custom") == exits.OK
     assert "nothing to renew" in capsys.readouterr().out

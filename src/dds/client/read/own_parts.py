@@ -13,7 +13,6 @@ from typing import Final
 
 from cachetools import FIFOCache
 
-from dds.client.discovery.former_keys import is_own
 from dds.client.discovery.network import Network
 from dds.client.discovery.segments import Segment, open_segment
 from dds.client.read.fetcher import Fetcher
@@ -48,6 +47,8 @@ class OwnParts:
 
     def is_offline(self, network: Network, manifest: Manifest, through_ms: int) -> bool:
         """Another publisher's copy stays readable, and so does a later put or restore in another home."""
+        from dds.client.discovery.former_keys import is_own  # most gets load nothing of the ledger
+
         return manifest.created_ms <= through_ms and is_own(network, self._catalog, manifest.publisher)
 
     async def has(self, cid: CID) -> bool:
