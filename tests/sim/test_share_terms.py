@@ -94,3 +94,16 @@ async def the_owner_returns(world):
 
 def test_an_ended_share_is_removed_unless_another_home_has_extended_it(tmp_path):
     play(the_owner_returns, tmp_path)
+
+
+async def the_share_ends_between_two_daily_checks(world):
+    it, me = await shared(world)
+    made = await it.dds(it.home, "share photos/will.txt --term 2h --yes")
+    await world.pass_epochs(7)  # the rent clock of a new network starts two epochs late
+    assert await opens(it, made["link"], "friend")
+    await it.dds(it.home, "list")
+    assert await me.names() == ["photos"] and not await opens(it, made["link"], "finder")
+
+
+def test_the_next_command_removes_an_ended_share(tmp_path):
+    play(the_share_ends_between_two_daily_checks, tmp_path)

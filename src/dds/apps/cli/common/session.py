@@ -172,7 +172,9 @@ class Command:
 
 @contextmanager
 def _then_catching_up(session: Session) -> Iterator[None]:
-    """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check."""
+    """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check, and remove
+    ended shares.
+    """
 
     def catch_up() -> None:
         if session.overdue:
@@ -307,6 +309,7 @@ def with_client(
     home = session.open_home()
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
+        from dds.client.objects.shares import due_shares
         from dds.client.session import open_client
         from dds.client.undo.schedule import is_overdue
         from dds.client.waiting import when_online
@@ -318,7 +321,8 @@ def with_client(
             client.network.client.limit_rate(session.bytes_per_s_max)
             result = await use(client)
             with suppress(DDSError):
-                if home.client_config().ledger and is_overdue(client.catalog, client.network.now_ms(), is_put=is_put):
+                catalog, now_ms = client.catalog, client.network.now_ms()
+                if home.client_config().ledger and (is_overdue(catalog, now_ms, is_put=is_put) or due_shares(catalog, now_ms)):
                     session.overdue.append(home)
             return result
 
