@@ -58,6 +58,9 @@ class Sites:
         site, home = self._pick()
         for _ in range(self._random.choice((0, 1, 1, 1)) if site.versions else 2):
             await self._publish(site, home, keep=2)
+        if site.versions:  # the rollback needs the list of versions, which this writes again
+            history = ("private", "public")[len(site.versions) % 2]
+            await self._users.dds(home, "site set", site.name, "--history", history, is_valid=self._is_paid(site))
         await self.roll_back_once(site, home)
 
     async def roll_back_once(self, site: Site, home: Host) -> None:

@@ -164,7 +164,7 @@ class Users:
     async def dds(self, home: Host, command: str, *words: object, is_valid: bool = True) -> Answer:
         """Run a modifying command. `is_valid`: what it names certainly exists, so a healthy network must not refuse it."""
         words = (*words, *self.options(command, *words))
-        if command in ("site key", "site revoke", "wallet notice"):
+        if command in ("site key", "site revoke", "site set", "wallet notice"):
             words += next((user.root_options for user in self.all if home in user.homes), ())
         if self.watch is None:
             return await self._run(home, command, words, is_valid)
