@@ -82,3 +82,24 @@ async def others_store_it(world):
 
 def test_another_publishers_copy_and_a_later_put_elsewhere_are_served(tmp_path):
     play(others_store_it, tmp_path)
+
+
+async def a_program_removes_and_restores(world, options):
+    _, me = await begin(world, 4)
+
+    async def program():
+        async with Client(me.home.home.root) as client:
+            stored = await client.put(b"a note", max_cost="1", **options)
+            assert await client.read(stored) == b"a note"
+            await client.remove(stored)
+            with pytest.raises(NotFoundError):
+                await client.read(stored)
+            assert not (await client.restore(stored, max_cost="1")).problems
+            assert await client.read(stored) == b"a note"
+
+    await world.embed(me.home, "script").call(program())
+
+
+@pytest.mark.parametrize("options", [{}, {"private": True}], ids=["public", "private"])
+def test_a_client_stops_reading_at_once_what_it_removes_and_restores_it_by_its_result(tmp_path, options):
+    play(a_program_removes_and_restores, tmp_path, options)

@@ -77,6 +77,9 @@ class Reader:
     def disk_cache(self) -> DiskCache | None:
         return self._contents.disk
 
+    def note_removed(self, contents: Sequence[CID]) -> None:
+        self._contents.note_removed(contents)
+
     def _aliases(self, content: CID, name: str) -> list[Path]:
         """The paths that an object was put from, and its names."""
         notes = self._catalog.histories.notes([content])[content]

@@ -292,6 +292,7 @@ async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
 
 async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[str]:
     """Tell the home's own servers. Returns a sentence if that fails."""
+    client.note_removed(contents)
     try:
         await asyncio.to_thread(drop_copies, client.home, (cid for cid in contents if not client.catalog.references(cid)))
     except DDSError as error:

@@ -80,7 +80,7 @@ class _Target:
 
 def how_to_take_back(site: str) -> str:
     publish = shlex.join(["dds", "publish", "DIR", "--name", printable(site), "--keep", "1"])
-    return f"publish the site without it ({publish}), and then erase the old versions with the command that this prints"
+    return f"publish the site without it, and take the old versions offline: {publish}"
 
 
 def _require_whole(target: _Target, verb: str) -> None:

@@ -8,7 +8,7 @@ orders the sources.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from itertools import chain, count
 from typing import Any, Final
@@ -68,6 +68,11 @@ class ContentHandles:
             self._held.pop(next(iter(self._held))).rest()
         return held
 
+    def note_removed(self, contents: Iterable[CID]) -> None:
+        """This process has removed them, so their next read must not wait for the regular check."""
+        for handle in filter(None, map(self._held.get, contents)):
+            handle.checked_until_s = float("-inf")
+
     async def close(self) -> None:
         self.is_closed = True
         await cancel_all(self.under_way)
@@ -87,7 +92,7 @@ class ContentHandle:
         self._held = held
         self._search: _Search | None = None
         self._resting: set[asyncio.Task[None]] = set()
-        self._checked_until_s = float("-inf")  # in event loop time
+        self.checked_until_s = float("-inf")  # in event loop time
         self._outlasted_ms: int | None = None  # the home's removal after which nodes have shown another copy
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
@@ -125,13 +130,13 @@ class ContentHandle:
     async def _check_servable(self) -> None:
         """The caches and the current search know nothing of removals, which any process of the home may make."""
         self._check_open()
-        if self.own is None or (now_s := asyncio.get_running_loop().time()) < self._checked_until_s:
+        if self.own is None or (now_s := asyncio.get_running_loop().time()) < self.checked_until_s:
             return
         through_ms = self.own.offline_through(self.root.cid)
         if through_ms is not None and through_ms != self._outlasted_ms:
             await self.confirm()
             self._outlasted_ms = through_ms
-        self._checked_until_s = now_s + REMOVAL_NOTICED_S
+        self.checked_until_s = now_s + REMOVAL_NOTICED_S
 
     def _check_open(self) -> None:
         if self._held.is_closed:

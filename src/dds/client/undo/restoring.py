@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import AsyncExitStack, closing, contextmanager
+from contextlib import AsyncExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass, field, replace
 
 from msgspec import structs
@@ -18,6 +18,7 @@ from dds.client.buckets.restoring import BucketRestore, planning
 from dds.client.discovery.resolver import Resolver, own_manifest
 from dds.client.discovery.upkeep import upkeep
 from dds.client.erasing import purge_due
+from dds.client.links import parse_link
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.name_uses import RESTORE
@@ -80,6 +81,14 @@ class Restore:
         return replace(self, buckets=buckets, total=self.total + buckets.cost, notes=notes, problems=problems)
 
 
+def _without_key(text: str) -> str:
+    """A private link stands for its ContentID, as in the removal. Its key must not appear in a message."""
+    with suppress(InputError):
+        if (link := parse_link(text)).key:
+            return "/".join(filter(None, (cid_text(link.cid), link.path)))
+    return text
+
+
 @upkeep
 async def restore(
     client: ClientSession,
@@ -107,7 +116,7 @@ async def restore(
     client.catalog.check_writable()
     first_ms, last_ms = (at_ms.first_ms, at_ms.last_ms) if isinstance(at_ms, Span) else (at_ms, at_ms)
     choice = Choice(client, await find_removed(client, with_unfinished=True), first_ms, erased, last_ms=last_ms)
-    await choice.make([await asyncio.to_thread(stored_name, client.catalog, each, RESTORE) for each in names])
+    await choice.make([await asyncio.to_thread(stored_name, client.catalog, _without_key(each), RESTORE) for each in names])
     work = _Restoring(client, choice, term, is_whole_home=not names)
     async with AsyncExitStack() as stack:
         buckets = None
