@@ -52,19 +52,22 @@ async def recording(
     needs, notes = await asyncio.to_thread(
         lambda: (catalog.terms.needs(list(contents)), {cid: catalog.content(cid) or catalog.posts.get(cid) for cid in contents})
     )
-    privates = await asyncio.to_thread(catalog.care.privates, contents)
+    privates, queued = await asyncio.to_thread(lambda: (catalog.care.privates(contents), catalog.removed.to_withdraw()))
+    # What an earlier removal has left to do must survive the failure of this one.
+    new = [cid for cid in online if cid not in queued or notes[cid] is not None]
 
     def through_ms(cid: CID) -> int:
         return max(client.network.now_ms(), note.put_ms + REPACKS_MS_MAX if (note := notes[cid]) else 0)
 
-    def queue_withdrawals() -> None:
-        for cid in online:
+    def queue_withdrawals(objects: Collection[CID]) -> None:
+        for cid in objects:
             catalog.removed.begin_withdrawal(cid, through_ms(cid))
 
     def record(now_ms: int, is_finished: bool) -> None:
-        queue_withdrawals()  # again, since another process drops those that are still listed
+        affected = online if is_finished else new
+        queue_withdrawals(affected)  # again, since another process drops those that are still listed
         catalog.removed.cancel_withdrawals(
-            cid for cid in online if catalog.references(cid) or (notes[cid] is None and not is_finished)
+            cid for cid in affected if catalog.references(cid) or (notes[cid] is None and not is_finished)
         )
         for cid, note in notes.items():
             if (note is not None or is_finished) and not catalog.references(cid):
@@ -79,7 +82,7 @@ async def recording(
                     catalog.removed.begin_erasure(cid, through_ms(cid))
 
     if online and not catalog.refusal:  # first, so that no kill leaves an object removed and online for good
-        await asyncio.to_thread(catalog.database.batch, "recording a removal", queue_withdrawals)
+        await asyncio.to_thread(catalog.database.batch, "recording a removal", lambda: queue_withdrawals(new))
     is_finished = False
     try:
         yield
