@@ -39,7 +39,6 @@ from dds.primitives.ids import SegmentID
 from dds.protocol.references import POSTS_NAME, Role
 from dds.protocol.renewal_forecast import after_renewals, in_grace
 from dds.protocol.terms import LedgerSnapshot, content_end, is_released, paid_until_ms
-from dds.runtime.dates import LAST_MS
 from dds.runtime.tasks import cancel_all
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import HealthRecord, Private, RenewalSetting
@@ -53,6 +52,7 @@ MANIFESTS_AT_ONCE: Final = 32
 MANIFESTS_PATIENCE_S: Final = 20.0  # for all unread manifests together; the next command continues with the rest
 LIST_PATIENCE_S: Final = 5.0  # shorter, for commands that only display
 CONTENTS_PER_PAGE: Final = 1000
+FORECAST_MS_MAX: Final = 1 << 62  # a large balance lasts longer than SQLite's integers can say
 # A time in the catalog: the forecast for the log of posts without its endowments; 0 if it has none.
 POSTS_KEPT: Final = "posts-kept"
 
@@ -467,4 +467,4 @@ def _kept_of(terms: Mapping[CID, Term], before: Mapping[CID, Kept]) -> Iterator[
 def kept_until_ms(books: LedgerSnapshot, ahead: LedgerSnapshot, stripes: Mapping[SegmentID, int]) -> int | None:
     """Estimate until when an object lasts with automatic renewals; None if the ledger does not renew it."""
     end = content_end(ahead, stripes) if all(map(books.segments.get, stripes)) else None
-    return None if end is None else min(paid_until_ms(books.params, end), LAST_MS)  # a large balance outlasts any calendar
+    return None if end is None else min(paid_until_ms(books.params, end), FORECAST_MS_MAX)
