@@ -71,6 +71,7 @@ async def other_news(world):
     told, monitor.ping = await listen(it, host), lambda url: beats.append(world.scheduler.now_s)
     await it.dds(host, "node set", "--role", "ssn", "--role", "witness", "--role", "origin")
     await world.pay(id_text(host.home.identity().public))
+    await it.dds(host, "renew --auto off")
     await it.dds(host, "put", it.users.write({"": b"diary"}, "diary"), "--term", "30d", "--yes")
     await host.daemon.stop()
     await world.start(host).started()

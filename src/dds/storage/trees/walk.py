@@ -187,7 +187,19 @@ class Walk:
         if stat.S_ISDIR(mode):
             self._enter(directory_fd, name)
             return None
-        raise InputError(f"{self._where(name)} is {kind_text(mode)}: only files, directories and symbolic links can be stored")
+        raise InputError(
+            f"{self._where(name)} is {kind_text(mode)}: only files, directories and symbolic links can be stored",
+            hint=self._how_to_leave_out(name),
+        )
+
+    def _how_to_leave_out(self, name: bytes) -> str:
+        """Empty for the root."""
+        from dds.storage.trees.pattern_check import literal_pattern
+
+        if not self._frames:
+            return ""
+        pattern = printable(shlex.quote(literal_pattern("/" + os.fsdecode(self._inside(name)))))
+        return f"leave it out with --exclude {pattern}"
 
     # --- leaves -----------------------------------------------------------------------------------------------------------
 
@@ -291,13 +303,9 @@ class Walk:
             return
         is_small = 0 < size_bytes <= SEARCHED_BYTES_MAX
         if is_small and has_key(os.path.basename(os.fsdecode(name)), platforms.pread(fd, size_bytes, 0)):
-            from dds.storage.trees.pattern_check import literal_pattern
-
-            pattern = printable(shlex.quote(literal_pattern("/" + os.fsdecode(self._inside(name)))))
-            leave_out = f"leave it out with --exclude {pattern}, or " if self._frames else ""
             raise InputError(
                 f"{self._where(name)} is a private key, or contains one: anyone who reads it gains control of its account",
-                hint=f"{leave_out}store it privately with: dds backup",
+                hint=", or ".join(filter(None, (self._how_to_leave_out(name), "store it privately with: dds backup"))),
             )
         if name in (RULES_NAME, HEADERS_FILE) and len(self._frames) == 1:
             self._caveats.check_site_rules(name, platforms.pread(fd, RULES_BYTES_MAX + 1, 0))
