@@ -64,7 +64,7 @@ class Payer:
         """`source`: that of an earlier release, for the payer to run."""
         self.host, self.payments = lab.host("payer"), 0
         self.host.env |= {"PYTHONPATH": source} if source else {}
-        account = self.host.dds("wallet", "new")
+        account = self.host.json("wallet", "new")["account_checked"]
         self.host.dds("wallet", "new", "--wallet", "savings")
         shutil.copy(founder.home / "config.toml", self.host.home)
         founder.dds("wallet", "send", account, 10_000, "--yes")

@@ -131,7 +131,7 @@ async def stores_come_back_after_a_theft(world):
     await world.embed(stolen := it.home, "thief").call(attack(stolen.home))
     await wait_days(world, 13)
     it.home = me.home = world.new_host("new-server")
-    done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    done = await it.dds(it.home, "key revoke laptop --since", since, *backup, "--erased", "--yes")
     assert await grades(world, stolen) == ["fail"]
     for words in "the buckets: restored as at the restore point of", "4 buckets: media, ", "media/planted":
         assert any(words in note for note in done["notes"]), done["notes"]

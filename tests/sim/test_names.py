@@ -132,6 +132,7 @@ async def a_weaker_copy_leaves_the_originals_redundancy(world):
 async def files_are_named_like_the_products_own_objects(world):
     me = await begin(world, renews=False)
     laptop = me.other_home("laptop")
+    await me.dds(laptop, "catalog off")  # so only its pins protect its copies
     sizes = dict.fromkeys(("access.log", "a.head", "blog.site.head", "upload.0123456789abcdef.txt"), ANCHOR_BYTES)
     sizes |= dict.fromkeys(("posts.log", "s3.buckets.log"), anchor_bytes(1 << 20))
     files = {name: Random(name).randbytes(size) for name, size in sizes.items()}

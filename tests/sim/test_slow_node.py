@@ -50,6 +50,7 @@ async def seconds_to_rebuild(v):
 
 async def a_node_dies(world, slow_bytes_per_s, result):
     v = await village(world, 7, with_content=False, down_epochs=DOWN_EPOCHS)
+    await v.dds(v.home, "catalog off")  # it has the temporary paths, which would change the placement from run to run
     for number in range(SEGMENTS):
         film = v.users.write({"": Random(number).randbytes(4 * MIB - 50_000)}, "film")
         content = (await v.dds(v.home, "put", film, "--yes"))["content"]

@@ -237,7 +237,7 @@ async def servers_stop_on_their_first_day(world):
     since = await now(world)
     await world.embed(it.home, "thief").call(attack(it.home.home))
     it.home = me.home = world.new_host("new-server")
-    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--erased", "--yes")
     assert FILES.items() <= (await served(it)).items()
     await check_uploads(it, me)
 

@@ -24,7 +24,7 @@ from dds.gateway.hosting import Settings, hosting
 from dds.gateway.page.token import make_token
 from dds.ledger.records import ACCOUNTS
 from dds.primitives.cid import cid_of
-from dds.primitives.ids import id_text
+from dds.primitives.ids import account_text
 from dds.primitives.money import TOKEN, format_tokens
 from dds.primitives.units import MIB
 from dds.protocol.references import reference_of
@@ -134,7 +134,7 @@ def test_a_file_a_site_and_a_bucket_have_one_date_everywhere(
 
         def keep_only(amount: int) -> None:
             balance = world.paid.desk.replica.find(ACCOUNTS, CREATOR.public).balance
-            world.dds(home, "wallet", "send", id_text(OPERATOR.public), format_tokens(balance - amount), "--yes")
+            world.dds(home, "wallet", "send", account_text(OPERATOR.public), format_tokens(balance - amount), "--yes")
 
         keep_only(TOKEN // 400)
         rows = same_everywhere(world, home, port, token)

@@ -405,9 +405,9 @@ def test_commands_say_what_they_do_with_the_log(
                 told = json.loads(dds("put", "-", "-y", "--json"))
             assert (told["class_name"], wait(here.read(parse_cid(told["content"])))) == (expected, data_of("piped", size))
 
-        wait(here.put("regretted"))
-        assert "run: dds restore regretted" in dds("rm", "regretted", "-y")
         post = wait(here.put("post"))
+        wait(here.put("regretted"))
+        assert "run: dds restore regretted" in dds("rm", "regretted", "-y")  # it packs the others together
         tiered = json.loads(dds("tier", "auto", post.link, "--budget", "0.1", "--after", "30d", "-y", "--json"))
         assert [each["content"] for each in tiered["left"]] == [post.link] and not tiered["failed"]  # too small to archive
         assert wait(classes(here.client)) == {"caf\\xe9": "small", "-": "small", "post": "small", "posts.log": "small"}

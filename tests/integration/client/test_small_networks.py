@@ -19,7 +19,7 @@ from dds.primitives.money import TOKEN
 from dds.primitives.units import MIB
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.upgrade_journal import UpgradeJournal
-from dds.wire.ledger import SetContract, SetRoles, TopUp
+from dds.wire.ledger import SetContract, SetRenewalBudget, SetRoles, TopUp
 from tests.integration.node.test_sealed_content import connect
 from tests.support.ledger.ledger_desk import CREATOR
 from tests.support.network.paid_network import PaidNetwork, paid_network
@@ -91,6 +91,7 @@ async def test_an_upgrade_keeps_term_escrow_and_manifests_though_it_is_cut_off(
         site.mkdir()
         (site / "film").write_bytes(DATA)
         contract = contract_id(CREATOR.public, "small-1-2")
+        await paid.ledger.submit(CREATOR, SetRenewalBudget(0))  # or the nodes would widen it themselves
         async with open_client(paid.desk.home) as client:
             await resize(paid, 2)
             with pytest.raises(LedgerRefused, match=r"(?s)needs 3 storage nodes, but the network has 2.*-k 1 -m 1"):

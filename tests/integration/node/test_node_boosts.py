@@ -17,7 +17,7 @@ from dds.primitives.money import MILLION, TOKEN
 from dds.protocol.popularity import RATE_HALF_LIFE_MS, READ, Popularity
 from dds.protocol.tiering import BOOST_MS, boost_end, boosted_geometry
 from dds.storage.homes.policy_file import load_policy
-from dds.wire.ledger import SetMoveBudget
+from dds.wire.ledger import SetMoveBudget, SetRenewalBudget
 from tests.integration.client.test_mend import read
 from tests.integration.client.test_small_networks import resize
 from tests.integration.node.test_node_tiering import start_tiering
@@ -46,6 +46,7 @@ async def test_a_popular_post_gains_parity_within_the_budget_and_loses_it(tmp_pa
     async with paid_network(tmp_path, 12) as paid, AsyncExitStack() as stack:
         connect(paid)
         await resize(paid, 5)
+        await paid.ledger.submit(CREATOR, SetRenewalBudget(0))  # so it gets no consent to widening besides the boost
         async with open_client(paid.desk.home) as client:
 
             async def boost(budget: int) -> Boosts:
