@@ -101,7 +101,8 @@ async def purged_unasked(world):
     for days, is_repacked in (6, False), (2, True):
         await world.leap(days * DAY_S)
         await asyncio.sleep(40)
-        assert (await segment() != pack) == is_repacked and await is_readable(world, it, posts[0])
+        assert (await segment() != pack) == is_repacked
+        assert [await is_readable(world, it, post) for post in posts[:2]] == [False, True]
 
 
 def test_the_daemon_purges_a_removed_post_after_a_week(tmp_path):

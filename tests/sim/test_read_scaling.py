@@ -26,6 +26,7 @@ async def costs_of(it, traffic, segments):
 
 async def reads_at_two_sizes(world):
     it = await archive_network(world, 4, segment_bytes=8_000)
+    await it.dds(it.home, "renew --auto off")  # with it, each entry on the ledger also has a consent to widening
     publish = publishing.Publishing.publish
 
     def in_sections(self, built):
