@@ -58,7 +58,7 @@ def share(
     """Print a link that opens only one file or folder of private content.
 
     It reads that part from the network and stores a copy under a new key, which ends with its term and is never
-    renewed automatically. Each run makes another copy, which 'dds rm --erase' takes offline sooner. Changing or erasing the
+    renewed automatically. Each run makes another copy, which 'dds rm' takes offline sooner. Changing or erasing the
     original does not affect it.
 
     If the local copy differs from the newest version, it asks. --yes does not answer that; --at states the version.
