@@ -1,5 +1,8 @@
 """A share ends with its term, while automatic renewal keeps the original. The real programs, in virtual time."""
 
+from dds.client.ended_shares import remove_ended_shares
+from dds.client.objects.shares import due_shares
+from dds.client.session import open_client
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_shares import archived, stranger
@@ -87,7 +90,13 @@ async def the_owner_returns(world):
     await it.dds(await it.users.restore(it.owner), "renew", extended["content"], "--term", "30d", "--yes")
     await world.leap(7.3 * DAY_S)
     await world.pass_epochs(1)
-    await it.dds(it.home, "list")
+
+    async def remove_with_old_records():  # a listing or the daily check would first bring them up to date
+        async with open_client(it.home.home) as client:
+            assert len(due_shares(client.catalog, world.now_ms())) == 2
+            await remove_ended_shares(client)
+
+    await world.embed(it.home, "daemon").call(remove_with_old_records())
     assert await me.names() == ["photos", "share/photos/will.txt"]
     assert [await opens(it, ended["link"], "finder"), await opens(it, extended["link"], "friend")] == [False, True]
 
