@@ -20,6 +20,7 @@ from harness.sim.tester.uploads import Uploads
 from harness.sim.tester.users import User, Users
 from harness.sim.tester.world import Host
 
+READ_COST_MAX: Final = "0.01"  # tokens for one file
 PAUSES_S: Final = (8.0, 40.0, 120.0)  # before further attempts: nodes that have just returned need a moment
 HOMES_MAX: Final = 4  # of a user, so that they meet
 
@@ -72,12 +73,12 @@ class Reading:
         return problem or (await self._private_keys(home, listed) if user.root_options else "")
 
     async def problem_with(self, user: User, home: Host, contents: Collection[str]) -> str:
-        """Read those of the promised objects."""
+        """Read those of the promised objects, and pay for it where the nodes have lowered their free allowance."""
         began = instant()
         objects = [each for each in user.promises.due(self._world.now_ms(), began) if each.content in contents]
         reader = self._world.embed(home, f"{home.name}: reader")
         try:
-            return await reader.call(self._read(home, objects, [], began))
+            return await reader.call(self._read(home, objects, [], began, READ_COST_MAX))
         except DDSError as error:
             return f"nothing of {user.name} can be read: {error.message}"
         finally:
@@ -93,11 +94,13 @@ class Reading:
                 self._world.history.counts["private keys read back"] += 1
         return ""
 
-    async def _read(self, home: Host, objects: Sequence[Object], sites: Sequence[Site], began: float) -> str:
+    async def _read(
+        self, home: Host, objects: Sequence[Object], sites: Sequence[Site], began: float, max_cost: str | None = None
+    ) -> str:
         async with Client(home.home.root) as client:
             for each in objects:
                 try:
-                    if not await _has(client, each.link, each.files):
+                    if not await _has(client, each.link, each.files, max_cost):
                         raise Violation(f"{each.name} reads back with other bytes")
                 except DDSError as error:
                     return f"{each.name} ({each.content}) cannot be read: {error.message}"
@@ -146,11 +149,11 @@ class Reading:
         return await self._buckets.check(server)
 
 
-async def _has(client: Client, link: str, files: Files) -> bool:
+async def _has(client: Client, link: str, files: Files, max_cost: str | None = None) -> bool:
     content, mark, key = link.partition("#")
     for path, data in files.items():
         try:
-            if await client.read(f"{content}{'/' if path else ''}{path}{mark}{key}") != data:
+            if await client.read(f"{content}{'/' if path else ''}{path}{mark}{key}", max_cost=max_cost) != data:
                 return False
         except NoEntryError:
             return False
