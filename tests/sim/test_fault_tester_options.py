@@ -72,7 +72,8 @@ LEFT_OUT = {
     },
     "it moves nothing": {"endow": "--spend"},
     "it only opens the backup": dict.fromkeys(
-        ("site key", "site revoke", "key protect", "key revoke", "key add", "key fund"), "--backup --passphrase-file"
+        ("site key", "site revoke", "site set", "key protect", "key revoke", "key add", "key fund"),
+        "--backup --passphrase-file",
     ),
     "it only fills in an operator's transaction": {
         "ledger vote": "--withdraw --against",
