@@ -131,9 +131,25 @@ class Erasures(Objects):
         calm = self._users.calm()
         answer = await self._users.dds(home, "rm", cid_text(content), "--yes")
         if answer.ok and self._users.stayed(calm) and not answer.results[0]["still_readable"]:
-            if "did not answer" not in answer.stderr and "the nodes" in await self._servers(content):
+            if "did not answer" not in answer.stderr and await self._is_served_by_holders(content):
                 raise Violation(f"after its removal, {cid_text(content)} is served by the nodes")
             self._world.history.counts["removals checked"] += 1
+
+    async def _is_served_by_holders(self, content: CID) -> bool:
+        """An ordinary read may come from an edge's cache, which has a day to notice; `check` holds it to that."""
+
+        async def ask() -> None:
+            async with open_client(self._world.founder.home) as client, client.reading(content) as (handle, _):
+                await handle.confirm()
+
+        reader = self._world.embed(self._world.founder, "reader")
+        try:
+            await reader.call(ask())
+        except DDSError:
+            return False
+        finally:
+            reader.process.end()
+        return True
 
     def _note(self, erased: _Erased) -> None:
         self._erased.append(erased)
