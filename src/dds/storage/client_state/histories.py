@@ -125,8 +125,9 @@ class Histories:
         """The sources of private versions that are this path, contain it, or lie in it; all as `source_of` spells them."""
         own = [os.fsencode(each) for each in (Path(path), *Path(path).parents)]
         below = os.fsencode(os.path.join(path, ""))
+        marks = ",".join("?" * len(own))
         query = (
-            f"SELECT DISTINCT path FROM versions WHERE (path IN ({','.join('?' * len(own))}) OR (path > ? AND path < ?)) "  # noqa: S608
+            f"SELECT DISTINCT path FROM versions WHERE (path IN ({marks}) OR (path > ? AND path < ?)) "  # noqa: S608 - placeholders
             "AND (is_backup OR cid IN (SELECT cid FROM privates)) ORDER BY path"
         )
         values = *own, below, below[:-1] + bytes([below[-1] + 1])

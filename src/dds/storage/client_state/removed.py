@@ -133,8 +133,11 @@ class RemovedRecords:
 
     def to_withdraw(self) -> dict[CID, int]:
         """The erased and the removed objects that nodes may still serve, each with the latest date of its manifests."""
-        queued = "SELECT cid, through_ms FROM erasures UNION ALL SELECT cid, through_ms FROM withdrawals"
-        return dict(self._rows(f"SELECT cid, max(through_ms) FROM ({queued}) GROUP BY cid"))  # noqa: S608 - our own text
+        query = (
+            "SELECT cid, max(through_ms) "
+            "FROM (SELECT cid, through_ms FROM erasures UNION ALL SELECT cid, through_ms FROM withdrawals) GROUP BY cid"
+        )
+        return dict(self._rows(query))
 
     def end_withdrawal(self, cid: CID, through_ms: int) -> None:
         """A later removal of the same object stays queued."""
