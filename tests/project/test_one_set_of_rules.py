@@ -11,6 +11,7 @@ SOURCE = ROOT / "src/dds"
 MIGRATIONS = "ledger/migrations/"
 MAY_ASK = {
     "ledger/genesis.py": "a genesis names its first rules, and its bytes depend on them",
+    "ledger/rules_11.py": "all that the former rules do differently",
     "ledger/rules/upgrade.py": "the vote, and whether a state needs conversion",
     "node/audit/accepting.py": "a node casts its operator's vote",
     "ledger_client/client.py": "warns of rules that a vote has scheduled",

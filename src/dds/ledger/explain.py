@@ -52,6 +52,7 @@ NAMES: Final[dict[str, str]] = {
     "unheld": "no longer held for a reservation",
     "escrowed": "put into the contract's escrow",
     "refund": "returned from a contract to its publisher",
+    "refund-held": "a working key's refund, held for its notice period",
     "reserved": "earmarked in the escrow for a reservation",
     "unreserved": "no longer earmarked in the escrow",
     "rent": "rent prepaid for a segment",

@@ -11,7 +11,7 @@ class SettingChange(Message, frozen=True):
     time_ms: int
     entry: bytes  # its key in the state
     before: tuple[int | bool, ...]  # the values of its settings; empty: there was no entry
-    withdrawn: int = 0  # from a contract's escrow to the root
+    withdrawn: int = 0  # from a contract's escrow
 
 
 class WorkingKey(Message, frozen=True):
@@ -24,6 +24,16 @@ class WorkingKey(Message, frozen=True):
     heir: bytes = b""
     changes: tuple[SettingChange, ...] = ()  # oldest first
     stolen_epoch: int = -1  # from when a thief may have used it, as its revocation says
+
+
+class HeldRefunds(Message, frozen=True):
+    """A working key's refunds that wait for the end of a notice period (refunds.py)."""
+
+    parts: tuple[tuple[int, int], ...] = ()  # the epoch in which it is paid, and the amount; ascending
+
+    @property
+    def total(self) -> int:
+        return sum(amount for _, amount in self.parts)
 
 
 class KeyRing(Message, frozen=True):

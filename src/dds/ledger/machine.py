@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from dds.ledger import inventory
+from dds.ledger import inventory, refunds
 from dds.ledger.events import Event
 from dds.ledger.faults import Refused
 from dds.ledger.heirs import is_frozen
@@ -259,6 +259,7 @@ RULES: Final[dict[type, Rule]] = {
 EPOCH_STEPS: Final[tuple[EpochStep, ...]] = (
     witnesses.close_epoch,
     notices.end_overdue,
+    refunds.pay_due,
     inventory.freeze,
     locations.count_subnets,
     market.clear,

@@ -1,8 +1,8 @@
 """Money transfers between balances. Only emission creates money, and only burning destroys it.
 
-An account's balance changes only through `credit`, `refund` and `debit`, which emit an event. Any other is a record field that
-its rule changes next to the call here. `PURSES` lists them all, and `held` sums them; the sum must equal genesis + minted -
-burned (docs/spec/ledger.md, "Conservation").
+An account's balance changes only through `credit`, `credit_root` and `debit`, which emit an event. Any other is a record field
+that its rule changes next to the call here. `PURSES` lists them all, and `held` sums them; the sum must equal genesis + minted
+- burned (docs/spec/ledger.md, "Conservation").
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import require
 from dds.ledger.heirs import last_heir, working_key
+from dds.ledger.key_records import HeldRefunds
 from dds.ledger.read_records import ReadOffers
 from dds.ledger.records import (
     ACCOUNTS,
@@ -21,6 +22,7 @@ from dds.ledger.records import (
     CONTRACTS,
     DEPOSITS,
     ENDOWMENTS,
+    HELD_REFUNDS,
     MOVE_BUDGETS,
     NODES,
     OPERATORS,
@@ -54,7 +56,7 @@ def credit(state: State, account: bytes, amount: int, name: str, **fields: Any) 
     _add(state, last_heir(state, account), amount, name, **fields)
 
 
-def refund(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
+def credit_root(state: State, account: bytes, amount: int, name: str, **fields: Any) -> None:
     """Like `credit`, for money that a thief must not get: a working key's goes to its root, and stays there."""
     key = working_key(state, account)
     _add(state, account if key is None else key.root, amount, name, **fields)
@@ -139,6 +141,10 @@ def _replaced(entry: Replaced) -> int:
     return sum(each.held for each in entry.encodings)
 
 
+def _held_refunds(entry: HeldRefunds) -> int:
+    return entry.total
+
+
 def _chain(chain: Chain) -> int:
     return chain.treasury + chain.repair_reserve
 
@@ -154,6 +160,7 @@ PURSES: Final[dict[bytes, tuple[str, Callable[[Any], int]]]] = {
     CONTRACTS.prefix: ("escrow", _contract),
     SEGMENTS.prefix: ("prepaid rent", _segment),
     REPLACED.prefix: ("prepaid rent", _replaced),
+    HELD_REFUNDS.prefix: ("held refunds", _held_refunds),
     ENDOWMENTS.prefix: ("endowments", _endowment),
     MOVE_BUDGETS.prefix: ("tiering budgets", _move_budget),
     DEPOSITS.prefix: ("retrieval deposits", _deposit),

@@ -15,12 +15,13 @@ from msgspec.structs import replace
 
 from dds.ledger import rent
 from dds.ledger.params import GRACE_MS, HOUR_MS, Params
-from dds.ledger.records import Ended, Lapse, Notice, Segment, SponsorEntry
+from dds.ledger.records import Course, Ended, Lapse, Notice, Segment, SponsorEntry
 
 NOTICE_MS: Final = 14 * 24 * HOUR_MS  # with the default `grace_ms`
 EXPIRED_MS: Final = 60 * 24 * HOUR_MS  # likewise
 DRAFT_NOTICE_MS: Final = 6 * HOUR_MS  # likewise; a failed put that is repeated by then uploads nothing again
 NOTICE_MS_MAX: Final = 366 * 24 * HOUR_MS  # a mistyped period binds the account for as long
+LATE_EPOCHS: Final = 2  # an erasure waits this long for the rent clock, so that its holders' last epochs are paid
 LAPSES_MAX: Final = 64  # per segment
 ALL_STRIPES: Final = -1
 
@@ -55,6 +56,24 @@ def notice_epochs(params: Params, chosen: Notice | None, epoch: int) -> int:
     return chosen.epochs if epoch >= chosen.since_epoch else chosen.former_epochs
 
 
+def with_notice(entry: SponsorEntry, clock: int, period: int) -> SponsorEntry:
+    """A sponsorship that is released at this rent clock. It pays for the present epoch, or its first one, and then `period`.
+
+    If its prepaid time ends before the notice does, it expires then, so that nodes keep the data all the same.
+    """
+    end = max(entry.start_epoch, clock) + 1 + period
+    leaving = replace(entry, course=int(Course.LEAVING), has_notice=True)
+    if entry.end_epoch < end:
+        return leaving
+    return replace(leaving, end_epoch=end, cut_epochs=entry.end_epoch - end, is_final=True)
+
+
+def staying(entry: SponsorEntry, end: int) -> SponsorEntry:
+    """The sponsorship until `end`, neither released, erased nor cancelled."""
+    paid = replace(entry, end_epoch=end, course=int(Course.PAID), is_cancelled=False)
+    return replace(paid, has_notice=False, cut_epochs=0, is_final=False, kept_epochs=0, erased_by=0)
+
+
 def unpaid_epochs(params: Params, entry: SponsorEntry) -> int:
     """How long nodes keep a sponsorship's stripes after its end."""
     return entry.kept_epochs if entry.is_final else expired_epochs(params)
@@ -66,11 +85,11 @@ def kept_until(params: Params, entry: SponsorEntry, end_epoch: int) -> int:
     return min(until, entry.erased_by or until)
 
 
-def with_lapse(lapses: Sequence[Lapse], new: Lapse, epoch: int) -> tuple[Lapse, ...]:
+def with_lapse(lapses: Sequence[Lapse], new: Lapse, epoch: int, *, replaces_own: bool = True) -> tuple[Lapse, ...]:
     """For its stripes, `new` replaces the lapses that are over and its publisher's own. Nobody shortens another's."""
     trimmed = (
         replace(each, stripes=each.stripes & ~new.stripes)
-        if each.publisher == new.publisher or each.until_epoch <= epoch
+        if (replaces_own and each.publisher == new.publisher) or each.until_epoch <= epoch
         else each
         for each in lapses
     )

@@ -15,7 +15,7 @@ import msgspec
 from msgspec.structs import astuple
 
 from dds.ledger.host_records import Ballot, Hosting, Payouts, Voters
-from dds.ledger.key_records import KeyRing, Predecessors, WorkingKey
+from dds.ledger.key_records import HeldRefunds, KeyRing, Predecessors, WorkingKey
 from dds.ledger.location_records import LocationVotes, Survey
 from dds.ledger.params import Params
 from dds.ledger.point_records import Pauses, PointSeries, RestorePoint
@@ -351,7 +351,7 @@ class Upgrade(Message, frozen=True, forbid_unknown_fields=False):
     """
 
     version: int = 1
-    since_epoch: int = 0
+    since_epoch: int = 0  # the first epoch of rules 11; later votes leave it
     former_network: str = ""  # signatures under this name
     former_until: int = 0  # stay valid before this epoch
     next_version: int = 0  # 0: nothing is scheduled
@@ -450,6 +450,7 @@ POINT_SERIES: Final = Table(b"T", PointSeries)  # series_id
 RESTORE_POINTS: Final = Table(b"U", RestorePoint)  # point_id
 PAUSES: Final = Table(b"Z", Pauses, hot=True)  # identifier: empty
 WORKING_KEYS: Final = Table(b"K", WorkingKey)  # account
+HELD_REFUNDS: Final = Table(b"Y", HeldRefunds)  # working key
 KEY_RINGS: Final = Table(b"Q", KeyRing)  # root
 PREDECESSORS: Final = Table(b"I", Predecessors)  # heir
 READ_FUNDS: Final = Table(b"b", ReadFund)  # read_fund_id
@@ -461,7 +462,7 @@ TABLES: Final[tuple[Table[Any], ...]] = (
     HOSTING, HOST_CHANGES, BALLOT, VOTERS, PAYOUTS, VERDICTS,
     RENT, EARNINGS, TRAFFIC, CONVERTED, ENDED, REPLACED, NOTICES, SURVEY, LOCATION_VOTES,
     ROLLBACKS, MOVE_BUDGETS, RENEWAL_BUDGETS, REFUSALS, PASSED, FINES, WORKING_KEYS, KEY_RINGS, PREDECESSORS,
-    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES, NAMES,
+    ROSTERS, SEATS, EXCUSED, READ_FUNDS, READ_OFFERS, POINT_SERIES, RESTORE_POINTS, PAUSES, NAMES, HELD_REFUNDS,
 )  # fmt: skip
 BY_PREFIX: Final[dict[bytes, Table[Any]]] = {table.prefix: table for table in TABLES}
 

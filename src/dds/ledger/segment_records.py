@@ -74,6 +74,7 @@ class SponsorEntry(Message, frozen=True):
     is_final: bool = False  # it has a full notice, or is erased, so its end does not count as an expiry
     kept_epochs: int = 0  # if final: the part of the notice after `end_epoch`, which is unpaid
     erased_by: int = 0  # if erased: the epoch, not a value of the rent clock, in which it ends at the latest
+    is_cancelled: bool = False  # its notice began with its contract's cancellation
 
     @property
     def prepaid_end(self) -> int:
@@ -287,8 +288,8 @@ def _tiering_fields(tiering: Tiering) -> list[Any]:
 
 def _sponsor_fields(entry: SponsorEntry) -> tuple[Any, ...]:
     if entry.has_notice:
-        return astuple(entry)[: None if entry.erased_by else -1]
-    fields = astuple(entry)[:-5]
+        return astuple(entry)[: None if entry.is_cancelled else -1 if entry.erased_by else -2]
+    fields = astuple(entry)[:-6]
     if entry.from_account:
         return fields
     unused = 1 if entry.from_pool else 2 if entry.ceiling or entry.aid else 4 if entry.sealed else 5

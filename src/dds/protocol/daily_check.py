@@ -47,12 +47,13 @@ def released_entries(books: LedgerSnapshot, segment_id: SegmentID) -> list[Spons
     """Cancelling a contract is no release."""
     segment = books.segments[segment_id]
     own = [each for each in (segment.sponsors if segment else ()) if each.contract in books.contracts]
-    return [each for each in own if each.course == Course.LEAVING and books.contracts[each.contract].cancelled_epoch < 0]
+    leaving = (each for each in own if each.course == Course.LEAVING and not each.is_cancelled)
+    return [each for each in leaving if books.contracts[each.contract].cancelled_epoch < 0]
 
 
 def cover_of(books: LedgerSnapshot, segment_id: SegmentID) -> Cover:
     segment = books.segments[segment_id]
-    staying = [each for each in (segment.sponsors if segment else ()) if each.course != Course.LEAVING]
+    staying = [each for each in (segment.sponsors if segment else ()) if each.course != Course.LEAVING or each.is_cancelled]
     own = [each for each in staying if each.contract in books.contracts]
     released = 0
     for each in released_entries(books, segment_id):
@@ -60,7 +61,7 @@ def cover_of(books: LedgerSnapshot, segment_id: SegmentID) -> Cover:
     for each in own:
         released &= ~each.stripes
     ends_ms = [books.params.genesis_ms + (each.end_epoch + SLACK_EPOCHS) * books.params.epoch_ms for each in own]
-    is_cancelled = all(books.contracts[each.contract].cancelled_epoch >= 0 for each in own)
+    is_cancelled = all(each.is_cancelled or books.contracts[each.contract].cancelled_epoch >= 0 for each in own)
     terms = () if is_cancelled else tuple(zip((each.stripes for each in own), ends_ms, strict=True))
     return Cover(max(ends_ms, default=0), released, len(staying) > len(own), terms)
 

@@ -17,7 +17,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.protocol.renewal_forecast import after_renewals
-from dds.protocol.terms import LedgerSnapshot, Needs, Wish, content_end, own_end, plan_segment, wishes
+from dds.protocol.terms import LedgerSnapshot, Needs, Wish, content_end, is_cancelled, own_end, plan_segment, wishes
 
 SLACK_EPOCHS: Final = 2  # equal terms may end this far apart
 
@@ -149,7 +149,7 @@ def covered_end(books: LedgerSnapshot, needs: Needs, end_max: int) -> int:
 def is_broken(books: LedgerSnapshot, needs: Needs, promised_ms: int) -> bool:
     """Whether the ledger keeps an object for less than was promised. Cancelling its contract withdraws the promise."""
     for at in needs:
-        if (own := own_sponsors(books, at)) and all(books.contracts[each.contract].cancelled_epoch >= 0 for each in own):
+        if (own := own_sponsors(books, at)) and all(is_cancelled(books, each) for each in own):
             return False
     end = max(content_end(books, needs) or 0, books.epoch)
     return is_leaving(books, needs) or end + SLACK_EPOCHS < books.params.epoch_of(promised_ms)

@@ -100,11 +100,16 @@ def paid_until_ms(params: Params, end_epoch: int) -> int:
 
 
 def end_of(books: LedgerSnapshot, entry: SponsorEntry) -> int:
-    """A sponsor's first unpaid epoch. Cancelling a contract ends its sponsorships, unless its endowment continues them."""
+    """A sponsor's first unpaid epoch. A cancelled contract's may end at once, until the ledger has given them notice."""
     contract = books.contracts.get(entry.contract)
-    if contract is None or contract.cancelled_epoch < 0 or books.endowments.get(entry.contract):
+    if contract is None or contract.cancelled_epoch < 0 or entry.is_cancelled or books.endowments.get(entry.contract):
         return entry.end_epoch
     return min(entry.end_epoch, max(entry.start_epoch, contract.cancelled_epoch) + 1)
+
+
+def is_cancelled(books: LedgerSnapshot, entry: SponsorEntry) -> bool:
+    """Whether the publisher has cancelled this sponsorship's contract, even if a later put has opened it again."""
+    return entry.is_cancelled or (entry.contract in books.contracts and books.contracts[entry.contract].cancelled_epoch >= 0)
 
 
 def content_end(books: LedgerSnapshot, needs: Needs) -> int | None:

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from dds.ledger import rent
+from dds.ledger import rent, rules_11
 from dds.ledger.audit_money import check_state
 from dds.ledger.events import Event
 from dds.ledger.machine import TxResult
@@ -17,10 +17,12 @@ from dds.ledger.records import (
     CONTRACTS,
     RESERVATIONS,
     SEGMENTS,
+    UPGRADE,
     Contract,
     Node,
     Reservation,
     Segment,
+    Upgrade,
     contract_id,
     receipt_contract,
     reservation_id,
@@ -28,7 +30,17 @@ from dds.ledger.records import (
 from dds.primitives.hashing import sha256
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import TOKEN
-from dds.wire.ledger import OpenContract, RegisterSegments, Reserve, SegmentEntry, Sponsor, StripeRun, stripes_hash
+from dds.wire.ledger import (
+    CancelContract,
+    OpenContract,
+    RegisterSegments,
+    Reserve,
+    SegmentEntry,
+    Settle,
+    Sponsor,
+    StripeRun,
+    stripes_hash,
+)
 from dds.wire.receipts import RECEIPT_VERSION, Receipt, sign_receipt
 from tests.support.ledger.ledger_committee import NETWORK, Ledger, key_of
 
@@ -81,6 +93,13 @@ class Storage(Ledger):
             absent = (missing or {}).get(self.epoch, ())
             self.report_all(self.epoch, [number for number in self.storing if number not in absent])
             self.to_epoch(self.epoch + 1)
+
+    def cancel_at_once(self) -> None:
+        """Anna cancels her contract under rules 11, the only ones that end a sponsorship within an epoch."""
+        self.state.put(UPGRADE, b"", Upgrade(rules_11.VERSION))
+        self.state.keep()
+        self.ok(self.anna, CancelContract(self.contract_id()))
+        self.ok(self.anna, Settle([sha256(b"one")]))
 
     def assert_sound(self) -> None:
         decoded = [(key, msgspec.msgpack.decode(raw, type=BY_PREFIX[key[:1]].kind)) for key, raw in self.base.items()]

@@ -110,11 +110,10 @@ def test_the_clock_of_1970_is_got_over() -> None:
 # -- the engine -------------------------------------------------------------------------------------------------------------
 
 
-async def test_a_ledger_with_a_block_from_the_future_goes_on(tmp_path: Path) -> None:
+async def test_a_ledger_with_a_block_of_next_year_goes_on(tmp_path: Path) -> None:
     genesis = small_genesis(genesis_ms=wall_clock_ms(), epoch_ms=100)
     replica = Replica.open(tmp_path / "ledger.sqlite", genesis)
-    ahead_ms = 2 * HOUR_MS  # 72,000 of these epochs, each of which the ledger checks for erasures
-    replica.apply(1, wall_clock_ms() + ahead_ms, [transfer(0, network=sealed_name(genesis))])
+    replica.apply(1, wall_clock_ms() + 365 * DAY_MS, [transfer(0, network=sealed_name(genesis))])
     replica.commit()
     engine, epoch = EmbeddedEngine(replica), replica.epoch
     await engine.start()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from dds.ledger.notice import default_notice_epochs
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, SEGMENTS, Endowment
 from dds.ledger.rules.content_endowments import endowed_contract_id
 from dds.ledger.rules.gaps import parts
@@ -116,8 +117,12 @@ def test_a_publisher_who_cancels_gets_its_own_rent_back_on_every_segment() -> No
     arena, names = stored(3, term=50)
     arena.ok(GIVER, Endow(arena.contract_id(PUBLISHER), TOKEN))
     arena.ok(PUBLISHER, CancelContract(arena.contract_id(PUBLISHER)))
-    refunds = [event.delta for event in arena.ok(PUBLISHER, Settle(sorted(names))).events if event.name == "refund"]
-    assert refunds == [3 * PRICE * 50 * 110 // 100] * 3
+    arena.ok(PUBLISHER, Settle(sorted(names)))
+    paid = 1 + default_notice_epochs(arena.params)
+    arena.turn(paid + 3)
+    refunds = [event.delta for event in arena.named("refund") if event.segment]
+    assert paid < 50 and refunds == [3 * PRICE * 50 * 110 // 100 - 3 * PRICE * paid] * 3
+    assert all(arena.segment(name).sponsors for name in names)
 
 
 def test_many_sponsors_share_a_segment_and_its_holders_earn_exactly_its_rent() -> None:

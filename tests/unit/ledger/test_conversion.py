@@ -43,7 +43,7 @@ from dds.ledger.records import (
 )
 from dds.ledger.rent import UNIT
 from dds.ledger.rules.rates import rates, told_in_epochs
-from dds.ledger.rules.upgrade import NEWEST, Unconverted
+from dds.ledger.rules.upgrade import NEWEST, OLDEST, Unconverted
 from dds.placement.selection import Bend
 from dds.primitives.errors import CorruptError, DiskFullError
 from dds.wire.codec import decode
@@ -84,7 +84,7 @@ def test_a_stored_ledger_keeps_its_balances_dates_holders_and_events(opened: Ope
     assert replica.needs_conversion and ends and events
     old.convert()
 
-    assert not replica.needs_conversion and replica.find(UPGRADE).version == NEWEST and replica.find(VOTERS).bonds
+    assert not replica.needs_conversion and replica.find(UPGRADE).version == OLDEST and replica.find(VOTERS).bonds
     assert balances(old) == money and holders(old) == held
     assert dates(old) == {at: end + (name == VOTED) for at, end in ends.items()}, "rules 1 had not charged the last epoch"
     assert replica.events(limit=len(events)) == events
@@ -119,8 +119,8 @@ def test_every_host_and_release_converts_to_the_same_root(opened: Opening, name:
     assert old.replica.root.hex() == root
 
 
-def test_a_ledger_that_began_with_the_present_rules_is_not_converted(tmp_path: Path) -> None:
-    with closing(Replica.open(tmp_path / "ledger.sqlite", new_genesis("blogs", Params(genesis_ms=5)))) as replica:
+def test_a_ledger_that_began_with_rules_11_is_not_converted(tmp_path: Path) -> None:
+    with closing(Replica.open(tmp_path / "ledger.sqlite", new_genesis("blogs", Params(genesis_ms=5), rules=OLDEST))) as replica:
         assert (
             not replica.needs_conversion
             and replica.root.hex() == "390f55c1a6999f79b637acb4e193e41ed7faf3bd9b6f9cab5f0edbe822e83aea"
@@ -310,7 +310,7 @@ def test_an_open_reservation_keeps_its_relaxed_rules(opened: Opening) -> None:
     assert old.replica.find(RESERVATIONS, b"r" * 32).relaxed_rules() == (bend,)
 
 
-@pytest.mark.parametrize(("scheduled", "left"), [(NEWEST, 0), (NEWEST + 1, NEWEST + 1)])
+@pytest.mark.parametrize(("scheduled", "left"), [(OLDEST, 0), (NEWEST, NEWEST)])
 def test_only_a_vote_for_later_rules_stays_scheduled(opened: Opening, scheduled: int, left: int) -> None:
     old = opened(RULES_10)
     old.rewrite({UPGRADE.key(): replace(old.replica.find(UPGRADE), next_version=scheduled, next_epoch=10**6)})

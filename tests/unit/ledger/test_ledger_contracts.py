@@ -136,16 +136,14 @@ def test_a_cancelled_contract_returns_its_escrow_at_once_and_takes_part_in_nothi
         assert ledger.send(ledger.anna, body).code == "contract-cancelled"
 
 
-def test_a_cancelled_contract_opens_anew_when_nothing_of_it_is_left(ledger: Storage) -> None:
+def test_a_cancelled_contract_opens_anew_without_its_reservations(ledger: Storage) -> None:
     ledger.store()
     (reservation,) = ledger.reserve()
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
-    reopen = OpenContract("standard", 2, 1, TERM, PRICE_MAX, 5)
-    assert ledger.send(ledger.anna, reopen).code == "contract-in-use"
-    ledger.ok(ledger.bert, CancelReservations([reservation]))  # nobody waits for it: anyone may
-    ledger.to_epoch(3)
-    ledger.ok(ledger.bert, Settle([sha256(b"one")]))
-    ledger.ok(ledger.anna, reopen)
+    ledger.ok(ledger.anna, OpenContract("standard", 2, 1, TERM, PRICE_MAX, 5))
+    assert ledger.send(ledger.anna, CancelReservations([reservation])).code == "no-such-reservation"
+    assert (ledger.contract().escrow, ledger.contract().reserved, ledger.contract().segments) == (5, 0, 1)
+    ledger.assert_sound()
     assert ledger.contract().reservations == 2  # its ids go on: an old receipt fits no new reservation
 
 

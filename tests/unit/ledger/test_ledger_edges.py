@@ -22,12 +22,10 @@ from dds.wire.ledger import (
     TX_TAG,
     TX_VERSION,
     AddReceipts,
-    CancelContract,
     DrainPool,
     Endow,
     ExtendSegments,
     Loss,
-    OpenContract,
     RegisterSegments,
     ReportLoss,
     Reserve,
@@ -198,12 +196,6 @@ def test_what_is_minted_in_an_epoch_is_gone_from_its_budget(ledger: Storage) -> 
 def entry_of(ledger: Storage) -> SponsorEntry:
     (entry,) = ledger.segment().sponsors
     return entry
-
-
-def test_a_cancelled_contract_does_not_open_anew_while_it_sponsors_a_segment(ledger: Storage) -> None:
-    ledger.store()
-    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
-    assert ledger.send(ledger.anna, OpenContract("standard", 2, 1, 5, 5_000, 0)).code == "contract-in-use"
 
 
 def test_another_beacon_draws_other_nodes(ledger: Storage) -> None:

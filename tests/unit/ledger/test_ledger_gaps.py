@@ -10,9 +10,9 @@ from dds.ledger.rules.rates import earned
 from dds.placement.roles import SSN
 from dds.primitives.money import TOKEN
 from dds.wire.ledger import (
-    CancelContract,
     CollectPay,
     Endow,
+    EraseSegments,
     HandOver,
     Loss,
     Redraw,
@@ -21,6 +21,7 @@ from dds.wire.ledger import (
     SetRenewing,
     Settle,
     Sponsor,
+    Unsponsor,
 )
 from tests.support.ledger.ledger_arena import Arena, key_of
 
@@ -200,8 +201,8 @@ def test_the_common_reserve_makes_up_what_the_own_one_lacks_and_gets_back_what_i
     assert market.stored.sponsors[0].aid == aid.amount, "the own reserve pays first"
     market.ok(market.node_key(new), CollectPay(new))  # books what it missed before its first audit
     before = market.state.chain.repair_reserve
-    market.ok(ANNA, CancelContract(market.contract_id(ANNA)))
-    market.ok(BERT, Settle([market.name]))
+    market.ok(ANNA, Unsponsor(market.contract_id(ANNA), [market.name]))
+    market.ok(ANNA, EraseSegments([market.name], 0))
     assert market.state.chain.repair_reserve == before + aid.amount
     market.assert_sound()
 
@@ -211,12 +212,13 @@ def test_aid_is_spent_when_the_own_reserve_is_and_goes_back_when_the_ask_falls()
     market.fill_common_reserve(75_000)
     market.raise_asks(2_500)
     new = market.replace_holder(0)
+    grace = market.stored.sponsors[0].reserve // 2
     market.turn(40)
     assert market.pay_an_epoch(new) == 2_500
     market.ok(BERT, Settle([market.name]))
     market.ok(market.node_key(new), CollectPay(new))
     entry, before = market.stored.sponsors[0], market.state.chain.repair_reserve
-    assert entry.reserve == 0 < entry.aid < market.named("repair-aid")[0].amount
+    assert entry.reserve == grace > 0 and 0 < entry.aid < market.named("repair-aid")[0].amount
     market.ask(new, PRICE)
     market.turn()
     market.ok(BERT, Settle([market.name]))

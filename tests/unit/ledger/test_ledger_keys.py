@@ -7,12 +7,13 @@ from typing import get_args
 import pytest
 from msgspec.structs import replace
 
-from dds.erasure.geometry import built_in_contracts
+from dds.erasure.geometry import SHARES_CONTRACT, built_in_contracts
 from dds.ledger.money import balance
 from dds.ledger.notice import notice_epochs
 from dds.ledger.records import (
     DEPOSITS,
     ENDOWMENTS,
+    HELD_REFUNDS,
     MOVE_BUDGETS,
     NOTICES,
     OPERATORS,
@@ -96,13 +97,45 @@ def test_an_erasure_is_undone_on_the_last_day_with_all_prepaid_time(notice):
     assert ledger.send(KEY, wire.Transfer(ledger.bert.public, 1)).code == "key-revoked"
 
 
-def test_an_erasure_needs_no_root_but_its_refund_goes_there():
+def test_an_erasure_needs_no_root_but_its_refund_waits_for_another_notice_period():
     ledger = protected()
     money = has(ledger, KEY)
     erase(ledger)
     wait(ledger, NOTICE + 3)
     assert discarded(ledger) <= ledger.epoch
-    assert has(ledger, KEY) == money and has(ledger, ledger.anna) > 0
+    ((due, amount),) = ledger.state.find(HELD_REFUNDS, KEY.public).parts
+    assert due == ledger.named("refund-held")[0].epoch + 1 + NOTICE
+    wait(ledger, due - ledger.epoch - 1)
+    assert has(ledger, KEY) == money
+    wait(ledger, 1)
+    assert (has(ledger, KEY), has(ledger, ledger.anna)) == (money + amount, 0)
+    assert ledger.state.find(HELD_REFUNDS, KEY.public) is None
+
+
+def test_the_held_refund_of_a_revoked_key_goes_to_its_heir():
+    ledger = protected()
+    erase(ledger)
+    wait(ledger, NOTICE + 3)
+    held = ledger.state.find(HELD_REFUNDS, KEY.public).total
+    succeed(ledger, KEY, HEIR, 0)
+    money = has(ledger, HEIR)
+    ledger.to_epoch(ledger.epoch + 10 * NOTICE, stepping=False)
+    assert (has(ledger, KEY), has(ledger, HEIR)) == (0, money + held)
+    ledger.assert_sound()
+
+
+@pytest.mark.parametrize("epochs", [NOTICE, NOTICE + 1])
+def test_a_revocation_returns_a_withdrawal_only_while_it_is_held(epochs):
+    ledger = protected()
+    ledger.ok(KEY, wire.Transfer(ledger.anna.public, 2 * DEPOSIT))
+    money = has(ledger, KEY)
+    ledger.ok(KEY, wire.WithdrawEscrow(ledger.contract_id(KEY), DEPOSIT))
+    wait(ledger, epochs)
+    succeed(ledger, KEY, HEIR, 0)
+    wait(ledger, NOTICE)
+    paid_out = DEPOSIT * (epochs > NOTICE)
+    assert (has(ledger, HEIR), ledger.contract(HEIR).escrow) == (money + paid_out, DEPOSIT - paid_out)
+    assert has(ledger, ledger.anna) == 2 * DEPOSIT
 
 
 def test_what_ended_during_the_theft_counts_as_expired():
@@ -240,3 +273,13 @@ def test_every_account_of_a_random_history_can_move(seed):
             assert world.send(root, body).ok
     assert segments
     world.end_block()
+
+
+def test_a_thief_cannot_end_expired_data_early_by_paying_for_it_as_a_share():
+    ledger, shares = protected(term=NOTICE), contract_id(KEY.public, SHARES_CONTRACT)
+    ledger.ok(KEY, wire.OpenContract(SHARES_CONTRACT, 2, 1, 1, PRICE_MAX, 0))
+    for contract in (shares, ledger.contract_id(KEY)):
+        ledger.ok(KEY, wire.SetRenewing(contract, False))
+    ledger.ok(KEY, wire.Pay(wire.Prepay(shares, PARTS), PRICE_MAX, TOKEN, term_epochs=NOTICE + 3))
+    wait(ledger, NOTICE + 6)
+    assert ledger.state.find(SEGMENTS, ONE) is None and discarded(ledger) is None

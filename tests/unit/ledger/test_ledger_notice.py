@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import pytest
 
+from dds.erasure.geometry import SHARES_CONTRACT
 from dds.ledger import rent
 from dds.ledger.notice import LAPSES_MAX, default_notice_epochs, discard_epoch, expired_epochs, notice_epochs, with_lapse
 from dds.ledger.params import Params
-from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Holding, Lapse
+from dds.ledger.records import ENDED, NOTICES, SEGMENTS, Course, Holding, Lapse, contract_id
 from dds.ledger.rules.rates import rent_of
 from dds.primitives.money import TOKEN
 from dds.wire import ledger as wire
@@ -170,15 +171,50 @@ def test_stripes_that_another_publisher_pays_for_or_let_expire_are_kept(term: in
 
 
 @pytest.mark.parametrize("is_released", [False, True])
-def test_cancelling_counts_as_an_expiry_and_skips_no_notice(is_released: bool) -> None:
+def test_cancelling_gives_notice_and_then_counts_as_an_expiry(is_released: bool) -> None:
     ledger = stored()
     began = ledger.epoch
     if is_released:
         release(ledger)
     ledger.ok(ledger.anna, wire.CancelContract(ledger.contract_id()))
     ledger.ok(ledger.anna, wire.Settle([ONE]))
+    wait(ledger, NOTICE)
+    assert is_stored(ledger)
     wait(ledger, 2)
-    assert not is_stored(ledger) and discarded(ledger) == (began + 1 + NOTICE if is_released else None)
+    assert not is_stored(ledger) and discarded(ledger) == (began + NOTICE if is_released else None)
+
+
+@pytest.mark.parametrize("is_taken_back", [False, True])
+def test_reopening_leaves_the_notice_running_and_taking_it_back_is_free(is_taken_back: bool) -> None:
+    ledger = stored()
+    before = ledger.segment().sponsors[0]
+    ledger.ok(ledger.anna, wire.CancelContract(ledger.contract_id()))
+    ledger.ok(ledger.anna, wire.Settle([ONE]))
+    wait(ledger, NOTICE - 1)
+    ledger.open()
+    if is_taken_back:
+        ledger.ok(ledger.anna, wire.Pay(prepay(ledger), PRICE_MAX, 0, end_epoch=before.end_epoch))
+        assert ledger.segment().sponsors[0].end_epoch == before.end_epoch
+    wait(ledger, NOTICE)
+    assert is_stored(ledger) == is_taken_back
+
+
+@pytest.mark.parametrize("renews", [False, True])
+@pytest.mark.parametrize("is_released", [False, True])
+def test_nodes_keep_nothing_of_a_share_after_its_term(renews: bool, is_released: bool) -> None:
+    ledger, shares = stored(), contract_id(Storage().anna.public, SHARES_CONTRACT)
+    ledger.ok(ledger.anna, wire.OpenContract(SHARES_CONTRACT, 2, 1, 1, PRICE_MAX, 0))
+    ledger.ok(ledger.anna, wire.SetRenewing(shares, renews))
+    ledger.ok(ledger.anna, wire.Pay(wire.Prepay(shares, prepay(ledger).parts), PRICE_MAX, TOKEN, term_epochs=2 * NOTICE))
+    ends = ledger.epoch + 2 * NOTICE
+    release(ledger)
+    wait(ledger, NOTICE + 3)
+    if is_released:
+        ledger.ok(ledger.anna, wire.Unsponsor(shares, [ONE]))
+        assert ledger.segment().sponsors[0].is_final != renews
+    wait(ledger, 2 * NOTICE)
+    assert not is_stored(ledger) and discarded(ledger) == (None if renews else ends)
+    assert bool(ledger.named("grace")) == (renews and not is_released)
 
 
 def test_strangers_cannot_push_a_lapse_out() -> None:

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from dds.ledger import money, rent
 from dds.ledger.explain import NAMES, explain_account
 from dds.ledger.machine import apply_tx, is_used
+from dds.ledger.notice import default_notice_epochs
 from dds.ledger.records import ACCOUNTS, CONTRACTS, ENDOWMENTS, SEGMENTS, TRAFFIC, Course, SponsorEntry, Traffic, reservation_id
 from dds.ledger.rules.rates import rent_of
 from dds.ledger.rules.room_widening import Census, Payers, next_step
@@ -288,12 +289,10 @@ def test_a_hold_cannot_be_withdrawn_and_returns_to_the_account(ending: str) -> N
 def test_a_cancellation_refunds_a_hold_once_and_the_contract_reopens_without_it() -> None:
     ledger = opened()
     before = balance(ledger)
-    reservation = reserve(ledger, term_epochs=END)
+    reserve(ledger, term_epochs=END)
     ledger.ok(ledger.anna, wire.CancelContract(ledger.contract_id()))
-    assert ledger.send(ledger.anna, wire.OpenContract("standard", 2, 1, TERM, PRICE_MAX, 1)).code == "contract-in-use"
-    ledger.ok(ledger.bert, wire.CancelReservations([reservation]))
-    ledger.assert_sound()
     ledger.open()
+    ledger.assert_sound()
     assert (balance(ledger), free(ledger)) == (before, DEPOSIT)
 
 
@@ -429,7 +428,7 @@ def test_cancelling_refunds_a_prepayment_and_none_of_the_endowment() -> None:
     cost = buy(ledger, prepay(ledger), end_epoch=2 * END)
     ledger.ok(ledger.anna, wire.CancelContract(ledger.contract_id()))
     before = balance(ledger)
-    for _ in range(3):
+    for _ in range(3 + default_notice_epochs(ledger.params)):
         ledger.pass_until(ledger.epoch + 1)
         ledger.ok(ledger.anna, wire.Settle([ONE]))
     assert 0 < balance(ledger) - before < cost and sponsorship(ledger).from_account == 0

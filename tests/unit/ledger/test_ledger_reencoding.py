@@ -418,7 +418,7 @@ def test_a_segment_is_reencoded_in_an_epoch_after_it_became_what_it_is(epochs: i
 
 def test_a_segment_that_is_not_there_or_has_ended_is_not_reencoded(ledger: Archive) -> None:
     ledger.stored_at(4)
-    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
+    ledger.cancel_at_once()
     reservation = ledger.drawn(ledger.archive)
     assert refused(ledger, ledger.anew(reservation, ledger.newcomers(reservation))) == "segment-ended"
     nodes = ledger.newcomers(reservation)

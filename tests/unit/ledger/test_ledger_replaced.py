@@ -2,7 +2,7 @@
 
 import pytest
 
-from dds.ledger.records import REPLACED, SEGMENTS, Course, contract_id, recovery_id, reservation_id
+from dds.ledger.records import HELD_REFUNDS, REPLACED, SEGMENTS, Course, contract_id, recovery_id, reservation_id
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_storage import RECORD, ROOT, SLOT
@@ -70,7 +70,8 @@ def test_after_the_notice_the_key_is_repaid_no_more_than_it_has_paid(term):
     assert has(ledger, KEY) == money - paid
     wait(ledger, 1)
     assert money - paid // 5 < has(ledger, KEY) < money
-    assert (has(ledger, ledger.anna) > paid, ledger.state.find(REPLACED, ONE)) == (term < YEAR, None)
+    held = ledger.state.find(HELD_REFUNDS, KEY.public)
+    assert (held is not None and held.total > paid, ledger.state.find(REPLACED, ONE)) == (term < YEAR, None)
 
 
 def test_the_longest_of_the_restored_sponsorships_is_not_taken_for_a_thiefs():

@@ -95,3 +95,11 @@ def test_the_ledger_remembers_for_a_while_whether_it_was_ended_on_purpose(is_rem
     assert (found := ledger.state.find(ENDED, ONE)) is not None and found.is_removed == is_removed
     ledger.pass_until(ledger.epoch + 1)
     assert ledger.send(ledger.anna, revival(ledger, holders)).code == "no-such-segment"
+
+
+def test_a_revival_keeps_the_record_of_how_long_nodes_keep_the_segment() -> None:
+    ledger, holders = stored()
+    run_out(ledger)
+    lapses = ledger.state.find(ENDED, ONE).segment.lapses
+    ledger.ok(ledger.anna, revival(ledger, holders))
+    assert ledger.segment().lapses == lapses != ()

@@ -191,43 +191,41 @@ def test_a_segment_ends_when_its_last_epoch_is_closed_and_frees_everybody(ledger
 def test_an_ended_segment_can_be_proven_to_the_end_of_the_epoch_and_is_gone_then(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(3)
-    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
-    settle(ledger)
+    ledger.cancel_at_once()
     assert inventory.total_leaves(ledger.state, chosen[0]) > 0
     (again,) = ledger.reserve(ledger.bert)
     result = ledger.send(ledger.bert, RegisterSegments([ledger.entry(again, [])]))
     assert result.code == "segment-exists" and "register it in the next" in result.message
     assert ledger.send(ledger.bert, ExtendSegments(ledger.contract_id(ledger.bert), [ONE], 1)).code == "segment-ended"
-    ledger.pass_until(4)
+    ledger.pass_until(ledger.epoch + 1)
     assert ledger.state.find(SEGMENTS, ONE) is None
     assert inventory.total_leaves(ledger.state, chosen[0]) == 0
     settle(ledger)  # what has gone is passed over
     ledger.ok(ledger.bert, RegisterSegments([ledger.entry(again, [])]))
 
 
-def test_a_cancelled_contract_pays_until_its_segment_is_touched(ledger: Storage) -> None:
+def test_a_cancelled_contract_gives_notice_when_its_segment_is_touched(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(4)
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     before, sponsor = balance(ledger.state, ledger.anna.public), entry_of(ledger)
     ledger.pass_until(7)
     settle(ledger)
-    ledger.pass_until(9)
-    assert collected(ledger) == dict.fromkeys(chosen, paid(4))
-    assert balance(ledger.state, ledger.anna.public) == before + sponsor.prepaid - charged(4) + sponsor.reserve
+    ledger.pass_until(12)
+    assert collected(ledger) == dict.fromkeys(chosen, paid(5 + NOTICE))
+    assert balance(ledger.state, ledger.anna.public) == before + sponsor.prepaid - charged(5 + NOTICE) + sponsor.reserve
     assert ledger.contract().escrow == 0
 
 
-def test_a_loss_after_a_cancellation_ends_the_pay_of_its_holder_alone(ledger: Storage) -> None:
+def test_a_loss_after_a_cancellation_begins_the_notice(ledger: Storage) -> None:
     _, chosen = ledger.store()
     ledger.pass_until(4)
     ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     ledger.pass_until(7)
     ledger.ok(ledger.nodes[chosen[0]], ReportLoss([Loss(ONE, 0)]))
-    ledger.pass_until(9)
-    settle(ledger)
-    assert collected(ledger) == {chosen[0]: paid(4), chosen[1]: paid(6), chosen[2]: paid(6)}
-    assert ledger.segment().sponsors == ()
+    ledger.pass_until(8 + NOTICE)
+    assert collected(ledger) == {chosen[0]: paid(4), chosen[1]: paid(5 + NOTICE), chosen[2]: paid(5 + NOTICE)}
+    assert not is_stored(ledger)
     ledger.assert_sound()
 
 
@@ -271,16 +269,15 @@ def test_stripes_that_nobody_sponsors_any_more_are_released(ledger: Storage) -> 
     _, chosen = ledger.store()
     ledger.sponsor(ledger.bert, 0b10)
     ledger.pass_until(3)
-    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
     collateral = ledger.segment().assignments[0].collateral
-    settle(ledger)
+    ledger.cancel_at_once()
     segment = ledger.segment()
     assert (segment.released, [entry.contract for entry in segment.sponsors]) == (0b01, [ledger.contract_id(ledger.bert)])
     assert [(each.bytes, each.leaf_count) for each in segment.assignments] == [(SLOT, 67)] * 3
     assert segment.assignments[0].collateral == collateral  # stays until it is freed
     assert ledger.node(chosen[0]).promised_bytes == SLOT
     assert inventory.total_leaves(ledger.state, chosen[0]) == 134  # this epoch's inventory is frozen
-    ledger.pass_until(4)
+    ledger.pass_until(ledger.epoch + 1)
     assert inventory.total_leaves(ledger.state, chosen[0]) == 67
     held = inventory.find_held(ledger.state, chosen[0], ONE, 0)
     assert held is not None and held.released == 0b01
@@ -300,14 +297,15 @@ def test_unsponsored_epochs_come_back_when_the_notice_is_over(ledger: Storage) -
     assert ledger.contract().escrow == before + sponsor.prepaid + sponsor.reserve - charged(2 + NOTICE)
 
 
-@pytest.mark.parametrize(("leave", "epochs"), [("unsponsor", 1 + NOTICE), ("cancel", 0)])
-def test_who_joins_and_leaves_at_once_pays_the_fee_and_any_notice(ledger: Storage, leave: str, epochs: int) -> None:
+@pytest.mark.parametrize("leave", ["unsponsor", "cancel"])
+def test_who_joins_and_leaves_at_once_pays_the_fee_and_the_notice(ledger: Storage, leave: str) -> None:
     def wealth() -> int:
         return balance(ledger.state, ledger.anna.public) + ledger.contract().escrow
 
-    before, name = wealth(), ledger.contract_id()
+    before, name, epochs = wealth(), ledger.contract_id(), 1 + NOTICE
     ledger.store()
     ledger.ok(ledger.anna, Unsponsor(name, [ONE]) if leave == "unsponsor" else CancelContract(name))
+    settle(ledger)
     ledger.pass_until(9)
     assert not is_stored(ledger) and sum(collected(ledger).values()) == 3 * paid(epochs)
     assert before - wealth() == charged(epochs) + -(-charged(TERM) * 2 // 100)

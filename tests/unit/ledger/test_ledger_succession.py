@@ -14,9 +14,9 @@ from dds.ledger.turns import repairer
 from dds.primitives.hashing import sha256
 from dds.wire.ledger import (
     AddReceipts,
-    CancelContract,
     CollectPay,
     DrainPool,
+    EraseSegments,
     HandOver,
     Loss,
     LossFound,
@@ -337,9 +337,10 @@ def test_what_is_back_and_not_needed_any_more_is_given_back_at_once():
     ledger.ok(ledger.nodes[one], ReportLoss([Loss(ONE, 0)]))
     ledger.ok(ledger.nodes[one], TakeUp([Loss(ONE, 0)]))
     assert money_of(ledger, one) < before
-    ledger.ok(ledger.anna, CancelContract(ledger.contract_id()))
-    ledger.ok(ledger.anna, Settle([ONE]))
-    assert money_of(ledger, one) == before
+    ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE]))
+    ledger.ok(ledger.anna, EraseSegments([ONE], 0))
+    ledger.pass_until(ledger.epoch + 1)
+    assert ledger.state.find(SEGMENTS, ONE) is None and money_of(ledger, one) == before
     ledger.assert_sound()
 
 

@@ -197,7 +197,7 @@ OBSTACLES: dict[str, Callable[[Tiered], object]] = {
     "foreign-sponsor": sponsored_by_another,
     "sealed-stripes": lambda ledger: ledger.ok(ledger.anna, SealStripes(ledger.contract_id(), ONE, (1).to_bytes(8, "little"))),
     "term-ends": lambda ledger: ledger.ok(ledger.anna, Unsponsor(ledger.contract_id(), [ONE])),
-    "segment-ended": lambda ledger: ledger.ok(ledger.anna, CancelContract(ledger.contract_id())),
+    "contract-cancelled": lambda ledger: ledger.ok(ledger.anna, CancelContract(ledger.contract_id())),
 }
 
 

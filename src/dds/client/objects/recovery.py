@@ -59,6 +59,7 @@ from dds.protocol.terms import (
     Wish,
     above_limit,
     content_end,
+    is_cancelled,
     own_end,
     paid_until_ms,
     plan_segment,
@@ -404,11 +405,12 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
         if found.terms[cid].end_epoch is None or found.terms[cid].is_over:
             continue
         stripes, until_ms = {at: need.stripes for at, need in needs.items()}, promised.get(cid, 0)
-        payers = {each.contract for at in needs if (entry := books.segments[at]) for each in entry.sponsors}
-        is_cancelled = any(books.contracts[each].cancelled_epoch >= 0 for each in payers & books.contracts.keys())
+        sponsors = [each for at in needs if (entry := books.segments[at]) for each in entry.sponsors]
+        payers = {each.contract for each in sponsors}
+        is_given_up = any(each.contract in books.contracts and is_cancelled(books, each) for each in sponsors)
         is_short = (paid_end(books, stripes) or books.epoch) + SLACK_EPOCHS < books.params.epoch_of(until_ms)
         is_short = is_short or (cid in pre_ledger and own_end(books, stripes) is None)  # it lies in others' segments
-        if is_short and not is_cancelled and not payers & books.endowed.keys():
+        if is_short and not is_given_up and not payers & books.endowed.keys():
             unpaid[cid] = until_ms
     return unpaid
 

@@ -1,19 +1,22 @@
 """Opening, funding, changing and cancelling contracts.
 
-Handles deposits into and refunds from an escrow; segments.py and sponsors.py spend it. A cancelled contract's sponsorships end
-at the next touch of each segment. Source: docs/spec/ledger.md, "Contracts".
+Handles deposits into and refunds from an escrow; segments.py and sponsors.py spend it. A cancelled contract's sponsorships get
+notice at the next touch of each segment. Source: docs/spec/ledger.md, "Contracts".
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from dds.ledger import rules_11
 from dds.ledger.faults import require
-from dds.ledger.money import credit, debit, refund
+from dds.ledger.money import credit, debit
 from dds.ledger.price_limit import NO_LIMIT, PRICE_HEADROOM
-from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
+from dds.ledger.records import CONTRACTS, Contract, contract_id
+from dds.ledger.refunds import refund
 from dds.ledger.rules.endowments import give_back
 from dds.ledger.rules.funding import find_contract, living_contract, own_contract, require_escrow
+from dds.ledger.rules.reservations import sweep
 from dds.ledger.state import State
 from dds.placement.roles import storage_role
 from dds.primitives.money import format_tokens
@@ -22,19 +25,17 @@ from dds.wire.ledger import CancelContract, OpenContract, SetContract, SetRenewi
 
 
 def open_contract(state: State, tx: Tx, body: OpenContract) -> None:
-    """A publisher has one contract per class. A cancelled one can be reopened once it has no segments or reservations left."""
+    """A publisher has one contract per class. Reopening a cancelled one takes back no notice that has begun."""
     identifier = contract_id(tx.sender, body.class_name)
     require(body.k + body.m <= N_MAX, "too-wide", f"k + m is {body.k + body.m}; the limit is {N_MAX}")
     old = state.find(CONTRACTS, identifier)
     if old is not None:
         require(old.cancelled_epoch >= 0, "contract-exists", f"a contract for class {body.class_name} already exists")
-        endowment = state.find(ENDOWMENTS, identifier)
-        is_endowed = endowment is not None and endowment.pool > 0  # endowed segments continue
-        require(
-            (old.segments == 0 or is_endowed) and old.reserved == 0,
-            "contract-in-use",
-            f"the cancelled contract still has {old.segments} segments and {old.reserved} base units reserved; settle them",
-        )
+        if rules_11.hold(state):
+            rules_11.require_reopenable(state, identifier, old)
+        elif old.reserved:
+            old = sweep(state, identifier, even_open=True)
+            require(not old.reserved, "contract-in-use", "the cancelled contract still has reservations; cancel them")
     debit(state, tx.sender, body.deposit, "escrowed", contract=identifier, detail=f"contract of class {body.class_name} opened")
     opened = Contract(
         publisher=tx.sender,
@@ -96,17 +97,17 @@ def withdraw_escrow(state: State, tx: Tx, body: WithdrawEscrow) -> None:
         f"{format_tokens(contract.endowed)} of the escrow came from the endowment, for rent; {format_tokens(own)} are free",
     )
     state.put(CONTRACTS, body.contract, replace(contract, escrow=contract.escrow - body.amount))
-    refund(state, tx.sender, body.amount, "refund", contract=body.contract, detail="withdrawn from escrow")
+    refund(state, tx.sender, body.amount, contract=body.contract, detail="withdrawn from escrow")
 
 
 def cancel_contract(state: State, tx: Tx, body: CancelContract) -> None:
     """Refund the escrow at once; an endowment's part returns to its pool.
 
-    Rent prepaid for later epochs is refunded when each segment is next touched after this epoch.
+    Rent prepaid for later epochs is refunded at the end of each sponsorship's notice.
     """
     own_contract(state, body.contract, tx.sender)
     give_back(state, body.contract)
     contract = find_contract(state, body.contract)
     state.put(CONTRACTS, body.contract, replace(contract, escrow=0, cancelled_epoch=state.epoch))
     credit(state, tx.sender, contract.escrow, "refund", contract=body.contract, detail="contract cancelled")
-    state.emit("contract-cancelled", contract=body.contract, detail=f"{contract.segments} segments end with this epoch")
+    state.emit("contract-cancelled", contract=body.contract, detail=f"{contract.segments} segments will end")

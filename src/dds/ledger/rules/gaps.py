@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import rent
+from dds.ledger import rent, rules_11
 from dds.ledger.awaited import members
 from dds.ledger.months import month_epochs
 from dds.ledger.records import HolderAsk, Holding, Segment, SponsorEntry
@@ -98,14 +98,15 @@ def covered(state: State, segment: Segment) -> Segment:
     return replace(segment, sponsors=tuple(sponsors))
 
 
-def funded(segment: Segment, epochs: int) -> Segment:
+def funded(state: State, segment: Segment, epochs: int) -> Segment:
     """Move the cost of the gaps for `epochs` into the prepaid rent, from which holders are paid."""
     if not segment.asks:
         return segment
     sponsors = []
     for entry, claims in zip(segment.sponsors, _claims(segment), strict=True):
         cost = _cost(entry, claims, entry.ceiling, epochs)
-        own = min(cost, entry.reserve)
+        spendable = entry.reserve if rules_11.hold(state) else _spendable(state, segment, entry)
+        own = min(cost, entry.reserve, max(spendable, cost - entry.aid))
         assert cost - own <= entry.aid, "a ceiling is what can be afforded until the paid time ends"
         sponsors.append(replace(entry, prepaid=entry.prepaid + cost, reserve=entry.reserve - own, aid=entry.aid - cost + own))
     return replace(segment, sponsors=tuple(sponsors))

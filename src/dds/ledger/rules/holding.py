@@ -1,8 +1,8 @@
 """The life cycle of an assignment: locking, activation and release, and the work due when a segment is touched.
 
 Decides who holds each index and what happens to its collateral. Updates are lazy: a transaction that names a segment first
-brings it up to date (`touch`). Sponsorships of cancelled contracts end, proven epochs are paid, faulted nodes are released,
-pending indices expire, and ended sponsors are refunded. The amounts do not depend on when that happens.
+brings it up to date (`touch`). Sponsorships of cancelled contracts get notice, proven epochs are paid, faulted nodes are
+released, pending indices expire, and ended sponsors are refunded. The amounts do not depend on when that happens.
 Source: docs/spec/ledger.md, "Segments, assignments, sponsors".
 """
 
@@ -13,17 +13,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import inventory, money, queues, rent
+from dds.ledger import inventory, queues, rent, rules_11
 from dds.ledger.danger import can_await_absent, needed_shape
 from dds.ledger.ended import forget_ended, remember_ended
 from dds.ledger.faults import require
 from dds.ledger.heirs import heirs_contract
-from dds.ledger.notice import kept_until, unpaid_epochs, with_lapse
+from dds.ledger.notice import kept_until, notice_epochs, unpaid_epochs, with_lapse, with_notice
 from dds.ledger.records import (
     CONTRACTS,
+    NOTICES,
     SEGMENTS,
     Assignment,
     Contract,
+    Course,
     Holding,
     Lapse,
     NodeStatus,
@@ -31,12 +33,13 @@ from dds.ledger.records import (
     SponsorEntry,
     Successor,
 )
+from dds.ledger.refunds import refund
 from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored
 from dds.ledger.rules.gaps import return_aid
 from dds.ledger.rules.losses import check_challenges, end_unneeded, remember
 from dds.ledger.rules.rates import charge, charge_open_epochs, closed_before, due_key, keep, pay_part, rent_of
-from dds.ledger.rules.renewal import go_on, is_pools_alone
+from dds.ledger.rules.renewal import ends_with_term, go_on, is_pools_alone
 from dds.ledger.rules.replaced import forget_replaced
 from dds.ledger.rules.slashing import take_collateral
 from dds.ledger.rules.standing import is_away, standing_of
@@ -322,14 +325,20 @@ def _free(
 
 
 def _end_cancelled(state: State, segment: Segment) -> Segment:
-    """A cancelled contract pays until the segment's next touch, which is now."""
-    sponsors = []
-    for entry in segment.sponsors:
-        cancelled = _contract(state, entry).cancelled_epoch
-        end = entry.end_epoch if cancelled < 0 or is_pools_alone(entry) else min(entry.end_epoch, rent_of(state).clock)
-        kept = entry.kept_epochs + entry.end_epoch - end if entry.is_final else 0  # the rest of a notice goes on unpaid
-        sponsors.append(entry if end == entry.end_epoch else replace(entry, end_epoch=end, kept_epochs=kept))
-    return replace(segment, sponsors=tuple(sponsors))
+    return replace(segment, sponsors=tuple(_if_cancelled(state, entry) for entry in segment.sponsors))
+
+
+def _if_cancelled(state: State, entry: SponsorEntry) -> SponsorEntry:
+    """The notice begins at the segment's next touch, which is now. It ends as an expiry, because nobody named the segment."""
+    contract = _contract(state, entry)
+    if contract.cancelled_epoch < 0 or is_pools_alone(entry):
+        return entry
+    if rules_11.hold(state):
+        return rules_11.cancelled(entry, rent_of(state).clock)
+    if entry.course == Course.LEAVING:
+        return entry
+    period = notice_epochs(state.params, state.find(NOTICES, contract.publisher), state.epoch)
+    return replace(with_notice(entry, rent_of(state).clock, period), is_final=False, is_cancelled=True)
 
 
 def _end_sponsors(state: State, segment_id: bytes, segment: Segment) -> Segment:
@@ -360,8 +369,11 @@ def _with_lapses(state: State, segment: Segment, ended: Sequence[SponsorEntry]) 
     """Record how long nodes keep the stripes of these sponsorships."""
     lapses = segment.lapses
     for entry in sorted(ended, key=lambda each: unpaid_epochs(state.params, each)):  # a publisher's last one counts
-        until = kept_until(state.params, entry, state.epoch)
-        lapses = with_lapse(lapses, Lapse(_contract(state, entry).publisher, entry.stripes, until, entry.is_final), state.epoch)
+        contract = _contract(state, entry)
+        is_share = ends_with_term(state, contract)  # it has had no notice, so a thief's must not shorten an earlier lapse
+        last = replace(entry, is_final=True) if is_share else entry
+        lapse = Lapse(contract.publisher, entry.stripes, kept_until(state.params, last, state.epoch), last.is_final)
+        lapses = with_lapse(lapses, lapse, state.epoch, replaces_own=not is_share)
     return replace(segment, lapses=lapses)
 
 
@@ -386,14 +398,14 @@ def _return(state: State, segment_id: bytes, segment: Segment, entry: SponsorEnt
     contract, left = _contract(state, entry), entry.prepaid + entry.reserve
     detail = f"unearned rent {entry.prepaid}, repair reserve {entry.reserve}"
     own = entry.account_money
-    money.refund(state, contract.publisher, own, "refund", contract=entry.contract, segment=segment_id, detail=detail)
+    refund(state, contract.publisher, own, contract=entry.contract, segment=segment_id, detail=detail)
     left -= own
     left -= return_gift(state, entry.contract, left)
     if contract.cancelled_epoch < 0 and (left or not own):
         state.put(CONTRACTS, entry.contract, replace(contract, escrow=contract.escrow + left))
         state.emit("returned", amount=left, contract=entry.contract, segment=segment_id, detail=detail)
     else:
-        money.refund(state, contract.publisher, left, "refund", contract=entry.contract, segment=segment_id, detail=detail)
+        refund(state, contract.publisher, left, contract=entry.contract, segment=segment_id, detail=detail)
 
 
 def resize(state: State, segment_id: bytes, segment: Segment) -> Segment:

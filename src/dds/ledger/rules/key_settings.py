@@ -11,7 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import money
+from dds.ledger import money, refunds
 from dds.ledger.faults import require
 from dds.ledger.key_records import SettingChange, WorkingKey
 from dds.ledger.months import month_epochs
@@ -67,14 +67,15 @@ def _settings(state: State, entry: bytes) -> tuple[int, ...]:
 
 
 def set_back(state: State, account: bytes, key: WorkingKey, since_ms: int) -> None:
-    """Undo the key's changes since that time. Withdrawals return to their escrows as far as the root still has them."""
+    """Undo the key's changes since that time. Withdrawals return to their escrows unless they have been paid out."""
     for change in reversed([each for each in key.changes if each.time_ms >= since_ms]):
         table = BY_PREFIX[change.entry[:1]]
         identifier = change.entry[1:]
         if (found := state.find(table, identifier)) is None:
             continue
-        if back := min(change.withdrawn, money.balance(state, key.root)):
-            money.debit(state, key.root, back, "escrowed", contract=identifier, detail="a withdrawal is undone")
+        if back := refunds.take_back(
+            state, account, key.root, change.withdrawn, contract=identifier, detail="a withdrawal is undone"
+        ):
             found = replace(found, escrow=found.escrow + back)
         before = change.before
         if not before and table is CONTRACTS:

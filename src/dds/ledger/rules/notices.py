@@ -5,23 +5,18 @@ sponsors.py starts a notice, and holding.py ends it. Source: docs/spec/ledger.md
 
 from __future__ import annotations
 
-from typing import Final
-
 from msgspec.structs import replace
 
-from dds.ledger import queues
+from dds.ledger import dated
 from dds.ledger.faults import require, require_ascending
 from dds.ledger.heirs import is_frozen, working_key
-from dds.ledger.notice import default_notice_epochs, notice_epochs, notice_epochs_max, unpaid_epochs
-from dds.ledger.records import ENDED, KEY_RINGS, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry, number_key
+from dds.ledger.notice import LATE_EPOCHS, default_notice_epochs, notice_epochs, notice_epochs_max, unpaid_epochs
+from dds.ledger.records import ENDED, KEY_RINGS, NOTICES, SEGMENTS, Course, Notice, Segment, SponsorEntry
 from dds.ledger.rules.funding import find_contract
 from dds.ledger.rules.holding import end_erased, touch
 from dds.ledger.rules.rates import keep
 from dds.ledger.state import State
-from dds.primitives.ids import ID_BYTES
 from dds.wire.ledger import EraseSegments, SetNotice, Tx
-
-LATE_EPOCHS: Final = 2  # an erasure waits this long for the rent clock, so that its holders' last epochs are paid
 
 
 def set_notice(state: State, tx: Tx, body: SetNotice) -> None:
@@ -62,22 +57,16 @@ def erase_segments(state: State, tx: Tx, body: EraseSegments) -> None:
             before = touch(state, segment_id)
             after = keep(state, segment_id, _erased(state, tx.sender, before, left))
             for epoch in {each.erased_by for each in after.sponsors} - {each.erased_by for each in before.sponsors}:
-                queues.append(state, _queue_key(epoch), segment_id)
+                dated.append(state, dated.ERASURES, epoch, segment_id)
         if (ended := state.find(ENDED, segment_id)) is not None:
             state.put(ENDED, segment_id, replace(ended, segment=_erased(state, tx.sender, ended.segment, left)))
 
 
 def end_overdue(state: State, ending: int, beginning: int) -> None:
     """Epoch step: an erasure keeps its date without verdicts, because its publisher has signed it."""
-    last_queued = ending + 1 + notice_epochs_max(state.params) + LATE_EPOCHS
-    for epoch in range(ending + 1, min(beginning, last_queued) + 1):
-        for segment_id in list(queues.take(state, _queue_key(epoch), ID_BYTES)):
-            if state.find(SEGMENTS, segment_id) is not None:
-                end_erased(state, segment_id, epoch)
-
-
-def _queue_key(epoch: int) -> bytes:
-    return b"X" + number_key(epoch)
+    for epoch, segment_id in dated.take(state, dated.ERASURES, ending, beginning):
+        if state.find(SEGMENTS, segment_id) is not None:
+            end_erased(state, segment_id, epoch)
 
 
 def _erased(state: State, publisher: bytes, segment: Segment, left: int) -> Segment:

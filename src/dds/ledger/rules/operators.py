@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from dds.ledger.faults import Refused, require
 from dds.ledger.heirs import last_heir
-from dds.ledger.money import credit, debit, refund
+from dds.ledger.money import credit, credit_root, debit
 from dds.ledger.records import OPERATORS, Node, Operator, Unbonding
 from dds.ledger.rules import voters
 from dds.ledger.state import State
@@ -81,7 +81,7 @@ def release_bond(state: State, tx: Tx, body: ReleaseBond) -> None:
     )
     require(ripe > 0, "nothing-to-release", when)
     state.put(OPERATORS, tx.sender, replace(operator, unbonding=waiting))
-    refund(state, tx.sender, ripe, "bond-released", detail="unbonded")
+    credit_root(state, tx.sender, ripe, "bond-released", detail="unbonded")
 
 
 def fund_pool(state: State, tx: Tx, body: FundPool) -> None:

@@ -130,7 +130,7 @@ def charge(state: State, segment: Segment, more: int = 0) -> Segment:
         return segment
     totals = [sum(paid) for paid in zip(*(paid for _, paid in _held(segment)), strict=True)] or [0] * len(segment.sponsors)
     sponsors, moved = [], 0
-    for entry, total in zip(funded(segment, epochs).sponsors, totals, strict=True):
+    for entry, total in zip(funded(state, segment, epochs).sponsors, totals, strict=True):
         due, part = divmod(entry.part + total * epochs, UNIT)
         assert due <= entry.prepaid, "a sponsorship ends when its money does"
         sponsors.append(replace(entry, prepaid=entry.prepaid - due, part=part))

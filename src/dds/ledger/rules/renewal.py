@@ -13,10 +13,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import money, rent
+from dds.erasure.geometry import SHARES_CONTRACT
+from dds.ledger import rent, rules_11
 from dds.ledger.heirs import heirs_contract, is_frozen
+from dds.ledger.notice import staying
 from dds.ledger.params import RATE_DIVISOR
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, Course, Segment, SponsorEntry
+from dds.ledger.refunds import refund
 from dds.ledger.rules import renewal_budget
 from dds.ledger.rules.funding import Paid, book_rent, cost_of, pay_rent
 from dds.ledger.rules.rates import calm_price, pay_part
@@ -28,6 +31,8 @@ SPREAD: Final = 8  # renewals of one day's puts are spread over an eighth of a t
 def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry) -> SponsorEntry | None:
     """Extend a sponsorship if possible; None means that it ends. The segment's sponsors must already be charged."""
     contract = state.find(CONTRACTS, entry.contract)
+    if contract is not None and entry.is_cancelled and not entry.erased_by:
+        return _endowed(state, segment_id, segment, staying(entry, entry.end_epoch), contract, is_cancelled=True)
     if contract is None or entry.course == Course.LEAVING:
         return None
     payer = heirs_contract(state, entry.contract)
@@ -36,13 +41,18 @@ def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry
         longer = go_on(state, segment_id, segment, replace(entry, contract=payer))
         return None if longer is None else replace(longer, contract=entry.contract)
     if contract.cancelled_epoch >= 0:
-        return _endowed(state, segment_id, segment, entry, contract)
+        return _endowed(state, segment_id, segment, entry, contract, is_cancelled=True)
     return (
         _renewed(state, segment_id, segment, entry, contract)
         or _endowed(state, segment_id, segment, entry, contract)
         or _budgeted(state, segment_id, segment, entry, contract)
-        or _in_grace(state, segment_id, segment, entry)
+        or (None if ends_with_term(state, contract) else _in_grace(state, segment_id, segment, entry))
     )
+
+
+def ends_with_term(state: State, contract: Contract) -> bool:
+    """Whether its sponsorships have no grace period, and nodes keep nothing after them: a share's link must stop working."""
+    return contract.class_name == SHARES_CONTRACT and not contract.renews and not rules_11.hold(state)
 
 
 def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract) -> SponsorEntry | None:
@@ -57,12 +67,13 @@ def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     return _longer(state, segment_id, segment, entry, paid, epochs, price)
 
 
-def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract) -> SponsorEntry | None:
+def _endowed(
+    state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract, *, is_cancelled: bool = False
+) -> SponsorEntry | None:
     """Renew from the contract's endowment. If the publisher has cancelled the contract, its own money is refunded first."""
     endowment = state.find(ENDOWMENTS, entry.contract)
     if endowment is None or not endowment.pool:
         return None
-    is_cancelled = contract.cancelled_epoch >= 0
     is_refunded = is_cancelled and not is_pools_alone(entry)
     own = entry
     if is_refunded:
@@ -76,9 +87,7 @@ def _endowed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEn
     if is_refunded:
         left = pay_part(state, entry) if entry.part else entry
         back, about = left.own_money, {"contract": entry.contract, "segment": segment_id}
-        money.refund(
-            state, contract.publisher, back, "refund", detail="the contract is cancelled, its endowment goes on", **about
-        )
+        refund(state, contract.publisher, back, detail="the contract is cancelled, its endowment goes on", **about)
     rest = replace(endowment, pool=endowment.pool - cost.total, spent=endowment.spent + cost.total)
     state.put(ENDOWMENTS, entry.contract, rest)
     state.emit("endowment", amount=cost.total, contract=entry.contract, segment=segment_id, detail="for a renewal")

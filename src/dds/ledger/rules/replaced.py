@@ -17,6 +17,7 @@ from dds.ledger.faults import require
 from dds.ledger.heirs import heirs_contract, last_heir, working_key
 from dds.ledger.notice import expired_epochs, notice_epochs
 from dds.ledger.records import ENDED, NOTICES, REPLACED, Former, Holding, Segment, SponsorEntry, room_of
+from dds.ledger.refunds import refund
 from dds.ledger.replaced_records import OldEncoding, Replaced, prepaid_end
 from dds.ledger.rules.endowments import return_gift
 from dds.ledger.rules.funding import count_sponsored, find_contract
@@ -140,4 +141,4 @@ def pay_out(state: State, segment_id: bytes, old: OldEncoding) -> None:
             left -= pay
     about = {"contract": segment.sponsors[0].contract, "segment": segment_id, "detail": "unused rent of a replaced encoding"}
     money.credit(state, old.account, min(left, old.repaid_max), "refund", **about)
-    money.refund(state, old.account, max(0, left - old.repaid_max), "refund", **about)
+    refund(state, old.account, max(0, left - old.repaid_max), **about)

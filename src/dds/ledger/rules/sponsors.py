@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from dds.ledger import rent
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.heirs import working_key
-from dds.ledger.notice import draft_notice_epochs, notice_epochs
+from dds.ledger.notice import draft_notice_epochs, notice_epochs, staying, with_notice
 from dds.ledger.pins import pins_of, with_pins
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, NOTICES, SEGMENTS, Contract, Course, Segment, SponsorEntry
 from dds.ledger.rules.funding import (
@@ -27,6 +27,7 @@ from dds.ledger.rules.funding import (
 )
 from dds.ledger.rules.holding import touch, touch_living
 from dds.ledger.rules.rates import keep, missing_rent
+from dds.ledger.rules.renewal import ends_with_term
 from dds.ledger.rules.replaced import require_owner
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens
@@ -94,24 +95,19 @@ def unsponsor(state: State, tx: Tx, body: Unsponsor) -> None:
 def _leave(state: State, contract_id: bytes, segment_id: bytes) -> None:
     segment, at = sponsored(state, contract_id, segment_id)
     entry = segment.sponsors[at]
-    present = max(entry.start_epoch, segment.charged)
     if entry.course != Course.LEAVING:  # a repetition changes nothing, even if the account's period has changed
-        _keep(state, segment_id, segment, at, entry := _with_notice(state, segment, entry, present + 1))
+        _keep(state, segment_id, segment, at, entry := _released(state, segment, entry))
     detail = f"ends in {entry.end_epoch - segment.charged} epochs"
     state.emit("unsponsored", contract=contract_id, segment=segment_id, detail=detail)
 
 
-def _with_notice(state: State, segment: Segment, entry: SponsorEntry, begins: int) -> SponsorEntry:
-    """If its prepaid time ends before the notice does, it expires then, so that nodes keep the data all the same."""
-    publisher = find_contract(state, entry.contract).publisher
-    period = notice_epochs(state.params, state.find(NOTICES, publisher), state.epoch)
-    if segment.draft_of == publisher:
+def _released(state: State, segment: Segment, entry: SponsorEntry) -> SponsorEntry:
+    contract = find_contract(state, entry.contract)
+    period = notice_epochs(state.params, state.find(NOTICES, contract.publisher), state.epoch)
+    if segment.draft_of == contract.publisher:
         period = min(period, draft_notice_epochs(state.params))
-    end = begins + period
-    leaving = replace(entry, course=int(Course.LEAVING), has_notice=True)
-    if entry.end_epoch < end:
-        return leaving
-    return replace(leaving, end_epoch=end, cut_epochs=entry.end_epoch - end, is_final=True)
+    leaving = with_notice(entry, segment.charged, period)
+    return replace(leaving, is_final=True) if ends_with_term(state, contract) else leaving
 
 
 def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:
@@ -215,12 +211,6 @@ def _more_time(
         from_pool=entry.pool_money,
         from_account=entry.account_money + paid.from_account,
     )
-
-
-def staying(entry: SponsorEntry, end: int) -> SponsorEntry:
-    """The sponsorship until `end`, neither released nor erased."""
-    paid = replace(entry, end_epoch=end, course=int(Course.PAID))
-    return replace(paid, has_notice=False, cut_epochs=0, is_final=False, kept_epochs=0, erased_by=0)
 
 
 def require_place(state: State, segment: Segment) -> None:

@@ -1,7 +1,7 @@
 """Rules upgrades: a running ledger switches to new rules at an epoch announced in advance.
 
-Decides when enough operators support the next rules, and when these take effect. This release applies one version. A state of
-earlier rules is converted by its host (ledger/migrations).
+Decides when enough operators support the next rules, and when these take effect. This release applies the newest rules and
+those of ledger/rules_11.py. A state of earlier rules is converted by its host (ledger/migrations).
 
     an operator's software supports rules v    AcceptRules
     2/3 of the votes support them              they take effect after `unbonding_epochs`, so dissenters can leave first
@@ -16,6 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dds.ledger import dated, rules_11
 from dds.ledger.faults import Refused, require
 from dds.ledger.records import KNOWN_RULES, OPERATORS, UPGRADE, NumberOf, Upgrade
 from dds.ledger.rules import voters
@@ -24,7 +25,8 @@ from dds.primitives.errors import UnsupportedVersion
 from dds.primitives.money import MILLION
 from dds.wire.ledger import AcceptRules, Tx
 
-NEWEST: Final = 11
+NEWEST: Final = 12
+OLDEST: Final = rules_11.VERSION
 UNCONVERTED: Final = "the ledger's host has not converted it for this release of dds"
 
 
@@ -40,13 +42,13 @@ def require_known(version: int) -> None:
 
 
 def needs_conversion(upgrade: Upgrade | None) -> bool:
-    """Also true if release 0.4 changed to the present rules by a vote: it left contracts and segments as they were."""
-    return upgrade is None or upgrade.version < NEWEST or bool(upgrade.former_prices)
+    """Also true if release 0.4 changed to rules 11 by a vote: it left contracts and segments as they were."""
+    return upgrade is None or upgrade.version < OLDEST or bool(upgrade.former_prices)
 
 
 def require_writable(upgrade: Upgrade) -> None:
     """Raise Unconverted if the ledger's rules are earlier than those that this release signs for."""
-    if upgrade.version < NEWEST:
+    if upgrade.version < OLDEST:
         raise Unconverted(UNCONVERTED, hint="its operator must upgrade dds on the ledger's hosts; reading works meanwhile")
 
 
@@ -114,7 +116,11 @@ def next_change(state: State) -> int | None:
 
 
 def activate(state: State, beginning: int) -> None:
-    """Raise UnsupportedVersion if new rules take effect in the epoch `beginning`: this release must stop applying blocks."""
+    """Change to rules that take effect in the epoch `beginning`. Raises UnsupportedVersion if this release lacks them."""
     upgrade = state.find(UPGRADE)
     if upgrade is not None and upgrade.next_version and upgrade.next_epoch <= beginning:
         require_known(upgrade.next_version)
+        dated.record_horizon(state)
+        state.put(UPGRADE, b"", replace(upgrade, version=upgrade.next_version, next_version=0, next_epoch=0))
+        state.emit("rules-hold", detail=f"rules {upgrade.next_version}")
+        decide(state)  # later ones may have been accepted meanwhile

@@ -14,7 +14,7 @@ from dds.ledger import money, rent
 from dds.ledger.faults import require, require_ascending
 from dds.ledger.heirs import is_frozen, last_heir
 from dds.ledger.key_records import KeyRing, Predecessors, WorkingKey
-from dds.ledger.notice import expired_epochs, notice_epochs
+from dds.ledger.notice import expired_epochs, notice_epochs, staying
 from dds.ledger.pins import pins_of, with_pins
 from dds.ledger.records import (
     ACCOUNTS,
@@ -46,7 +46,7 @@ from dds.ledger.rules.holding import touch
 from dds.ledger.rules.key_settings import set_back
 from dds.ledger.rules.rates import keep, missing_rent
 from dds.ledger.rules.reservations import sweep
-from dds.ledger.rules.sponsors import publishers_of, staying
+from dds.ledger.rules.sponsors import publishers_of
 from dds.ledger.rules.tiering import withdrawn
 from dds.ledger.rules.voters import name_signers
 from dds.ledger.state import State

@@ -15,6 +15,7 @@ from dds.apps.cli.common.ledger_session import (
     WalletOption,
     YesOption,
     confirm,
+    credited,
     refunded,
     told,
     with_ledger,
@@ -26,6 +27,7 @@ from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.errors import InputError
 from dds.primitives.ids import account_text, id_text
 from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens, short_tokens
+from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import price_text, span_text
 
@@ -58,7 +60,7 @@ def app() -> typer.Typer:
     command(made)(show)
     command(made, "open")(open_contract)
     command(made, "set")(set_contract)
-    for run in (topup, withdraw, cancel):
+    for run in (topup, withdraw, cancel, restore):
         command(made)(run)
     return made
 
@@ -302,10 +304,12 @@ def withdraw(
 
 
 def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = None, yes: YesOption = False) -> None:
-    """Cancel a contract so that nodes delete its content.
+    """Cancel a contract, so that its content ends after the notice period.
 
-    Prepaid rent is refunded.
+    The escrow is refunded at once, and unused rent after that period. Until then, 'dds contract restore' undoes it.
     """
+    from dds.ledger import rules_11
+    from dds.ledger.records import UPGRADE
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
     async def work(desk: LedgerSession) -> None:
@@ -313,17 +317,44 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
         (standing,) = await standings_of(desk, [(identifier, record)])
         if _pays_for_buckets(desk, standing):
             session.say("warning: this contract pays for your S3 buckets; cancelling it deletes them with all their objects")
-        confirm(
-            session, f"Stop paying for {record.segments:,} segments of {id_text(identifier)}? Nodes will delete them", yes=yes
-        )
+        when = "at once" if rules_11.govern(await desk.client.find(UPGRADE)) else "after the notice period"
+        confirm(session, f"Stop paying for {record.segments:,} segments of {id_text(identifier)}? They end {when}", yes=yes)
         done = await desk.send(CancelContract(identifier))
-        back = sum(event.delta for event in done.events if event.account == record.publisher)
+        back = credited(done, record.publisher)
         names = sorted({item.segment for item in standing.paying})
-        for at in range(0, len(names), BATCH_MAX):  # otherwise prepaid rent is refunded only when each term ends
-            settled = await desk.send(Settle(names[at : at + BATCH_MAX]))
-            back += sum(event.delta for event in settled.events if event.account == record.publisher)
-        text = f"cancelled: {record.segments:,} segments are no longer paid for; {short_tokens(back)} refunded"
-        told(session, done, text, contract=id_text(identifier), segments=record.segments)
+        for at in range(0, len(names), BATCH_MAX):  # otherwise a notice begins only when its term ends
+            back += credited(await desk.send(Settle(names[at : at + BATCH_MAX])), record.publisher)
+        (standing,) = await standings_of(desk, [await desk.contract(id_text(identifier))])
+        end, params = min((item.end_epoch for item in standing.paying if item.is_cancelled), default=None), await desk.params()
+        undo = None if end is None else command_hint(f"contract restore {record.class_name}", session)
+        undo = undo and undo + (f" --wallet {wallet}" if wallet else "")
+        until_ms = None if end is None else params.genesis_ms + end * params.epoch_ms
+        text = f"cancelled: {record.segments:,} segments end {when}; {short_tokens(back)} refunded"
+        told(
+            session, done, text, contract=id_text(identifier), segments=record.segments, undo=undo, restorable_until_ms=until_ms
+        )
+        if end is not None:
+            session.say(f"unused rent returns when they end. To undo this until {epoch_date(end, params)}, run: {undo}")
+
+    with_ledger(session, work, wallet=wallet)
+
+
+def restore(session: Session, contract: ContractArgument, wallet: WalletOption = None, yes: UnaskedOption = False) -> None:
+    """Undo a contract's cancellation during the notice period.
+
+    It is free, and the content gets its former dates back. The refunded escrow stays in the account.
+    """
+    from dds.client.payment.cancelled import restore_contract
+    from dds.client.payment.executor import Executor
+
+    async def work(desk: LedgerSession) -> None:
+        identifier, record = await desk.own_contract(contract)
+        (standing,) = await standings_of(desk, [(identifier, record)])
+        segments = [item.segment for item in standing.paying if item.is_cancelled]
+        restored = await restore_contract(Executor(desk.client, desk.key), identifier, record, segments)
+        text = f"contract {record.class_name} is open; {counted(restored, 'segment')} restored"
+        session.result({"contract": id_text(identifier), "segments": restored}, text)
+        session.say(f"what has already ended may still be revived; see: {command_hint('list', session)}")
 
     with_ledger(session, work, wallet=wallet)
 

@@ -36,6 +36,7 @@ class Paying:
     in_grace: bool = False  # its term is over, and the reserve pays until `end_epoch`
     sealed_bytes: int = 0  # the part of `fragment_bytes` that is sealed at this contract's request
     released: bool = False  # by a removal or a compaction: nothing needs it, and its rent ends at `end_epoch`
+    is_cancelled: bool = False  # released by the contract's cancellation
 
 
 @dataclass(frozen=True, slots=True)
@@ -190,6 +191,7 @@ def paying(contract: bytes, segments: Sequence[tuple[bytes, Segment | None]], ep
             in_grace=sponsor.course == Course.GRACE,
             sealed_bytes=sponsored_bytes(segment.stripes, sponsor.sealed),
             released=sponsor.course == Course.LEAVING,
+            is_cancelled=sponsor.is_cancelled,
         )
         for identifier, segment in segments
         if segment is not None

@@ -51,12 +51,14 @@ class Holdings:
     bond: int
     unbonding: int
     pools: int  # of its nodes, free and locked
+    refunds_held: int = 0  # for a working key's notice period
     tiering_budget: int = 0  # not in the total
     sponsorships: tuple[ReadSponsorship, ...] = ()  # sponsored reads; not in the total
 
     @property
     def total(self) -> int:
-        return self.balance + self.escrow + self.deposit + self.deposit_leaving + self.bond + self.unbonding + self.pools
+        staked = self.bond + self.unbonding + self.pools
+        return self.balance + self.escrow + self.refunds_held + self.deposit + self.deposit_leaving + staked
 
 
 def app() -> typer.Typer:
@@ -328,7 +330,7 @@ def positive_tokens(text: str) -> int:
 
 async def holdings(desk: LedgerSession, account: bytes) -> Holdings:
     """Read everything that the ledger holds for this account."""
-    from dds.ledger.records import ACCOUNTS, CONTRACTS, DEPOSITS, NODES, OPERATORS, number_key
+    from dds.ledger.records import ACCOUNTS, CONTRACTS, DEPOSITS, HELD_REFUNDS, NODES, OPERATORS, number_key
 
     client = desk.client
     entry, deposit, operator = (
@@ -336,6 +338,7 @@ async def holdings(desk: LedgerSession, account: bytes) -> Holdings:
         await client.find(DEPOSITS, account),
         await client.find(OPERATORS, await desk.staker(account)),
     )
+    held = await client.find(HELD_REFUNDS, account)
     contracts = await desk.find_many(CONTRACTS, await desk.contract_ids(account))
     nodes = await desk.find_many(NODES, [number_key(number) for number in (operator.nodes if operator else ())])
     return Holdings(
@@ -349,6 +352,7 @@ async def holdings(desk: LedgerSession, account: bytes) -> Holdings:
         bond=operator.bond if operator else 0,
         unbonding=sum(part.amount for part in operator.unbonding) if operator else 0,
         pools=sum(node.pool_free + node.pool_locked for node in nodes if node),
+        refunds_held=held.total if held else 0,
     )
 
 
@@ -356,6 +360,7 @@ def describe(found: Holdings) -> str:
     """The account, its balance, and its other holdings that are not zero. Amounts are exact, so they can be typed back."""
     purses = (
         ("in contracts", found.escrow),
+        ("refunds to come", found.refunds_held),
         ("in deposit", found.deposit),
         ("withdrawing", found.deposit_leaving),
         ("bond", found.bond),
