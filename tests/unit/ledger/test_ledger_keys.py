@@ -280,6 +280,6 @@ def test_a_thief_cannot_end_expired_data_early_by_paying_for_it_as_a_share():
     ledger.ok(KEY, wire.OpenContract(SHARES_CONTRACT, 2, 1, 1, PRICE_MAX, 0))
     for contract in (shares, ledger.contract_id(KEY)):
         ledger.ok(KEY, wire.SetRenewing(contract, False))
-    ledger.ok(KEY, wire.Pay(wire.Prepay(shares, PARTS), PRICE_MAX, TOKEN, term_epochs=NOTICE + 3))
-    wait(ledger, NOTICE + 6)
+    ledger.ok(KEY, wire.Pay(wire.Prepay(shares, PARTS), PRICE_MAX, TOKEN, term_epochs=2 * NOTICE))
+    wait(ledger, 2 * NOTICE + 3)
     assert ledger.state.find(SEGMENTS, ONE) is None and discarded(ledger) is None

@@ -11,7 +11,7 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted
 from dds.protocol.keeping import own_sponsors
-from dds.wire.ledger import OpenContract, SetContract, SetRenewing
+from dds.wire.ledger import AnyBody, OpenContract, SetContract, SetRenewing
 
 
 async def restore_contract(executor: Executor, identifier: bytes, contract: Contract, segments: Collection[bytes]) -> int:
@@ -23,7 +23,7 @@ async def restore_contract(executor: Executor, identifier: bytes, contract: Cont
     if contract.cancelled_epoch >= 0:
         terms = contract.term_epochs, contract.price_max
         opening = OpenContract(contract.class_name, contract.k, contract.m, *terms, 0)
-        bodies = [opening, SetContract(identifier, *terms), SetRenewing(identifier, contract.renews)]
+        bodies: list[AnyBody] = [opening, SetContract(identifier, *terms), SetRenewing(identifier, contract.renews)]
         for outcome in await ledger.submit_many(key, bodies):
             if isinstance(outcome, Exception):
                 raise outcome
