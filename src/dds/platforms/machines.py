@@ -1,7 +1,7 @@
 """What tells this machine from others, and from a clone of its disk as far as a user may read that.
 
 Taking one machine for two keeps more versions, and taking two for one loses some. So whatever usually stays the same counts.
-Source: machine-id(5), gethostuuid(2), docs/spec/histories.md, "Sources".
+Source: machine-id(5), sysfs-class-net, gethostuuid(2), docs/spec/histories.md, "Sources".
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 CONTAINER_NAME: Final = "container"
 _CONTAINER_MARKS: Final = ("/.dockerenv", "/run/.containerenv")
 _CONTAINER_ID: Final = re.compile(r"[0-9a-f]{12}")  # the hostname that Docker and Podman make up
+_PERMANENT_ADDRESS: Final = b"0"  # NET_ADDR_PERM
 _LINUX_FACTS: Final = (
     "/etc/machine-id",
     "/sys/class/dmi/id/product_name",
@@ -48,7 +49,21 @@ def linux_host(name: str, root: Path) -> Host:
     for each in _LINUX_FACTS:
         with suppress(OSError):
             facts.append((root / each[1:]).read_bytes())
-    return Host(name, tuple(facts))
+    return Host(name, (*facts, *_first_network_card(root)))
+
+
+def _first_network_card(root: Path) -> list[bytes]:
+    """Its own address, which a clone cannot share on one network, and any user may read. Not that of an interface which
+    comes and goes, or that has a random one.
+    """
+    cards = list[tuple[Path, bytes]]()
+    for each in root.glob("sys/class/net/*/device"):
+        with suppress(OSError):
+            bus = each.resolve().relative_to(root.resolve())
+            is_permanent = each.with_name("addr_assign_type").read_bytes().strip() == _PERMANENT_ADDRESS
+            if is_permanent and not any(part.startswith("usb") for part in bus.parts):
+                cards.append((bus, each.with_name("address").read_bytes()))
+    return [min(cards)[1]] if cards else []
 
 
 def _hardware_uuid() -> bytes:

@@ -28,6 +28,24 @@ def test_a_hostname_counts_unless_a_container_has_made_it_up(tmp_path, monkeypat
     assert linux_host("web", tmp_path).facts != linux_host("mail", tmp_path).facts
 
 
+def test_a_clone_differs_by_its_network_card_but_not_by_what_comes_and_goes(tmp_path, monkeypatch):
+    def card(name, address, bus="", assigned=0):
+        (directory := tmp_path / "sys/class/net" / name).mkdir(parents=True, exist_ok=True)
+        (directory / "address").write_text(f"{address}\n")
+        (directory / "addr_assign_type").write_text(f"{assigned}\n")
+        if bus:
+            (device := tmp_path / "sys/devices" / bus).mkdir(parents=True)
+            (directory / "device").symlink_to(device)
+        return linux_host("web", tmp_path).facts
+
+    monkeypatch.delenv("KUBERNETES_SERVICE_HOST", raising=False)
+    original = card("ens3", "52:54:00:00:00:01", "pci0000:00/0000:00:03.0")
+    assert card("docker0", "02:42:00:00:00:01") == original
+    assert card("enx1", "00:e0:4c:00:00:01", "pci0000:00/0000:00:01.2/usb1/1-1") == original
+    assert card("wlan0", "06:00:00:00:00:01", "pci0000:00/0000:00:02.0", assigned=3) == original
+    assert card("ens3", "52:54:00:00:00:02") != original
+
+
 def test_a_typed_path_keeps_its_links_also_in_the_working_directory(tmp_path, monkeypatch):
     root = tmp_path.resolve()
     (root / "dumps/1").mkdir(parents=True)
