@@ -16,6 +16,7 @@ import stat
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import cache
 from typing import TYPE_CHECKING, Final
 
 assert sys.platform != "win32"
@@ -32,10 +33,11 @@ __all__ = [
     "copy_inheritance", "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode",
     "interrupt", "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open",
     "pread", "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir",
-    "set_blocking", "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock",
-    "wait_for_typing", "wait_readable",
+    "set_blocking", "set_direct", "set_mode", "set_mtime", "socket_error", "start_writeback", "symlink", "sync_file",
+    "unlink", "unlock", "wait_for_typing", "wait_readable",
 ]  # fmt: skip
 
+_WAIT_BEFORE_AND_WRITE: Final = 3  # flags of sync_file_range(2)
 O_DIRECTORY: Final = os.O_DIRECTORY
 O_NOFOLLOW: Final = os.O_NOFOLLOW
 O_NOWAIT: Final = os.O_NONBLOCK | os.O_NOCTTY  # opening a pipe or a terminal neither waits nor has other effects
@@ -186,6 +188,21 @@ def sync_file(fd: int) -> None:
             fcntl.fcntl(fd, full_sync)
             return
     os.fsync(fd)
+
+
+def start_writeback(fd: int) -> None:
+    """Begin to save a file's changed pages, where the system can. The next write through a memory map then sets its times."""
+    if sys.platform == "linux" and (call := _sync_file_range()) is not None:
+        call(fd, 0, 0, _WAIT_BEFORE_AND_WRITE)
+
+
+@cache
+def _sync_file_range() -> Callable[[int, int, int, int], int] | None:
+    import ctypes
+
+    if (call := getattr(ctypes.CDLL(None), "sync_file_range", None)) is not None:
+        call.argtypes = ctypes.c_int, ctypes.c_int64, ctypes.c_int64, ctypes.c_uint
+    return call
 
 
 def lock(fd: int, *, shared: bool = False, wait: bool = False) -> None:

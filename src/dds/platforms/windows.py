@@ -39,8 +39,8 @@ __all__ = [
     "copy_inheritance", "discard_typed", "entry_mode", "exposure", "forget_cached", "free_space", "fsdecode", "fsencode",
     "interrupt", "is_foreign", "link", "lock", "lstat", "make_private", "mkdir", "new_event_loop", "on_terminate", "open",
     "pread", "pread_into", "pwritev", "raise_open_files", "readiness", "readlink", "replace", "rmdir", "scandir",
-    "set_blocking", "set_direct", "set_mode", "set_mtime", "socket_error", "symlink", "sync_file", "unlink", "unlock",
-    "wait_for_typing", "wait_readable",
+    "set_blocking", "set_direct", "set_mode", "set_mtime", "socket_error", "start_writeback", "symlink", "sync_file",
+    "unlink", "unlock", "wait_for_typing", "wait_readable",
 ]  # fmt: skip
 
 O_DIRECTORY: Final = 1 << 28  # bits that the C runtime does not use
@@ -338,6 +338,10 @@ def set_blocking(fd: int, is_blocking: bool) -> None:
 def sync_file(fd: int) -> None:
     if not stat.S_ISDIR(os.fstat(fd).st_mode):  # NTFS journals directories, and has no call to sync one
         os.fsync(fd)
+
+
+def start_writeback(fd: int) -> None:
+    """Only the process that has mapped a file can flush its view."""
 
 
 def lock(fd: int, *, shared: bool = False, wait: bool = False) -> None:

@@ -1,5 +1,6 @@
 """Unchanged files are not read again, and every changed one is."""
 
+import mmap
 import os
 import random
 import sqlite3
@@ -13,6 +14,7 @@ import pytest
 from dds import platforms
 from dds.client.write.private import PrivateSource
 from dds.content.block import UnreadBlock
+from dds.platforms.mounts import file_system
 from dds.primitives.errors import SourceChangedError
 from dds.primitives.units import MIB
 from dds.storage.trees import file_cache
@@ -64,6 +66,19 @@ def test_the_same_blocks_come_without_reading(site, chunker, part, size):
     assert [(at, each.cid, each.data) for at, each in first[1]] == [(at, each.cid, each.data) for at, each in second[1]]
     with FileCache((site / part).with_name("cache")) as cache:
         assert measure_dag(site / part, SourceOptions(chunker), cache=cache) == measure_dag(site / part, SourceOptions(chunker))
+
+
+def test_a_second_write_through_a_memory_map_is_seen(site, clock):
+    if file_system(site).kind not in ("ext4", "xfs", "btrfs"):
+        pytest.skip("this file system may not report such writes")
+    with (site / "a/photo").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[:3] = b"one"
+        clock.now_ns = time.time_ns() + 5 * SECOND_NS
+        first = build(site)[0]
+        (tick := site.with_name("tick")).touch()
+        overwrite(tick)
+        mapped[:3] = b"two"
+        assert first != build(site)[0] == compute_cid(site, SourceOptions("fixed"))
 
 
 def test_a_directory_whose_rows_do_not_fit_into_memory_is_not_read_either(site, monkeypatch):

@@ -32,7 +32,7 @@ from dds.primitives.units import MIB
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import Durability
 from dds.storage.trees.large_file import LARGE_FILE_BYTES_MIN, reread_chunk
-from dds.storage.trees.rereading import is_due, next_reading_ms
+from dds.storage.trees.rereading import WRITEBACK_MS, is_due, next_reading_ms
 
 T = TypeVar("T")
 # The digest, the chunks, whether its use was recorded lately, and when a backup must read the files again (None: it has none).
@@ -183,6 +183,12 @@ class FileCache:
             builder.take(UnreadBlock(cid, leaf_bytes(size_bytes, metadata), load, may_reread=is_large), size_bytes)
             offset += size_bytes
         return builder.finish()
+
+    def prepare(self, fd: int, state: FileState, began_ns: int) -> None:
+        """Call it before a reading. While a mapped page is unsaved, further writes to it leave the file's times alone."""
+        is_recent = began_ns - max(state.times_ns) < WRITEBACK_MS * 1_000_000
+        if self._path is not None and is_recent and is_settled(state.times_ns, began_ns):
+            platforms.start_writeback(fd)
 
     def learn(self, path: bytes, chunker: str, state: FileState, chunks: bytes, began_ns: int) -> None:
         """Record a reading that began at that time. `chunks` is empty if they cannot be trusted."""

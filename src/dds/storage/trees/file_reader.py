@@ -68,6 +68,7 @@ class FileReader:
         began_ns = self.cache.now_ns()
         for reading in range(READINGS_MAX):
             before = self._state(fd, os.fstat(fd) if reading else status)
+            self.cache.prepare(fd, before, began_ns)
             chunks = self._hold(fd, before.size_bytes)
             if chunks is None:
                 break
