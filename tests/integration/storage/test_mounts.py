@@ -101,6 +101,13 @@ def test_a_node_in_memory_is_warned_of(tmp_path, mount, capsys):
         assert check.grade == "warn" and "in memory" in str(check)
 
 
+def test_a_node_is_not_made_in_memory_by_default(tmp_path, mount, capsys, monkeypatch):
+    monkeypatch.setenv("HOME", str(memory := mount(tmp_path / "memory", "mount", "-t", "tmpfs", "none")))
+    monkeypatch.delenv("DDS_HOME", raising=False)
+    assert run(["node", "init", "--network", "net", "--ledger", stopped_ledger()]) == 2
+    assert "--home" in capsys.readouterr().err and not Home(memory / ".dds").node.config_file.exists()
+
+
 def test_a_get_sees_a_bind_mount_before_it_downloads_into_it(tmp_path, mount):
     (tmp_path / "elsewhere").mkdir()
     mount(tmp_path / "photos", "mount", "--bind", tmp_path / "elsewhere")

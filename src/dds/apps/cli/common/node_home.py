@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from dds.apps.cli.common.session import Session, command_hint
 from dds.platforms.mounts import file_system
-from dds.primitives.errors import ConfigError
+from dds.primitives.errors import ConfigError, InputError
 
 if TYPE_CHECKING:
     from dds.runtime.service_control import Action
@@ -68,6 +69,16 @@ def load(session: Session) -> tuple[NodeHome, NodeConfig]:
 
     node = node_home(session)
     return node, load_node_config(node.config_file)
+
+
+def check_place(session: Session, root: Path) -> None:
+    """Before a node is made in a home. Raises InputError if that is unfit for one, and the user has not named it."""
+    from dds.storage.homes.home import HOME_VARIABLE
+
+    if session.home is None and not os.environ.get(HOME_VARIABLE) and (hazard := file_system(root).hazard):
+        hint = f"choose a home on a local disk with --home or {HOME_VARIABLE}; naming this one accepts the risk"
+        raise InputError(f"{root} is {hazard}; a node there could lose its shares and its stake", hint=hint)
+    warn_of_hazard(session, root)
 
 
 def warn_of_hazard(session: Session, place: Path) -> None:

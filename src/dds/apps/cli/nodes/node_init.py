@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 import typer
 
 from dds.apps.cli.common.further_keys import sync_further_keys
-from dds.apps.cli.common.node_home import service_hint, warn_of_hazard
+from dds.apps.cli.common.node_home import check_place, service_hint
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.nodes.capacity import note_proposal, propose_capacity
 from dds.apps.cli.nodes.node_name import initial_names
@@ -139,6 +139,7 @@ def init(
     elif not STORAGE_ROLES.isdisjoint(roles):
         proposed_bytes, proposal = propose_capacity(home.root, node)
         config = replace(config, capacity_bytes=proposed_bytes)
+    check_place(session, home.root)
     private_directory(node.root)
     write_node_config(node.config_file, config, chosen={_KEYS.get(name, name) for name in session.given})
     if proposal:
@@ -150,7 +151,6 @@ def init(
     address = f"{id_text(key.public)}@{dialled}"
     data = {"id": key.public, "home": str(node.root), "config": str(node.config_file), "address": address}
     session.result(data, id_text(key.public))
-    warn_of_hazard(session, node.root)
     sync_further_keys(session)
     if is_connected:
         session.say(f"{home.root} is now connected to network {config.network} through this node")
