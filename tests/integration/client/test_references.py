@@ -3,7 +3,7 @@
 import asyncio
 import shutil
 import sqlite3
-from contextlib import asynccontextmanager, closing
+from contextlib import asynccontextmanager, closing, suppress
 from contextvars import Context
 from random import Random
 
@@ -27,6 +27,7 @@ from dds.primitives.errors import InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
+from dds.protocol.buckets.errors import Fenced
 from dds.protocol.uploads import Policy
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.keeping_records import RESUMABLE_MS
@@ -223,6 +224,36 @@ async def test_a_sweep_keeps_a_newer_record_whose_publication_failed_until_the_n
         assert await uploads.sweep() == 0
         await uploads.publish(key, record(3))
         assert await uploads.sweep() == 2
+
+
+async def test_the_sweep_of_a_replaced_gateway_spares_a_blob_that_its_successor_has_taken_again(tmp_path, monkeypatch):
+    data = bytes(range(256)) * 8000
+
+    async def add(uploads):
+        (body := tmp_path / "body").write_bytes(data)
+        return (await uploads.add("a" * 64, Received(sha256(data).hex(), len(data), "a/b", body)))[0].blob.content
+
+    async def take_over():
+        async with open_uploads(b, Policy(is_open=True)) as successor:
+            await b.catalog_sync.sync()
+            await add(successor)
+            await b.catalog_sync.sync()
+
+    async def late(*arguments, **options):
+        await asyncio.create_task(take_over(), context=Context())
+        return await remove(*arguments, **options)
+
+    async with two_homes(tmp_path, CatalogMode.UNSET) as (paid, a, b):
+        with suppress(Fenced):
+            async with open_uploads(a, Policy(is_open=True)) as uploads:
+                segment = segment_of(a, content := await add(uploads))
+                await a.catalog_sync.sync()
+                await uploads.delete("a" * 64, sha256(data).hex())
+                remove = a.remove
+                monkeypatch.setattr(a, "remove", late)
+                await uploads.sweep()
+        await b.catalog_sync.sync()
+        assert is_paid(paid, segment) and b.catalog.references(content)
 
 
 async def test_files_of_a_pack_are_put_again_although_the_home_remembers_former_holders(tmp_path):

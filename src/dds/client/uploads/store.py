@@ -14,7 +14,7 @@ import asyncio
 import os
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Hashable, Iterator, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
@@ -48,7 +48,7 @@ from dds.protocol.buckets.changes import Transaction
 from dds.protocol.buckets.errors import Damaged
 from dds.protocol.buckets.frames import KeyRange
 from dds.protocol.erasure import BATCH_MS
-from dds.protocol.references import Role, stated
+from dds.protocol.references import Reference, Role, stated
 from dds.protocol.store_logs import UPLOADS_ROOM_BYTES
 from dds.protocol.terms import MONTH_MS
 from dds.protocol.upload_reservations import Reservation, Reservations
@@ -396,12 +396,13 @@ class Uploads:
         done, held = asyncio.Event(), {*idle, *map(subject_of, idle.values()), *(deleted.keys() - self._busy.keys())}
         self._busy |= dict.fromkeys(held, done)
         try:
+            put_ms = await asyncio.to_thread(lambda: {each: self._put_ms(each) for each in idle})
             contents = await self.commit(lambda rows: [each for each in idle if rows.is_unused(each, idle[each], self._prefix)])
             going = {digest: blob for digest, blob in deleted.items() if digest in held and self.owners.blob(digest) == blob}
             erased = [*sorted(self._refused), *(CID(blob.content) for blob in going.values())]
             async with recording(self._client, erased, erase=True):
                 if contents:
-                    await self._remove(contents)
+                    await self._remove(contents, put_ms)
             self._refused.difference_update(erased)
             self.needs_sweep |= await self._withdraw(going) < len(deleted)
         finally:
@@ -410,10 +411,21 @@ class Uploads:
             done.set()
         return await asyncio.to_thread(lambda: sum(self._listed(each) is None for each in contents))
 
-    async def _remove(self, contents: list[CID]) -> None:
-        """A removal merges the network's catalog, and may find some already gone."""
+    def _put_ms(self, content: CID) -> int:
+        return 0 if (listed := self._listed(content)) is None else listed.put_ms
+
+    async def _remove(self, contents: list[CID], put_ms: Mapping[CID, int]) -> None:
+        """A removal merges the network's catalog. It may find some already gone, or put again since `put_ms` by a gateway
+        that has just taken over.
+        """
+
+        def which(content: CID, reference: Reference) -> bool:
+            is_put_again = self._put_ms(content) > put_ms[content]
+            self.needs_sweep |= is_put_again
+            return not is_put_again and reference.role == Role.UPLOAD
+
         try:
-            await self._client.remove(contents, which=lambda content, reference: reference.role == Role.UPLOAD)
+            await self._client.remove(contents, which=which)
         except InputError:
             if await asyncio.to_thread(all, map(self._listed, contents)):
                 raise
