@@ -26,14 +26,18 @@ from dds.storage.homes.home import private_directory
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger_api import SUBMIT_BYTES_MAX
 
-REPEAT_MS_MAX: Final = 20 * 3_600_000  # after this an equal request is new, so that a daily payment is not skipped
-KEPT_MS_MAX: Final = 24 * 3_600_000  # for a record that nobody adopts
+REPEAT_MS_MAX: Final = 20 * 3_600_000  # after this an equal request may be new, such as a daily payment
+KEPT_MS_MAX: Final = 24 * 3_600_000  # for a record that nobody adopts, unless it is of a payment
 _FILE_MODE: Final = 0o600
 
 
 class Record(Message, frozen=True):
     sent_ms: int
     txs: list[bytes]
+
+    @property
+    def age_ms(self) -> int:
+        return abs(wall_clock_ms() - self.sent_ms)
 
 
 class Journal:
@@ -74,27 +78,30 @@ class Journal:
     def _left(self) -> Iterator[Path]:
         return self._directory.glob(f"{self._name}-*.txs")
 
-    def adopt(self, is_wanted: Callable[[bytes], bool]) -> bytes | None:
-        """Take over a transaction that another program left with an unknown outcome."""
+    def adopt(self, is_wanted: Callable[[bytes], bool], is_payment: Callable[[bytes], bool]) -> Record | None:
+        """Take over the one transaction that another program left with an unknown outcome. A payment may be of any age."""
         for path in sorted(self._left()) if self._path is None else ():
             with suppress(OSError):  # deleted meanwhile, or its program is still running
                 descriptor = platforms.open(path, os.O_RDWR)
-                if self._take_over(path, descriptor, is_wanted):
+                if self._take_over(path, descriptor, is_wanted, is_payment):
                     self._path, self._descriptor, self.is_open = path, descriptor, True
-                    return _parsed(descriptor).txs[0]
+                    return _parsed(descriptor)
                 os.close(descriptor)
         return None
 
-    def _take_over(self, path: Path, descriptor: int, is_wanted: Callable[[bytes], bool]) -> bool:
+    def _take_over(
+        self, path: Path, descriptor: int, is_wanted: Callable[[bytes], bool], is_payment: Callable[[bytes], bool]
+    ) -> bool:
         try:
             platforms.lock(descriptor)
         except OSError:
             return False
         record = _parsed(descriptor)
-        age_ms = abs(wall_clock_ms() - record.sent_ms)
-        if age_ms > KEPT_MS_MAX:
+        if len(record.txs) == 1 and (record.age_ms < REPEAT_MS_MAX or is_payment(record.txs[0])):
+            return is_wanted(record.txs[0]) and path.exists()
+        if record.age_ms > KEPT_MS_MAX:
             path.unlink(missing_ok=True)
-        return age_ms < REPEAT_MS_MAX and len(record.txs) == 1 and is_wanted(record.txs[0]) and path.exists()
+        return False
 
     def _create(self) -> None:
         """Give the file its name only once it is locked, so that nobody takes it for abandoned."""

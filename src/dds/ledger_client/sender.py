@@ -35,9 +35,10 @@ from typing import Final, Protocol
 
 from dds.ledger.rules.traffic import CROWDED, FEE_ABOVE_LIMIT
 from dds.ledger_client.fees import Allowance, Fees
-from dds.ledger_client.journal import Journal
+from dds.ledger_client.journal import REPEAT_MS_MAX, Journal
 from dds.ledger_client.spending import Charges
-from dds.primitives.errors import DDSError, OverLimit, UnavailableError
+from dds.primitives.amounts import duration_text
+from dds.primitives.errors import DDSError, InputError, OverLimit, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.wire.ledger import TX_BYTES_MAX, TX_SALT_BYTES_MAX, AnyBody, Transfer, Tx, open_tx, sign_tx
 from dds.wire.ledger_api import OTHER_RULES, OUTCOME_PRUNED, SUBMIT_BYTES_MAX, SUBMIT_TXS_MAX, TxOutcome
@@ -265,7 +266,8 @@ class AccountSender:
         """Return the outcome of an equal body that an interrupted program sent, or None if it was not applied.
 
         Raises:
-            As `send`.
+            InputError: it is a payment that may have been applied, and this request may or may not mean another. The next
+                one does. As `send`.
         """
         if self._journal is None or not self._journal.has_left():
             return None
@@ -278,16 +280,30 @@ class AccountSender:
             except DDSError:
                 return None
 
-        raw = self._journal.adopt(lambda raw: (tx := opened(raw)) is not None and is_same(tx.body))
-        tx = None if raw is None else opened(raw)
-        if raw is None or tx is None:
+        def is_payment(raw: bytes) -> bool:
+            from dds.ledger.outflow import outflow
+
+            return (tx := opened(raw)) is not None and max((flow := outflow(tx.body)).paid, flow.deposited) > 0
+
+        record = self._journal.adopt(lambda raw: (tx := opened(raw)) is not None and is_same(tx.body), is_payment)
+        if record is None or (tx := opened(raw := record.txs[0])) is None:
             return None
+        is_old = record.age_ms >= REPEAT_MS_MAX
+        if is_old and await self._ask_nonce(self._key.public) <= tx.nonce:
+            self._journal.settle()
+            return None  # it never arrived, and the next transaction takes its nonce
         try:
             (outcome,) = await self._final([raw], tx.nonce, again=True)
         except UnavailableError:
             if tx.nonce <= await self._ask_nonce(self._key.public):
                 raise
             return None  # a rollback undid it, and its nonce is out of reach
+        if is_payment(raw) and (outcome.code == OUTCOME_PRUNED or (is_old and not outcome.code)):
+            fate = "may have gone through" if outcome.code else "went through"
+            raise InputError(
+                f"the same payment was interrupted {duration_text(record.age_ms)} ago, and {fate}; nothing was paid now",
+                hint="see it with: dds explain. To pay once more, repeat the command",
+            )
         return None if outcome.code else (raw, outcome)
 
     async def _final(

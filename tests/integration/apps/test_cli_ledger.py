@@ -169,6 +169,26 @@ def test_a_payment_whose_command_was_cut_off_is_made_once_by_the_same_command(
     assert list((desk.home.root / "sent").iterdir()) == []
 
 
+@pytest.mark.parametrize("has_arrived", [True, False])
+def test_a_payment_that_was_cut_off_days_ago_is_not_made_again_unnoticed(
+    funded_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch, has_arrived: bool
+) -> None:
+    async def unsent(client: LedgerClient, raws: Sequence[bytes], *, again: bool = False) -> list[TxOutcome]:
+        raise PeerUnreachable("went away", peer="the ledger")
+
+    desk, pay = funded_desk, ("wallet", "send", TO, "5", "--yes")
+    with monkeypatch.context() as patch:
+        patch.setattr(LedgerClient, "_send", unheard if has_arrived else unsent)
+        assert desk.run(*pay) == exits.UNAVAILABLE
+    (left,) = (desk.home.root / "sent").iterdir()
+    left.write_bytes(encode(Record(wall_clock_ms() - 72 * 3_600_000, decode(left.read_bytes(), Record).txs)))
+    assert desk.run(*pay) == (exits.BAD_INPUT if has_arrived else exits.OK)
+    assert ("went through" in capsys.readouterr().err) == has_arrived
+    assert balance_of(desk, STRANGER.public) == 5 * TOKEN
+    assert desk.run(*pay) == exits.OK
+    assert balance_of(desk, STRANGER.public) == 10 * TOKEN and not left.exists()
+
+
 def test_all_that_a_command_took_before_it_was_cut_off_is_told_by_the_same_command(
     funded_desk: LedgerDesk, capsys: Capture, monkeypatch: pytest.MonkeyPatch
 ) -> None:

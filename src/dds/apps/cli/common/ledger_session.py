@@ -47,9 +47,7 @@ HINTS: Final = {  # by refusal code
     "not-the-operator": "if a wallet of this home is the operator, pass --wallet NAME; list them with: dds wallet list",
 }
 
-UNSETTLED_HINT: Final = (
-    "the transaction may still complete; repeat the same command within 20 hours to finish it without paying twice"
-)
+UNSETTLED_HINT: Final = "the transaction may still complete; repeat the same command to finish it without paying twice"
 UNSEEN: Final = "if it is mistyped rather than new, the tokens are lost"
 REPEATED: Final = "The interrupted transaction completed. Running the command again sends a new one."
 
