@@ -210,7 +210,7 @@ async def bad_answers_are_asked_again(world):
     (stick := laptop.directory / "stick").mkdir()
     places = ["~/taken", str(laptop.host.home.root / "keys.age"), "~/absent/keys.age", "~/stick"]
     mine = "a passphrase of my own"
-    answer = saying(Where=places, Its=["short", mine, mine], again=["another", mine], webhook=["not a URL"])
+    answer = saying(Where=places, Its=["short", mine, mine], again=["another", mine], copied=["y"], webhook=["not a URL"])
     shown = await laptop.join(answer=answer)
     for problem in "already exists", "inside the home", "not a directory", "too easy", "differ", "not a valid URL":
         assert problem in shown

@@ -44,7 +44,7 @@ from dds.protocol.verdict import Finding
 from dds.runtime.dates import date_text
 from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.sources import source_of
-from dds.storage.homes.backup_note import keeps_passphrase
+from dds.storage.homes.backup_note import is_only_here
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 from dds.storage.trees.named_path import is_stream
 from dds.wire.histories import Retention, Run, Settings, VersionNote
@@ -212,14 +212,14 @@ def _unsaved_key(client: ClientSession, found: Continuing) -> InputError | None:
     because a refusal would only stop a nightly job. Blocks.
     """
     is_backed_up = client.home.is_backed_up()
-    if is_backed_up and not keeps_passphrase(client.home):
+    if is_backed_up and not is_only_here(client.home):
         return None
     if (found.history is not None and found.history.retention is not None) or client.catalog.histories.backups():
         return None
     if is_backed_up:
         return InputError(
-            "the first backup needs a key backup that outlasts this disk, but its passphrase may exist only here",
-            hint="copy the key backup elsewhere, write its passphrase down, and type that back: dds setup",
+            "the first backup needs a key backup that outlasts this disk, but it or its passphrase may exist only here",
+            hint="copy the key backup elsewhere, write its passphrase down, and confirm that: dds setup",
         )
     return InputError(
         "the first backup needs a key backup, because only this disk has the key that would open it",

@@ -23,6 +23,11 @@ class BackupNote(msgspec.Struct, frozen=True):
     root: bytes  # the public key of the identity in it
     raw_path: bytes  # absolute, as the file system spells it
     passphrase: str = ""  # while it is set, the backup may exist only on this machine
+    is_uncopied: bool = False  # likewise: `dds setup` has written it, and its owner has not confirmed a copy
+
+    @property
+    def is_only_here(self) -> bool:
+        return bool(self.passphrase) or self.is_uncopied
 
     @property
     def file(self) -> Path:
@@ -52,6 +57,11 @@ def write_backup_note(home: Home, note: BackupNote) -> None:
 def keeps_passphrase(home: Home) -> bool:
     """Whether the passphrase of the key backup is on this disk, and perhaps nowhere else."""
     return (note := read_backup_note(home)) is not None and bool(note.passphrase)
+
+
+def is_only_here(home: Home) -> bool:
+    """Whether the key backup may be lost with this machine, as far as that is known."""
+    return (note := read_backup_note(home)) is not None and note.is_only_here
 
 
 def forget_passphrase(home: Home, typed: str) -> bool:

@@ -108,7 +108,9 @@ def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOpti
         after_backup(session)
 
 
-def write_backup(home: Home, file: Path, passphrase: str, *, is_generated: bool = False) -> list[KeyOf]:
+def write_backup(
+    home: Home, file: Path, passphrase: str, *, is_generated: bool = False, is_uncopied: bool = False
+) -> list[KeyOf]:
     """Write the backup, and note where it is. The home keeps a generated passphrase, which nobody else knows yet."""
     from dds.storage.homes.backup_note import BackupNote, write_backup_note
     from dds.storage.homes.key_backup import IDENTITY, back_up_keys
@@ -116,7 +118,8 @@ def write_backup(home: Home, file: Path, passphrase: str, *, is_generated: bool 
     keys = back_up_keys(home.root, file, passphrase)
     for root in (key.public for key in keys if key.name == IDENTITY):
         try:
-            write_backup_note(home, BackupNote(root, os.fsencode(file.absolute()), passphrase if is_generated else ""))
+            kept = passphrase if is_generated else ""
+            write_backup_note(home, BackupNote(root, os.fsencode(file.absolute()), kept, is_uncopied))
         except ConfigError:  # a home on a full or read-only disk needs its backup most
             if is_generated:
                 file.unlink()

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import typer
+from msgspec.structs import replace
 
 from dds.apps.cli.admin.key import write_backup
 from dds.apps.cli.admin.setup_offer import Standing
@@ -57,7 +58,7 @@ class KeyBackup:
             return Standing("missing", f"the last one lacks {', '.join(lacking)}", todo)
         if (note := self.note) is None:
             return Standing("done", "made")
-        if note.passphrase:
+        if note.is_only_here:
             return Standing("later", f"{note.file}, which may exist only on this machine")
         return Standing("done", str(note.file))
 
@@ -71,7 +72,7 @@ class KeyBackup:
         chosen = self._ask_for_passphrase()
         kept = "" if (note := self.note) is None else note.passphrase  # its owner may have written it down already
         passphrase = chosen or kept or generated_passphrase()
-        write_backup(self.home, file, passphrase, is_generated=not chosen)
+        write_backup(self.home, file, passphrase, is_generated=not chosen, is_uncopied=bool(chosen))
         self.passphrase, self._has_told = passphrase, False
         self.session.say(f"wrote {file}")
         after_backup(self.session)
@@ -112,10 +113,10 @@ class KeyBackup:
         return ""
 
     def tell_what_to_keep(self) -> None:
-        """For a new backup, and for one whose passphrase has not been typed back."""
+        """For a new backup, and for one whose copy has not been confirmed."""
         from dds.runtime.services import ledger_service
 
-        if (note := self.note) is None or not (self.passphrase or note.passphrase) or self._has_told:
+        if (note := self.note) is None or not (self.passphrase or note.is_only_here) or self._has_told:
             return
         self._has_told = True
         ledger = ledger_service(self.home)
@@ -135,9 +136,11 @@ class KeyBackup:
 
     def hand_over(self) -> bool:
         """Forget a generated passphrase, but only once its owner has shown that they have it. Returns whether none is kept."""
-        from dds.storage.homes.backup_note import forget_passphrase, keeps_passphrase
+        from dds.storage.homes.backup_note import forget_passphrase, keeps_passphrase, write_backup_note
 
         self.tell_what_to_keep()
+        if (note := self.note) is not None and note.is_uncopied and ask_yes("Have you copied it away from this machine?"):
+            write_backup_note(self.home, replace(note, is_uncopied=False))
         if not keeps_passphrase(self.home):
             return True
         later = (
