@@ -21,10 +21,11 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER, RESCUE, UNREGISTERED, over
 from dds.client.objects.home_terms import HomeTerms, contract_of, load_terms
+from dds.client.payment.books import find_all
 from dds.client.payment.contracts import find_contracts, stand_ins
 from dds.client.payment.executor import TOO_LATE, Executor
 from dds.client.payment.holds import Hold, holding
-from dds.ledger.records import ACCOUNTS, Contract, contract_id
+from dds.ledger.records import ACCOUNTS, SEGMENTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance, LedgerRefused, UnavailableError
@@ -32,7 +33,7 @@ from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import AMOUNT_MAX, format_tokens
 from dds.protocol.contract_choice import draining
-from dds.protocol.keeping import Promise, Wanted, wanted
+from dds.protocol.keeping import Promise, Wanted, own_sponsors, wanted
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import (
     PUT_AGAIN,
@@ -130,6 +131,7 @@ class Renewal:
         Raises:
             InputError: the term is invalid, the account has too little, or the quote was declined. Nothing has changed.
             RemoteError: the ledger is unreachable. Running it again resumes.
+            UnavailableError: a segment has moved since the quote. Nothing has changed.
         """
         async with holding(self.catalog, is_complete=True) as hold:
             return await self._run(hold)
@@ -169,6 +171,7 @@ class Renewal:
         if steps:
             if not self.confirm(offer):
                 raise InputError("the quote was not accepted: nothing has changed", hint="accept it with --yes")
+            await self._require_unmoved(books, steps)
             if self.begin is not None:
                 await self.begin()
             epochs = parse_term(self.term or TERM, books.params.epoch_ms)
@@ -185,6 +188,15 @@ class Renewal:
         rows = [row for row in rows if row.content not in self.implied or (row.problem and row.content in ends)]
         rent, fee, reserve = executor.spent.values()
         return RenewalResult(rows, rent, fee, reserve, shortens_others=offer.shortens_others)
+
+    async def _require_unmoved(self, books: LedgerSnapshot, steps: Sequence[Step]) -> None:
+        """A quote may have waited long, and in another encoding its stripes are other bytes. A move adjusts the sponsorships
+        that exist, so only new ones are affected.
+        """
+        joined = [step.segment_id for step in steps if not own_sponsors(books, step.segment_id)]
+        for at, now in zip(joined, await find_all(self.ledger, SEGMENTS, joined), strict=True):
+            if now is not None and (before := books.segments[at]) is not None and now.encoding_hash != before.encoding_hash:
+                raise UnavailableError("the content has just moved to another class; nothing was paid", hint="try again")
 
     # -- planning ---------------------------------------------------------------------------------------------------------
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -74,13 +75,12 @@ def sponsor(
             return await patronage.stop(desk.client, desk.key.public, cid, desk.send)
         if found is not None and units is not None:
             edges = [(await desk.node(text)).number for text in edge or []]
-            body = await patronage.sponsoring(
-                desk.client, found, units, over=over, price_max=max_price, edges=edges, edges_percent=edge_share
-            )
+            build = partial(patronage.sponsoring, desk.client, found, units, over=over, edges=edges, edges_percent=edge_share)
+            body = await build(price_max=max_price)
             span, size = span_text(body.release_epochs, await desk.params()), human_bytes(units * KIB // body.price_max)
             await desk.warn_of_draining(units)
             confirm(session, f"Pay up to {format_tokens(units)} for about {size} of reads, spread over {span}?", yes=yes)
-            await desk.send(body)
+            await desk.send(await build(price_max=body.price_max))  # a segment may have moved during the prompt
         return await patronage.sponsorship(desk.client, desk.key.public, cid)
 
     result, params = with_ledger(session, work, wallet=wallet)
