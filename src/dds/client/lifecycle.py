@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from dataclasses import replace
@@ -18,6 +19,7 @@ from dds.client.objects.removal import Removal, RemovalPlan, Which, every
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying
+from dds.client.objects.sponsoring import stop_removed
 from dds.client.objects.term import explain_expiry, explain_unpaid
 from dds.client.results import Progress
 from dds.client.write.local_puts import give_up, held_here, hint_of, reference_of_held, removal_of_held
@@ -28,11 +30,14 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughFragments, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.protocol.compaction import CompactionResult
+from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.homes.addresses import no_ledger
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.node_state.origin_jobs import HeldPut
+
+told = logging.getLogger(TOLD)
 
 
 class Lifecycle:
@@ -175,6 +180,11 @@ class Lifecycle:
             removal.is_undoable = is_undoable
             plan = await removal.run(self.network.now_ms())
         await give_up(self._home, self.network, put_again)
+        if ledger is not None:
+            own = [note.cid for note in chosen if not note.role.is_exclusive]
+            gone = await asyncio.to_thread(lambda: [cid for cid in own if not self._catalog.references(cid)])
+            for line in await stop_removed(ledger, self.network.key, gone):
+                told.warning("%s", line)
         if plan.shared and self._home.client_config().auto_compact:
             near = {segment for note in chosen for segment in found.needs.get(note.cid, ())}
             versions = await asyncio.to_thread(self._catalog.histories.notes, contents)

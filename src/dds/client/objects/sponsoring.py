@@ -177,24 +177,30 @@ async def sponsorships(ledger: LedgerClient, sponsor: bytes) -> list[ReadSponsor
 
 
 async def sponsorship_notes(network: Network, removed: Sequence[CID], versions: Sequence[CID] = ()) -> list[str]:
-    """Return warnings about sponsorships that are affected by removing objects, or by publishing the site version
-    `versions[0]`. Empty if the ledger is unreachable.
+    """Return a warning if the site version `versions[0]` lacks the sponsorship of an earlier one, which may just have been
+    `removed`. Empty if the ledger is unreachable.
     """
     ledger, funds = network.configured_ledger(), dict[CID, ReadFund]()
     if ledger is not None and (removed or versions[1:]):
         with suppress(DDSError):
             funds = await _funds(ledger, network.key.public, [*versions, *removed])
-    running = [content for content, fund in funds.items() if fund.refund_epoch == RUNNING]
-    notes = [
-        f"your sponsorship of {cid_text(content)} does not end with its removal; to get the rest back, run: "
-        f"dds sponsor {cid_text(content)} --stop"
-        for content in running
-        if content in removed
-    ]
-    if versions and running and versions[0] not in running:
-        notes.append(
-            f"you sponsor reads of an earlier version, but not of this one; run: dds sponsor {cid_text(versions[0])} AMOUNT"
-        )
+    sponsored = [content for content, fund in funds.items() if fund.refund_epoch == RUNNING or content in removed]
+    if not (versions and sponsored) or versions[0] in sponsored:
+        return []
+    return [f"you sponsored reads of an earlier version, but not of this one; run: dds sponsor {cid_text(versions[0])} AMOUNT"]
+
+
+async def stop_removed(ledger: LedgerClient, key: SigningKey, removed: Sequence[CID]) -> list[str]:
+    """Stop sponsoring the reads of removed objects, which nodes could go on claiming. Returns sentences for the user."""
+    notes = list[str]()
+    try:
+        funds = await _funds(ledger, key.public, removed)
+        for content in (content for content, fund in funds.items() if fund.refund_epoch == RUNNING):
+            await ledger.submit(key, StopReads(content))
+            how = f"to take the rest back, run a day later: dds sponsor {cid_text(content)} --stop"
+            notes.append(f"your sponsorship of {cid_text(content)} has stopped with its removal; {how}")
+    except DDSError as error:
+        notes.append(f"if you sponsor reads of what was removed, that goes on: {error.message}; see: dds wallet show")
     return notes
 
 
