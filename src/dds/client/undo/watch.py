@@ -123,6 +123,7 @@ class Watch:
 
     async def _cover(self, catalog: Catalog, now_ms: int, *, is_command: bool) -> Coverage | None:
         from dds.client.undo.daily_check import check_releases  # a daemon without content never loads the whole client
+        from dds.client.undo.rollback import recover_after_rollback
 
         async with self._client() as client:
             ledger = client.network.configured_ledger()
@@ -131,6 +132,7 @@ class Watch:
             ):  # stored by an earlier release
                 with suppress(DDSError):  # the check matters more, and tomorrow's tries again
                     await ensure_budget(ledger, client.network.key, client.network.first_budget)
+            await recover_after_rollback(client)
             if is_command:
                 return await check_releases(
                     client, settle_s=COMMAND_SETTLE_S, reading_s=COMMAND_READING_S, walk_s_max=COMMAND_WALK_S_MAX

@@ -1,0 +1,180 @@
+"""Ways in which default settings could lose data or money, on the real programs in virtual time."""
+
+import asyncio
+from random import Random
+
+import pytest
+
+from dds.apps.cli.common.ledger_session import LedgerSession
+from dds.client.objects.renewal import Renewal
+from dds.client.stores.posts.posts import Posts
+from dds.primitives.errors import UnavailableError
+from harness.sim.tester.faults import ROLLBACK_NOTICED_S, ROLLBACK_REPORTED_S
+from harness.sim.tester.objects import Objects
+from harness.sim.tester.users import require
+from harness.sim.tester.world import DAY_S
+from tests.sim.test_setup import Laptop, saying
+from tests.sim.test_small_networks import village
+from tests.support.virtual_time import play
+
+
+async def put(it, name, size=200_000, *options, like=""):
+    (source := it.world.root / name).write_bytes(Random(like or name).randbytes(size))
+    return await it.dds(it.home, "put", source, *options, "--yes")
+
+
+async def reached(point, command):
+    await asyncio.wait([asyncio.create_task(point.wait()), command], return_when=asyncio.FIRST_COMPLETED)
+    assert not command.done(), command.result()
+
+
+async def ledger_forgets_a_put(world):
+    it = await village(world, 4, with_content=False)
+    await put(it, "earlier")
+    snapshot = world.snapshot(world.ledger)
+    photo = await put(it, "photo")
+    await world.pass_epochs(1)
+    world.restore_ledger(world.ledger, snapshot)
+    await world.leap(3600)
+    await world.start(world.ledger).started()
+    await world.leap(ROLLBACK_NOTICED_S)
+    await asyncio.sleep(ROLLBACK_REPORTED_S)
+    return it, photo
+
+
+async def the_daily_check_registers_it_again(world, has_daemon):
+    it, photo = await ledger_forgets_a_put(world)
+    await world.leap(2 * DAY_S)
+    if has_daemon:
+        assert await Objects(it.users).start_daemon(it.home)
+        await asyncio.sleep(200)
+    else:
+        await it.dds(it.home, "stat", "earlier")
+    found = await it.dds(world.founder, "stat", photo["content"])
+    assert found["term"] == "paid" and found["paid_until_ms"] >= photo["payment"]["until_ms"] - 2 * 3_600_000
+
+
+@pytest.mark.parametrize("has_daemon", [True, False])
+def test_what_a_restored_ledger_forgot_is_registered_again_unasked(tmp_path, has_daemon):
+    play(the_daily_check_registers_it_again, tmp_path, has_daemon)
+
+
+async def the_limit_leaves_it_to_the_owner(world):
+    it, photo = await ledger_forgets_a_put(world)
+    config = it.home.home.config_file
+    config.write_text('unattended_limit = "0 ECHO"\n' + config.read_text())
+    await world.leap(2 * DAY_S)
+    said = (await world.dds(it.home, "stat", "earlier")).stderr
+    assert "unattended_limit" in said and "dds recover" in said
+    assert photo["content"] in [row["content"] for row in (await it.dds(it.home, "recover", "--yes"))["contents"]]
+
+
+def test_a_recovery_beyond_the_unattended_limit_raises_an_alert(tmp_path):
+    play(the_limit_leaves_it_to_the_owner, tmp_path)
+
+
+async def removal_stops_the_sponsorship(world):
+    async def state(stored):
+        return (await it.dds(it.home, "sponsor", stored["content"]))["state"]
+
+    it = await village(world, 3, with_content=False)
+    film, song = await put(it, "film"), await put(it, "song")
+    await put(it, "tune", like="song")
+    for each in (film, song):
+        await it.dds(it.home, "sponsor", each["content"], 1, "--yes")
+    said = require(await world.dds(it.home, "rm", "film", "song", "--yes")).stderr
+    assert [await state(film), await state(song)] == ["stopped", "running"]  # the song has another name
+    assert f"dds sponsor {film['content']} --stop" in said
+
+
+def test_removing_an_object_stops_paying_for_its_reads(tmp_path):
+    play(removal_stops_the_sponsorship, tmp_path)
+
+
+async def segment_moves_at_the_prompt(world, command):
+    it = await village(world, 4, with_content=False)
+    # Stripes that the segment has lost would be refused, and those that it has gained would silently go unpaid.
+    before, after = (2, 1) if command == "renew" else (1, 2)
+    film = (await put(it, "film", 5_000_000, "--class", "custom", "-k", before, "-m", 2))["content"]
+    await world.pass_epochs(2)
+    owner, name = {"renew": (Renewal, "_plan"), "sponsor": (LedgerSession, "warn_of_draining")}[command]
+    before_the_prompt = getattr(owner, name)
+    is_asked, has_moved = asyncio.Event(), asyncio.Event()
+
+    async def then_wait(*arguments):
+        setattr(owner, name, before_the_prompt)
+        result = await before_the_prompt(*arguments)
+        is_asked.set()
+        await has_moved.wait()
+        return result
+
+    setattr(owner, name, then_wait)
+    paying = asyncio.create_task(world.dds(world.founder, command, film, *[1] * (command == "sponsor"), "--yes"))
+    await reached(is_asked, paying)
+    await it.dds(it.home, "tier move", film, "--to", "custom", "-k", after, "-m", 2, "--yes")
+    has_moved.set()
+    answer = await paying
+    if command == "sponsor":
+        assert answer.ok, answer
+    else:
+        assert not answer.ok and "nothing was paid" in answer.stderr, answer
+        (row,) = (await it.dds(world.founder, "renew", film, "--yes"))["contents"]
+        assert row["problem"] is None
+
+
+@pytest.mark.parametrize("command", ["renew", "sponsor"])
+def test_the_former_stripes_of_a_segment_that_moves_during_a_prompt_are_not_paid_for(tmp_path, command):
+    play(segment_moves_at_the_prompt, tmp_path, command)
+
+
+async def removal_of_the_log_fails_halfway(world):
+    async def put_meanwhile_or_fail(posts, *arguments, **options):
+        Posts.pack = fail
+        result = await pack(posts, *arguments, **options)
+        is_asked.set()
+        await has_put.wait()
+        return result
+
+    async def fail(*arguments, **options):
+        raise UnavailableError("cut off")
+
+    it = await village(world, 4, with_content=False)
+    await put(it, "post-0", 500, "--append-log")
+    pack, is_asked, has_put = Posts.pack, asyncio.Event(), asyncio.Event()
+    Posts.pack = put_meanwhile_or_fail
+    removing = asyncio.create_task(world.dds(it.home, "rm", "posts.log", "--yes"))
+    await reached(is_asked, removing)
+    late = await put(it, "late", 500)
+    assert late["class_name"] == "log"
+    has_put.set()
+    assert "cut off" in (await removing).stderr
+    Posts.pack = pack
+    await world.leap(2 * DAY_S)
+    assert "the daily check has cancelled that" in (await world.dds(it.home, "stat", "post-0")).stderr
+    await world.leap(20 * DAY_S)
+    await world.pass_epochs(2)
+    await it.dds(world.founder, "get", late["content"], "-o", world.root / "out")
+    assert (world.root / "out").read_bytes() == Random("late").randbytes(500)
+
+
+def test_a_post_outlives_a_removal_of_its_log_that_fails_halfway(tmp_path):
+    play(removal_of_the_log_fails_halfway, tmp_path)
+
+
+async def key_backup_with_an_own_passphrase(world):
+    async def data():
+        return (await world.dds(laptop.host, "status")).results[0]["data"]
+
+    it = await village(world, 4, with_content=False)
+    laptop, mine = Laptop(it, "laptop"), "a passphrase of my own"
+    await laptop.join(answer=saying(Its=[mine], again=[mine]))
+    folder = it.users.write({"diary": Random(1).randbytes(200_000)}, "folder")
+    await it.dds(laptop.host, "put", folder, "--yes")
+    assert (await data())["state"] == "at-risk" and "may exist only on this machine" in (await data())["text"]
+    assert "outlasts this disk" in (await world.dds(laptop.host, "backup", folder, "--yes")).stderr
+    await laptop.type("dds setup", saying(copied=["y"]))
+    assert "key backup" not in (await data())["text"] and (await laptop.states())["key backup"] == "done"
+
+
+def test_a_key_backup_from_setup_counts_once_its_owner_has_copied_it(tmp_path):
+    play(key_backup_with_an_own_passphrase, tmp_path)
