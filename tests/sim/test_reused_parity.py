@@ -7,7 +7,10 @@ import pytest
 
 from dds.erasure import stripes
 from dds.node.keep import folds
+from dds.primitives.cid import parse_cid
 from dds.primitives.errors import LimitError
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.homes.keyfile import load_key
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_restore import data
 from tests.support.virtual_time import play
@@ -27,13 +30,22 @@ def encoder_with_wrong(wrong):
     return faulty
 
 
-async def put_after_a_stranger(world, encoder):
+async def put_after_a_stranger(world, encoder, *, absent=None):
+    """`absent`: the index of the fragment whose holder is off during the second put."""
     it, me = await begin(world, 5)
     video = it.users.write({"video.mp4": VIDEO}, "desk") / "video.mp4"
+    geometry = (
+        () if absent is None else ("--class", "custom", "-k", "2", "-m", "2")
+    )  # the default would narrow during the outage
     with patch.object(stripes, "encode", encoder):
-        await it.dds(world.founder, "put", video, "--yes")
+        theirs = await it.dds(world.founder, "put", video, *geometry, "--yes")
     await asyncio.sleep(10)
-    return it, me, await it.dds(it.home, "put", video.parent, "--yes")  # a folder, so that the two segments differ
+    if absent is not None:
+        with Catalog(world.founder.home.catalog_file) as catalog:
+            (segment,) = catalog.terms.needs()[parse_cid(theirs["content"])]
+            holder = catalog.holders([segment])[segment][absent]
+        await next(each for each in world.nodes if load_key(each.home.node.key_file).public == holder).daemon.stop()
+    return it, me, await it.dds(it.home, "put", video.parent, *geometry, "--yes")  # a folder, so that the segments differ
 
 
 async def the_parity_is_wrong(world, wrong):
@@ -70,3 +82,15 @@ async def the_holders_are_busy(world):
 
 def test_a_segment_whose_parity_stays_unknown_is_stored_again(tmp_path):
     play(the_holders_are_busy, tmp_path)
+
+
+async def a_holder_is_absent(world, is_wrong):
+    encoder = encoder_with_wrong(slice(-1, None)) if is_wrong else stripes.encode
+    _, _, put = await put_after_a_stranger(world, encoder, absent=-1)
+    assert any("parity does not match" in note for note in put["notes"]) == is_wrong
+    assert put["sent_bytes"] > len(VIDEO) if is_wrong else put["sent_bytes"] < len(VIDEO) // 10
+
+
+@pytest.mark.parametrize("is_wrong", [True, False])
+def test_the_fragment_of_an_absent_holder_is_checked_too(tmp_path, is_wrong):
+    play(a_holder_is_absent, tmp_path, is_wrong)

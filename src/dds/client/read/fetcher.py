@@ -230,6 +230,12 @@ class Fetcher:
 
     # -- stripes ----------------------------------------------------------------------------------------------------------
 
+    async def stripe_data(self, segment: Segment, number: int) -> bytes:
+        """Return all the data of one stripe, unverified. Raises NotEnoughFragments."""
+        layout = Layout.of(segment.record)
+        plan = layout.locate(*layout.stripe_range(number))
+        return bytes(joined(await self._stripes(segment, [plan]), plan))
+
     async def _watched_stripes(
         self, segment: Segment, entries: Sequence[IndexEntry], plans: Sequence[Sequence[SlotRange]]
     ) -> dict[int, StripeBytes]:

@@ -10,6 +10,7 @@ import secrets
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from dds.erasure.stripes import encode_stripe
 from dds.primitives.errors import DDSError, IntegrityError, LinkDown, PeerRefused
 from dds.primitives.ids import ID_BYTES, NodeID
 from dds.proofs.possession import agreeing
@@ -21,6 +22,7 @@ from dds.wire.segment import EncodingRecord
 FOLD_TIMEOUT_S: Final = 60.0
 BUSY_PAUSES_S: Final = (1.0, 4.0, 16.0)  # before each retry of a busy holder
 TOO_MANY: Final = 429
+WRONG_PARITY: Final = "its parity does not match its data"
 
 
 async def request_proof(client: PeerClient, node: NodeID, request: FoldRequest) -> bytes:
@@ -74,5 +76,15 @@ async def check_parity(
         proofs: dict[int, bytes] = {}
         await gather_all([ask(index, group, proofs) for index in holders if index < k + m and index not in unanswered])
         if len(proofs) > k and len(agreeing(k, m, proofs)) < len(proofs):
-            raise IntegrityError("its parity does not match its data")
+            raise IntegrityError(WRONG_PARITY)
     return unanswered
+
+
+def check_encoding(record: EncodingRecord, stripe: int, data: bytes) -> None:
+    """Check every fragment of a stripe without its holder, who must keep what the record names. Blocks.
+
+    Raises:
+        IntegrityError: the record names other fragments than this data gives.
+    """
+    if encode_stripe(record.stripes[stripe], data).records != record.records[stripe]:
+        raise IntegrityError(WRONG_PARITY)

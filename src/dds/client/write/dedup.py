@@ -33,7 +33,7 @@ from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
-from dds.client.transfer.possession import check_parity
+from dds.client.transfer.possession import check_encoding, check_parity
 from dds.client.write.borrowed import note_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
@@ -41,8 +41,9 @@ from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.erasure.geometry import Geometry
 from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, IntegrityError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
+from dds.primitives.units import MIB
 from dds.protocol.replacement import paying
 from dds.protocol.reuse import absent_max, is_strong
 from dds.runtime.tasks import gather_all
@@ -71,6 +72,8 @@ SEGMENTS_OPEN_MAX: Final = 16  # learned segments whose indexes are in memory
 SEGMENTS_AHEAD_MAX: Final = 48  # checked before the put reaches them
 SEGMENTS_LEARNED_AT_ONCE: Final = 4  # of the previous version
 EDGES_PER_BATCH_MAX: Final = 2
+RECODED_BYTES_FREE: Final = 128 * MIB  # of whole stripes that a put reads to check the fragments of absent holders,
+RECODED_FACTOR_MAX: Final = 2  # plus this multiple of the blocks that it has read back
 
 
 @dataclass(slots=True)
@@ -148,6 +151,7 @@ class Reuse:
         self._tasks: set[asyncio.Task[Any]] = set()
         self._liars: set[bytes] = set()
         self._parity_lock = asyncio.Lock()  # a holder queues only a few proofs
+        self._recoded_bytes_left = RECODED_BYTES_FREE
         self._at_end = False  # the last decided block ends a segment
         self._started = asyncio.get_running_loop().time()
         self._progressed = asyncio.Event()  # set when a lookup makes progress
@@ -338,6 +342,7 @@ class Reuse:
         if not segment.shunned.isdisjoint(known.stored.holders):
             self._give_up(known, "one of its holders sent corrupt data")
             return False
+        self._recoded_bytes_left += RECODED_FACTOR_MAX * sum(entry.stored_bytes for entry in entries)
         await self._check_parity(known, stripes_of(segment, {segment.by_cid[block] for block in blocks}))
         if known.given_up:
             return False
@@ -356,15 +361,37 @@ class Reuse:
             try:
                 unanswered = await check_parity(self._network.client, record, stripes, holders, timeout_s=timeout_s)
             except DDSError as error:
-                self._notes.append(f"another publisher's copy is not reused: {error.message}")
-                self._give_up(known, error.message)
+                self._reject(known, error)
                 return
             proven = frozenset(node for index, node in holders.items() if index not in unanswered)
             known.stored = replace(known.stored, live=len(proven), confirmed=proven)
-            if known.stored.is_reusable(record.loss_tolerance):
-                known.checked_stripes |= stripes
-            else:
+            if not known.stored.is_reusable(record.loss_tolerance):
                 self._give_up(known, f"only {len(proven)} of its {known.stored.width} holders have proven their fragments")
+            elif len(proven) < record.width:
+                await self._check_unproven(known, stripes)
+            known.checked_stripes |= stripes
+
+    async def _check_unproven(self, known: _Known, stripes: set[int]) -> None:
+        """An absent holder counts as protection once it returns, and a repair must be able to rebuild its fragments."""
+        segment = known.segment
+        size_bytes = sum(segment.record.stripes[each].data_bytes for each in stripes)
+        if size_bytes > self._recoded_bytes_left:
+            self._give_up(known, "checking the fragments of its absent holders would read too much")
+            return
+        self._recoded_bytes_left -= size_bytes
+        try:
+            for stripe in sorted(stripes):
+                async with stall_timeout(READ_BACK_TIMEOUT_S, lambda: self._fetcher.downloader.operation.moved_bytes):
+                    data = await self._fetcher.stripe_data(segment, stripe)
+                await asyncio.to_thread(check_encoding, segment.record, stripe, data)
+        except IntegrityError as error:
+            self._reject(known, error)
+        except (DDSError, TimeoutError) as error:
+            self._give_up(known, f"cannot be read back: {error}")
+
+    def _reject(self, known: _Known, error: DDSError) -> None:
+        self._notes.append(f"another publisher's copy is not reused: {error.message}")
+        self._give_up(known, error.message)
 
     def _give_up(self, known: _Known, why: str) -> None:
         if not known.given_up:
