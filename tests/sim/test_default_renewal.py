@@ -109,13 +109,40 @@ async def it_is_turned_off_after_the_key_was_last_safe(world, is_owner):
         await it.dds(it.home, "renew --auto off")
     else:
         await in_program(it, lambda client: set_budget(client.ledger(), client.network.key, 0))
-    await it.dds(it.home, "key revoke laptop --yes --since", since, *backup)
+    await it.dds(it.home, "key revoke laptop --yes --since", since, *backup, *["--renewal"] * (not is_owner))
     assert await limit(it) == (0 if is_owner else NO_LIMIT)
 
 
 @pytest.mark.parametrize("is_owner", [True, False])
 def test_a_revocation_undoes_a_thiefs_off_but_not_the_owners(tmp_path, is_owner):
     play(it_is_turned_off_after_the_key_was_last_safe, tmp_path, is_owner)
+
+
+async def renewal_settings(it):
+    contracts = (await it.dds(it.home, "contract list"))["contracts"]
+    return await limit(it), {each["class_name"]: each["renews"] for each in contracts}
+
+
+async def another_home_revokes(world, change):
+    it, me = await begin(world, 3)
+    await me.put("photo", data(1))
+    backup = await protect(it)
+    since = await now(world)
+    before = await renewal_settings(it)
+    await it.dds(it.home, change.format(*before[1]))
+    chosen = await renewal_settings(it)
+    assert chosen != before
+    it.home = world.new_host("new-laptop")
+    undecided = await world.dds(it.home, "key revoke laptop --yes --since", since, *backup)
+    assert undecided.status == 2 and "--no-renewal" in undecided.stderr
+    await it.dds(it.home, "key revoke laptop --yes --no-renewal --since", since, *backup)
+    await me.put("letter", data(2), home=it.home)
+    assert await renewal_settings(it) == chosen
+
+
+@pytest.mark.parametrize("change", ["renew --auto off", "renew --auto 3", "contract set {} --no-renew"])
+def test_a_revocation_elsewhere_renews_more_than_was_last_chosen_only_if_the_owner_says_so(tmp_path, change):
+    play(another_home_revokes, tmp_path, change)
 
 
 async def another_home_chooses_during_the_first_put(world):

@@ -51,7 +51,7 @@ async def every_kind_is_sent(world):
     assert all(accepted[each] for each in (wire.Pay, wire.EraseSegments, wire.WithdrawEscrow, wire.SetContract, wire.Transfer))
     await world.pass_epochs(4)  # an erasure without a notice would be over
     it.home = me.home = world.new_host("new-laptop")
-    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--renewal", "--yes")
     assert not any((await steal(world, stolen)).values())
     (inherited,) = [each for each in await contracts(it) if each["escrow"] >= terms["escrow"]]
     assert all(inherited[name] == terms[name] for name in ("term_epochs", "price_max", "renews"))

@@ -249,7 +249,7 @@ async def _succeed(
         had = await journal.balance()
         if not is_finished:
             options.on_step("passing the account to the new key")
-            had = await _pass_account(succession, ledger, journal, ring, heir.info, had)
+            had = await _pass_account(succession, ledger, journal, ring, heir.info, had, options)
         spent_before = await paid_by(ledger, new_key.public)
         try:
             await steps.run()
@@ -279,7 +279,7 @@ async def _succeed(
 
 
 async def _pass_account(
-    succession: Succession, ledger: LedgerClient, journal: Journal, ring: Ring, heir: KeyInfo, had: int | None
+    succession: Succession, ledger: LedgerClient, journal: Journal, ring: Ring, heir: KeyInfo, had: int | None, options: Options
 ) -> int:
     """Freeze the old key. Returns what it had when the succession began, which `had` is after an earlier attempt."""
     account = succession.old.network.key.public
@@ -299,7 +299,7 @@ async def _pass_account(
         await journal.begin(had := await balance_of(ledger, heir.account))
     if lent := await balance_of(ledger, succession.root.public):  # a thief leaves nothing for the new heads and logs
         await executor.transfer(heir.account, lent)
-    await keep_renewing(succession, settings)
+    await keep_renewing(succession, settings, options.renews_again)
     return had
 
 

@@ -1,10 +1,11 @@
-"""Names the ledger's settings that a revocation sets back, and keeps those that renew more.
+"""Names the ledger's settings that a revocation sets back, keeps those that renew more, and asks about those that renew less.
 
 Source: docs/spec/keys.md, "What is kept".
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import Final
 
 from dds.client.keys.plan import Aspect
@@ -49,26 +50,36 @@ async def changed_settings(ledger: LedgerClient, account: bytes, key: WorkingKey
     return Settings(None if budget is None else budget.limit, terms, None if notice is None else notice.epochs)
 
 
-async def keep_renewing(succession: Succession, last: Settings) -> None:
-    """Whoever has turned renewal on or raised a limit, setting that back could let objects expire. It costs nothing now."""
+async def keep_renewing(succession: Succession, last: Settings, renews_again: Callable[[Sequence[str]], bool]) -> None:
+    """Whoever has turned renewal on or raised a limit, setting that back could let objects expire. It costs nothing now.
+
+    What renews less may be a thief's attack or the owner's choice, and only the owner knows: `renews_again` asks.
+    """
     ledger = succession.new.ledger()
     key = succession.new.network.key
     plan = succession.plan
     shares = contract_id(key.public, SHARES_CONTRACT)
     if (contract := await ledger.find(CONTRACTS, shares)) is not None and contract.renews:  # it was set back to the defaults
         await Executor(ledger, key).stop_renewing(shares)
+    earlier = await budget_limit(ledger, key)
+    names = [contract_id(key.public, each.class_name) for each in last.contracts]
+    contracts = list(zip(names, last.contracts, await find_all(ledger, CONTRACTS, names), strict=True))
+    is_chosen_here = last.limit == succession.new.network.first_budget  # so it was the owner who set it
+    stopped = {name: terms for name, terms, contract in contracts if contract and contract.renews and not terms.renews}
+    cuts = [f"off for the contract {each.class_name}" for each in stopped.values()]
+    if last.limit is not None and last.limit < (earlier or 0) and not is_chosen_here:
+        cuts.insert(0, _state(last.limit))
+    is_undone = bool(cuts) and renews_again(cuts)
     if last.limit is not None:
-        earlier = await budget_limit(ledger, key)
-        is_off_here = not last.limit and not succession.new.network.first_budget  # so it was the owner who turned it off
-        limit = 0 if is_off_here else max(last.limit, earlier or 0)
+        limit = max(last.limit, earlier or 0) if is_undone and not is_chosen_here else last.limit
         await set_budget(ledger, key, limit)
         if (earlier, limit) != (None, NO_LIMIT):  # which the key's first put has set by default
-            state = f"on, {limit_text(limit)}" if limit else "off"
-            plan.differ(Aspect.SETTING, "automatic renewal", f"was changed; it is {state}")
-    names = [contract_id(key.public, each.class_name) for each in last.contracts]
-    for name, terms, contract in zip(names, last.contracts, await find_all(ledger, CONTRACTS, names), strict=True):
+            plan.differ(Aspect.SETTING, "automatic renewal", f"was changed; it is {_state(limit)}")
+    for name, terms, contract in contracts:
         if contract is not None and terms != Terms(terms.class_name, contract.term_epochs, contract.price_max, contract.renews):
             await Executor(ledger, key).loosen_contract(name, contract, terms.price_max, renews=terms.renews)
+            if name in stopped and not is_undone:
+                await Executor(ledger, key).stop_renewing(name)
             text = "was changed; it has its earlier term, and the higher price limit; see: dds contract list"
             plan.differ(Aspect.SETTING, f"the contract {terms.class_name}", text)
     if last.notice_epochs is not None:
@@ -76,3 +87,7 @@ async def keep_renewing(succession: Succession, last: Settings) -> None:
         chosen, kept = (duration_text(each * books.params.epoch_ms) for each in (last.notice_epochs, books.notice_epochs))
         text = f"was changed to {chosen}, and is {kept} again. If that was you, run: dds wallet notice '{chosen}'"
         plan.differ(Aspect.SETTING, "the notice period", text)
+
+
+def _state(limit: int) -> str:
+    return f"on, {limit_text(limit)}" if limit else "off"

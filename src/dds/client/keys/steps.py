@@ -44,6 +44,7 @@ class Options:
     on_step: Callable[[str], None] = lambda doing: None
     confirm: Callable[[Plan], bool] = lambda plan: True
     with_erased: Callable[[Sequence[str]], bool] = lambda names: True  # whether what was erased since the theft returns
+    renews_again: Callable[[Sequence[str]], bool] = lambda cuts: True  # whether cuts of automatic renewal since are undone
 
 
 @dataclass(slots=True)

@@ -130,6 +130,14 @@ def revoke(
             "--erased/--no-erased", help="Whether what was erased since then comes back. [default: ask; --yes is no answer]"
         ),
     ] = None,
+    renewal: Annotated[
+        bool | None,
+        typer.Option(
+            "--renewal/--no-renewal",
+            help="Whether automatic renewal comes back, if it was turned off or lowered elsewhere since then. "
+            "[default: ask; --yes is no answer]",
+        ),
+    ] = None,
 ) -> None:
     """Revoke a working key, and restore all that it had under a new one.
 
@@ -156,7 +164,7 @@ def revoke(
     if run_async(is_build_key(home, root, name), verbose=session.verbose):
         take_back(session, name, root, since_ms, discard=False, yes=yes)
         return
-    asking = _Asking(session, "Give the new key all this?", yes, erased, is_frozen=True)
+    asking = _Asking(session, "Give the new key all this?", yes, erased, renewal, is_frozen=True)
     done = _succeed(asking, lambda options: procedure.revoke(home, root, name, since_ms, options), budget, give_up_unreachable)
     sync_further_keys(session, root)
     if not done.is_installed:
@@ -195,6 +203,7 @@ class _Asking:
     question: str
     yes: bool
     erased: bool | None = None
+    renewal: bool | None = None
     is_frozen: bool = False  # a no then leaves something to do
     shown: int = 0  # differences
     default: bool = False  # what Enter means
@@ -210,6 +219,17 @@ class _Asking:
         if self.erased is None:
             return not ask_yes("Did you erase all of that yourself, and should it stay erased?")
         return self.erased
+
+    def renews_again(self, cuts: Sequence[str]) -> bool:
+        self.session.say(printable(f"since then, automatic renewal was set to: {'; '.join(cuts)}"))
+        if self.renewal is None and self.yes:
+            raise InputError(
+                "the key is frozen, but --yes does not say whether automatic renewal comes back as it was",
+                hint="repeat the command with --renewal if a thief has changed it, or with --no-renewal if you have",
+            )
+        if self.renewal is None:
+            return not ask_yes("Did you choose that yourself, and should it stay so?")
+        return self.renewal
 
     def confirm(self, plan: Plan) -> bool:
         self.show(plan)
@@ -239,7 +259,7 @@ def _succeed(asking: _Asking, run: Callable[[Options], Awaitable[Outcome]], budg
 
     async def work() -> Outcome:
         kept = None if budget is None else parse_tokens(budget)
-        return await run(Options(kept, gives_up, session.say, asking.confirm, asking.with_erased))
+        return await run(Options(kept, gives_up, session.say, asking.confirm, asking.with_erased, asking.renews_again))
 
     with exits.resumable(True):
         done = run_async(work(), verbose=session.verbose)
