@@ -225,3 +225,22 @@ async def users_go_on(world, with_erased):
 @pytest.mark.parametrize("with_erased", [True, False])
 def test_later_uploads_keep_their_owners_and_erased_ones_return_only_by_choice(tmp_path, with_erased):
     play(users_go_on, tmp_path, with_erased)
+
+
+async def a_replica_outlives_its_key(world):
+    it, _ = await begin(world, 3)
+    backup = await protect(it)
+    store, call = await start(it)
+    await call(store.create_bucket("media"))
+    await it.buckets.stop()
+    replica = await it.buckets.start(stolen := it.home, "--read-only")
+    await asyncio.sleep(60)
+    assert replica.program.is_alive
+    await it.dds(world.new_host("new-laptop"), "key revoke laptop --unused --yes", *backup)
+    await asyncio.sleep(30)
+    assert not replica.program.is_alive and "is revoked" in world.answer_of(replica.program).stderr
+    assert await it.buckets.start(stolen, "--read-only") is None
+
+
+def test_a_replica_stops_serving_when_its_key_is_revoked(tmp_path):
+    play(a_replica_outlives_its_key, tmp_path)

@@ -22,7 +22,7 @@ from dds.client.session import ClientSession
 from dds.client.undo.watch import watching
 from dds.ledger.records import PARAMS
 from dds.platforms.shielding import shielded
-from dds.primitives.errors import DDSError, NotFoundError, RemoteError, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, NotFoundError, RemoteError, UnavailableError
 from dds.primitives.units import human_bytes
 from dds.protocol.buckets.errors import Damaged, Fenced, Outdated
 from dds.protocol.buckets.frames import under
@@ -45,6 +45,7 @@ CHECK_EVERY_S: Final = 1.0  # for changed keys and new warnings
 TAKE_OVER_EVERY_S: Final = 5.0  # between the attempts of a server that is not the writer
 DAMAGED_EVERY_S: Final = 30.0  # the same while the store is damaged: each attempt reads everything that remains
 FOLLOW_EVERY_S: Final = 2.0  # between a replica's polls of the log
+REVOKED_EVERY_S: Final = 10.0  # between its questions whether the key has an heir: the old log does not show that
 BEHIND_S_MAX: Final = 60.0  # without a successful poll; then a replica fails its health check
 EXPIRE_EVERY_S: Final = 3600.0  # between searches for abandoned uploads
 UPLOAD_IDLE_MS: Final = 7 * 24 * 3600 * 1000  # by default, before an upload counts as abandoned
@@ -83,6 +84,8 @@ class Stores:
     async def first(self) -> tuple[Store, DDSError | None]:
         """Opens the store as its writer, or else a snapshot with the reason why that failed."""
         if self.settings.is_replica:
+            if note := await self.revocation_note():
+                raise ConfigError(note)
             return await self.snapshot(_no_buckets()), None
         if (obstacle := await _ledger_failure(self._client)) is not None:
             return await self._snapshot(obstacle, ask_ledger=False), obstacle
@@ -198,13 +201,17 @@ class Hosted:
                     warn(f"aborted the abandoned upload of {bucket}/{upload.key} ({human_bytes(found.size_bytes)})")
 
     def _follower(self, warn: Callable[[str], None]) -> Worker:
-        current_at = time.monotonic()
+        current_at = asked_at = time.monotonic()
 
         def pause() -> Wait:
             return Wait(DAMAGED_EVERY_S if self.store.missing else FOLLOW_EVERY_S)
 
         async def follow() -> Wait:
-            nonlocal current_at
+            nonlocal current_at, asked_at
+            if time.monotonic() - asked_at >= REVOKED_EVERY_S:
+                if note := await self.stores.revocation_note():
+                    raise Fenced(note)
+                asked_at = time.monotonic()
             try:
                 await self.catch_up()
             except TRANSIENT as error:
