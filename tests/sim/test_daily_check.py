@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from dds.api.client import Client
 from dds.client.alerts import channels
 from dds.client.objects.removal import Release
 from dds.client.session import open_client
@@ -285,3 +286,26 @@ async def a_release_is_cancelled_under_the_fault_tester(world):
 def test_the_check_hides_no_bug_from_the_fault_tester(tmp_path):
     with pytest.raises(AssertionError, match=CANCELLED):
         play(a_release_is_cancelled_under_the_fault_tester, tmp_path)
+
+
+async def only_python_uses_the_home(world, stays_open):
+    async def program():
+        async with Client(it.home.home.root):
+            if stays_open:
+                await asyncio.Event().wait()
+
+    it = await Owner().begin(world)
+    segments = await it.segments(await it.put())
+    await it.release(segments)
+    running = world.embed(it.home, "program").process.create_task(program()) if stays_open else None
+    await it.minutes(1)
+    await world.leap(2 * DAY_S)
+    assert await it.courses(segments) == {Course.LEAVING}
+    await (it.minutes(12) if stays_open else world.embed(it.home, "program").call(program()))
+    assert await it.courses(segments) == {Course.PAID}
+    assert running is None or not running.done()
+
+
+@pytest.mark.parametrize("stays_open", [False, True])
+def test_a_python_client_takes_on_an_overdue_check(tmp_path, stays_open):
+    play(only_python_uses_the_home, tmp_path, stays_open)

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import Final, Self
@@ -16,17 +17,33 @@ from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.link_lookup import LinkLookup
 from dds.client.results import Progress
+from dds.client.undo.schedule import is_overdue
 from dds.client.waiting import parse_wait_ms, when_online
 from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
 from dds.primitives.errors import TOLD, ConfigError, InputError, InsufficientBalance
+from dds.runtime.workers import Wait, Worker, in_background
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
+OVERDUE_EVERY_S: Final = 600.0  # between an open client's looks whether the daily check is overdue
 
 
 def silent(progress: Progress) -> None:
     """The default progress callback."""
+
+
+async def _catch_up(client: core.ClientSession) -> None:
+    """Do a part of an overdue daily check, as a command does. Source: docs/spec/daily-check.md, "Without a daemon"."""
+    try:
+        now_ms = client.network.now_ms()
+        if client.network.configured_ledger() is not None and await asyncio.to_thread(is_overdue, client.catalog, now_ms):
+            from dds.client.undo.watch import Watch
+
+            for each in await Watch(client.home, lambda: nullcontext(client)).catch_up(client.catalog, now_ms):
+                logging.getLogger(TOLD).warning("%s; %s", each.found, each.todo)
+    except Exception as error:  # it must not fail the program, and a later attempt repeats it
+        logging.getLogger(__name__).info("the daily check failed: %r", error)
 
 
 class Connection:
@@ -81,15 +98,21 @@ class Connection:
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:
             await self._core.network.connections.open()
-        except BaseException:
-            await self.__aexit__()
+        except BaseException as error:
+            await self.__aexit__(type(error))
             raise
+        check = Worker(partial(_catch_up, self._core), Wait(OVERDUE_EVERY_S))
+        await self._stack.enter_async_context(in_background({"home-check": check}))
         return self
 
-    async def __aexit__(self, *_: object) -> None:
+    async def __aexit__(self, failure: object = None, *_: object) -> None:
         self._leave_to_parent()
-        self._core = None
-        await self._stack.aclose()
+        client, self._core = self._core, None
+        try:
+            if client is not None and failure is None:
+                await _catch_up(client)
+        finally:
+            await self._stack.aclose()
 
     def _leave_to_parent(self) -> None:
         """In a forked child the client counts as not yet opened."""
