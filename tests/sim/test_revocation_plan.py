@@ -14,6 +14,7 @@ from dds.primitives.errors import InputError, NotEnoughNodes, UnavailableError
 from dds.storage.client_state.catalog import Catalog
 from harness.sim.tester.leaps import delete_expired_in_leaps
 from harness.sim.tester.users import account_of
+from harness.sim.tester.world import HOUR_S
 from tests.sim.test_carrying_over import begin, copies, say
 from tests.sim.test_erasure import is_readable
 from tests.sim.test_inherited_manifests import put_folder
@@ -339,3 +340,25 @@ async def a_revocation_is_interrupted_after_the_sites(world):
 
 def test_a_repeated_revocation_says_that_a_site_shows_an_earlier_version(tmp_path):
     play(a_revocation_is_interrupted_after_the_sites, tmp_path)
+
+
+async def the_owner_removes_before_the_theft(world):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    letter = await me.put("letter", data(1))
+    await me.put("photo", data(2))
+    await wait_days(world, 2)
+    await me.put("diary", data(3))  # it writes the day's restore point
+    await me.rm("letter")
+    await world.leap(2 * HOUR_S)
+    since = await now(world)
+    await me.rm("photo")
+    await revoke(it, me, since, backup)
+    assert sorted(await me.names()) == ["diary", "photo"]
+    assert not await is_readable(world, it, letter["content"])
+    await it.dds(it.home, "restore letter --yes")
+    assert await me.get("letter") == data(1)
+
+
+def test_what_was_removed_before_the_given_time_stays_offline(tmp_path):
+    play(the_owner_removes_before_the_theft, tmp_path)

@@ -10,6 +10,7 @@ import pytest
 
 from dds.client.keys import catalogs
 from dds.client.replicated.log.logs import Logs
+from dds.client.stores.catalog import points
 from dds.client.stores.catalog.sync import CatalogSync
 from dds.client.stores.posts.posts import Posts
 from dds.ledger_client.client import LedgerClient
@@ -177,7 +178,8 @@ async def a_laptop_is_stolen(world, is_wiped):
     await world.pass_epochs(1)
     since = await now(world)
     if is_wiped:
-        await release(it, late["content"])
+        with patch.object(points, "PLENTY", 0):  # a restore point would keep the name
+            await release(it, late["content"])
         await world.embed(it.home, "thief").call(with_client(it.home, catalog.attack))
     await wait_days(world, 13)
     it.home = me.home = world.new_host("new-laptop")

@@ -71,6 +71,11 @@ class RestorePoints:
         sealed = salt + self._cipher(salt).encrypt(_NONCE, plain, None)
         await ledger.submit(self._key, MarkRestorePoint(self._scope, sealed))
 
+    async def count(self) -> int:
+        ledger = self._network.configured_ledger()
+        series = None if ledger is None else await ledger.find(POINT_SERIES, self._series)
+        return 0 if series is None else series.end - series.first
+
     async def newest(self) -> Point | None:
         return next(iter(await self._read(slice(-1, None))), None)
 

@@ -27,6 +27,7 @@ SCOPE: Final = "catalog"
 ROUND: Final = "restore-point"
 POSTS_ROUND: Final = "posts-point"
 INTERVAL_MS: Final = 86_400_000
+PLENTY: Final = 1024  # points in a notice period: a quarter of what the ledger takes
 
 
 class CatalogPoints:
@@ -51,6 +52,10 @@ class CatalogPoints:
             await asyncio.to_thread(self._catalog.care.set_due, ROUND, newest.time_ms + INTERVAL_MS)
             return False
         return has_changes or _differs(root, newest)
+
+    async def has_room(self) -> bool:
+        """Whether a removal may have a point of its own. The ledger must never refuse a daily one, or an erasure's."""
+        return await self._points.count() < PLENTY
 
     async def mark(self, packs: Sequence[Pack]) -> None:
         await self._points.mark(encode(tuple((each.content, each.entry.holders[:ID_BYTES]) for each in packs)))

@@ -40,6 +40,8 @@ from dds.primitives.errors import ConfigError, DDSError, HeadConflict, NotFoundE
 from dds.primitives.money import format_tokens
 from dds.primitives.text import and_more
 from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
+from dds.protocol.references import Role
+from dds.protocol.restoring import reference_of
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
@@ -55,6 +57,7 @@ from dds.wire.catalog import (
     Changes,
     Pack,
     Root,
+    Tombstone,
     decode_entry,
     decode_tombstone,
     open_root,
@@ -268,8 +271,9 @@ class CatalogSync:
         needs_point = False
         is_working = working_key_of(self._home) is not None
         with _postponing_point(is_required=with_point):
-            # No revocation may undo an erasure. After a failed update, the last point may name a pack that is about to go.
+            # No revocation may undo an earlier removal. After a failed update, the last point may name a pack that will go.
             at_once = with_point or (is_working and (known is None or is_due or _erases(changes)))
+            at_once = at_once or (is_working and _removes(changes) and await self.points.has_room())
             needs_point = await self.points.is_due(known, has_changes=bool(changes), at_once=at_once)
         if not changes and (record is None or not (is_due or needs_point)):
             return 0
@@ -402,8 +406,20 @@ def _postponing_point(*, is_required: bool) -> Iterator[None]:
         log.warning("the catalog's restore point is postponed: %s", error.message)
 
 
+def _tombstones(changes: Changes) -> Iterator[Tombstone]:
+    return (decode_tombstone(raw) for key, raw in changes.items() if raw and key.startswith(TOMBSTONE_KEY))
+
+
 def _erases(changes: Changes) -> bool:
-    return any(decode_tombstone(raw).is_erased for key, raw in changes.items() if raw and key.startswith(TOMBSTONE_KEY))
+    return any(each.is_erased for each in _tombstones(changes))
+
+
+def _removes(changes: Changes) -> bool:
+    """Whether a user has removed an object or a site. Their old versions do not count: retention drops some at every run."""
+    return any(
+        reference_of(each).role in (Role.PUT, Role.ADDRESS) and not any(note.is_retained for note in each.entry.versions)
+        for each in _tombstones(changes)
+    )
 
 
 def _with_remedy(error: DDSError) -> str:
