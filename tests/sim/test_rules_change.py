@@ -10,6 +10,7 @@ from tests.support.virtual_time import play
 
 
 async def voted(world):
+    genesis.new_genesis.__kwdefaults__["rules"] = OLDEST  # the story has a process of its own
     it = await village(world, 4)
     await protect(it)
     early, late = [await put(it, seed, "--term", "1y", size=300_000) for seed in (1, 2)]
@@ -29,6 +30,5 @@ async def voted(world):
     assert (await it.dds(world.founder, "ledger verify --all"))["holds"]
 
 
-def test_a_network_changes_its_rules_by_itself_and_keeps_everything(tmp_path, monkeypatch):
-    monkeypatch.setitem(genesis.new_genesis.__kwdefaults__, "rules", OLDEST)
+def test_a_network_changes_its_rules_by_itself_and_keeps_everything(tmp_path):
     play(voted, tmp_path)

@@ -39,7 +39,7 @@ class Revocation:
     def arguments(self) -> tuple[str, ...]:
         if not self.since:
             return ("--unused",)
-        return "--since", self.since, "--no-erased" if self.with_erased is False else "--erased"
+        return "--since", self.since, "--renewal", "--no-erased" if self.with_erased is False else "--erased"
 
 
 class Successions:

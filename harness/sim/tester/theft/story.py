@@ -115,7 +115,7 @@ class Theft(Stage):
     async def _revoke(self, user: User, moment: str) -> None:
         async def revoke(kill_after_s: float | None) -> Answer:
             user.homes[:] = [self._world.new_host(f"{NAME}-{len(self._world.network.machines)}")]
-            words = NAME, "--since", moment, *user.root_options, "--erased", "--yes"
+            words = NAME, "--since", moment, *user.root_options, "--erased", "--renewal", "--yes"
             return await self._world.dds(user.homes[0], "key revoke", *words, kill_after_s=kill_after_s)
 
         user.lose_records()

@@ -93,14 +93,11 @@ def rm(
 
     async def work(client: ClientSession) -> RemovalPlan:
         from dds.apps.cli.common.targets import targets_of
-        from dds.client.objects.sponsoring import sponsorship_notes
         from dds.client.removing import remove
         from dds.protocol.references import Role
 
         found = listed or await targets_of(client).to_erase(contents, which)
         names = found.names if name is None else {cid: {valid_name(name).rstrip("/")} for cid in found.contents}
-        for line in await sponsorship_notes(client.network, found.contents):
-            session.say(f"note: {line}")
         with progress_on(session) as report:
             return await remove(
                 client,
