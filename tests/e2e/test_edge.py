@@ -22,7 +22,10 @@ from dds.transport.client import PeerClient
 from dds.wire.metrics import read_page
 from dds.wire.retrieval import PopularityReply, PopularityRequest
 from tests.e2e.devnet_cli import Program, remind_until, running_devnet, same_file, wait_until, write_random
-from tests.e2e.node_process import NETWORK, SMALL_NODE
+from tests.e2e.node_process import SMALL_NODE
+from tests.integration.client.test_edge_reading import stored
+from tests.support.network.discovery_samples import NETWORK
+from tests.support.network.node_sites import Site, sites
 from tests.support.patience import HANG_S
 
 pytestmark = [pytest.mark.e2e]
@@ -115,17 +118,24 @@ def test_an_object_read_twice_from_another_region_comes_from_the_edge(dds: Progr
 
 
 async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
+    async with sites(tmp_path, 4) as holders:
+        (source := tmp_path / "source").write_bytes(b"a block that readers ask for")
+        await stored(holders, tmp_path, source)
+        await _serves_what_others_hold(tmp_path, holders, source.read_bytes())
+
+
+async def _serves_what_others_hold(tmp_path: Path, holders: list[Site], block: bytes) -> None:
     files = NodeHome(tmp_path / "node")
     files.root.mkdir(mode=0o700)
-    block = b"a block that readers ask for"
     cid = cid_of(block)
-    write_node_config(files.config_file, replace(SMALL_NODE, roles=("ssn", "ecn")))
+    write_node_config(files.config_file, replace(SMALL_NODE, network=NETWORK, roles=("ssn", "ecn")))
     async with open_node(load_node_config(files.config_file), files) as node, PeerClient(None, network=NETWORK) as client:
         client.learn(node.node_id, [parse_host_port(node.addresses[0])])
         path = f"/v1/blocks/{cid_text(cid)}"
         with pytest.raises(PeerRefused):
             await client.get(node.node_id, path, max_bytes=MIB, timeout_s=HANG_S)
         assert node.edge is not None
+        node.edge._parts.network().learn([each.record() for each in holders])
         await node.edge.keep([(cid, block)])
         assert await client.get(node.node_id, path, max_bytes=MIB, timeout_s=HANG_S) == block
         page = await node.metrics_page()
@@ -144,6 +154,7 @@ async def test_a_node_may_store_and_be_an_edge(tmp_path: Path) -> None:
         assert said == PopularityReply([0], [1000])
     async with open_node(load_node_config(files.config_file), files) as node:  # it knows what it has
         assert node.edge is not None
+        node.edge._parts.network().learn([each.record() for each in holders])
         assert await node.edge.block(cid) == block
         assert 990 <= node.edge.popularity.served_bytes([cid])[0] <= 1000
         (tmp_path / "node" / "edge" / f"{cid[4]:02x}" / cid_text(cid)).write_bytes(b"rotten")

@@ -84,7 +84,7 @@ def readable_text(plan: RemovalPlan) -> str:
     lines = [f"{cid_text(cid)}: {why}" for cid, why in offline.readable.items()]
     if offline.withdrawn:
         what = "the rest" if lines else "it"
-        lines.insert(0, f"{what} is offline now; other gateways and caches stop serving it within a day")
+        lines.insert(0, f"{what} is offline now; other gateways and caches stop serving it within minutes")
     return "; ".join([*lines, *offline.notes])
 
 

@@ -32,7 +32,6 @@ from dds.runtime.tasks import cancel_all
 
 SHARERS_MAX: Final = 16  # objects of a segment that are looked at; a large blob has segments of its own
 LEASES_MAX: Final = 131_072
-OUTAGE_LEASE_MS: Final = 10 * 60_000  # for a cached object, while the nodes do not answer
 LOOKUP_S: Final = 15.0  # then they count as not answering; a search for what nobody has ends sooner
 CATALOG_EVERY_S: Final = 5.0  # at most, to learn what other homes of the key, and build keys, have stored
 
@@ -134,7 +133,7 @@ class Admission:
         is_part = held.own is not None and held.own.is_part(content)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         is_cached = self.has_at_hand(content) or (disk is not None and os.path.exists(disk.files.path_of(content)))
-        lease = _Lease(now_ms, now_ms + (OUTAGE_LEASE_MS if self._may_lack_row(content) else CACHE_LEASE_MS), is_own, erasures)
+        lease = _Lease(now_ms, now_ms + CACHE_LEASE_MS, is_own, erasures)
         try:
             async with asyncio.timeout(LOOKUP_S if is_cached else None):
                 if not is_confirmed:
@@ -142,7 +141,6 @@ class Admission:
         except (UnavailableError, TimeoutError) as error:
             if isinstance(error, NotFoundError) or not is_cached or self._erasures.is_erased(content):
                 raise
-            lease = _Lease(now_ms, now_ms + OUTAGE_LEASE_MS, is_own, erasures)
         await with_rows(self._keeper, lambda: self._check_not_deleted(content, is_part))
         self._parts |= {content} if is_part else set()
         self._leases.pop(content, None)

@@ -7,7 +7,9 @@ from typing import Final
 HOUR_MS: Final = 3_600_000
 DAY_MS: Final = 24 * HOUR_MS
 
-CACHE_LEASE_MS: Final = 23 * HOUR_MS  # a gateway or an edge serves its copy this long without asking the nodes
+EDGE_LEASE_S: Final = 60.0  # an edge serves its copy this long without asking the nodes
+CACHE_LEASE_MS: Final = 10 * 60_000  # the same for a gateway
+EDGE_AGE_MS: Final = 23 * HOUR_MS  # an edge deletes a block this long after it fetched it
 CACHE_IDLE_MS: Final = 30 * DAY_MS  # a home's cache deletes a block this long after its last read
 BATCH_MS: Final = DAY_MS  # a server collects erasures this long before it repacks their segments
 PURGE_AFTER_MS: Final = 7 * DAY_MS  # the same for a plain removal

@@ -9,9 +9,7 @@ from collections.abc import Mapping
 from functools import lru_cache
 from typing import Final
 
-from dds.protocol.erasure import CACHE_LEASE_MS, DAY_MS
-
-SHARED_LEASE_S: Final = (DAY_MS - CACHE_LEASE_MS) // 1000  # it may begin as a gateway's lease ends
+SHARED_LEASE_S: Final = 3600  # it may begin as a gateway's lease ends
 NGINX_LEASE_S: Final = 600  # its header overrides proxy_cache_valid, which the manual sets to this
 VALUES_KEPT_MAX: Final = 256
 _DIGITS_MAX: Final = 20

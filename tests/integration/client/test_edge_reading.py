@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import json
 import random
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -18,7 +19,7 @@ from dds.client.read.handles import ContentHandles
 from dds.client.read.opened import open_content
 from dds.client.results import GetResult, PutOptions
 from dds.content.block import Ref
-from dds.primitives.cid import CID, cid_of, cid_text
+from dds.primitives.cid import CID, DAG_CBOR, cid_of, cid_text
 from dds.primitives.errors import NotFoundError, PaymentRequired, PeerRefused
 from dds.primitives.units import MIB
 from dds.protocol import edge_choice
@@ -364,10 +365,13 @@ async def test_an_answer_stays_within_its_bound_and_what_does_not_fit_comes_with
     cids = [cid_of(block) for block in blocks]
     async with edge_site([], tmp_path / "edge") as edge, reader_near([], edge) as network:
         assert all(edge.cache.put(cid, block) for cid, block in zip(cids, blocks, strict=True))
-        answer = await edge.edge.read(EdgeReadRequest(cids[0], list(cids)))
+        root_block = json.dumps([{"/": cid_text(cid)} for cid in cids]).encode()
+        root = cid_of(root_block, DAG_CBOR)
+        assert edge.cache.put(root, root_block)
+        answer = await edge.edge.read(EdgeReadRequest(root, list(cids)))
         assert answer == [*blocks[:4], None, None]
         assert edge.edge.warmer.busy == 0  # that is no miss
-        edges = Edges(network, cids[0], [])
+        edges = Edges(network, root, [])
         got = await edges.ask(edge.node_id, [Ref(cid, None, 100) for cid in cids])  # taken for small ones
         assert got == dict(zip(cids, blocks, strict=True))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from dds.node.edge.members import Members
+from dds.node.edge.members import EXPANDED_MAX, Members
 from dds.primitives.cid import CID, DAG_CBOR, cid_of, cid_text
 
 
@@ -19,8 +19,18 @@ def test_only_blocks_that_the_root_leads_to_belong_to_it() -> None:
     root = cid_of(root_block, DAG_CBOR)
     cache = {root: root_block, leaf: b"leaf", foreign: b"foreign"}
     members = Members(cache.get)
-    assert members.belong(root, [root, inner, absent])
-    assert not members.belong(root, [leaf]), "the block that links to it is not cached"
+    assert members.among(root, [root, inner, absent]) == {root, inner}
+    assert not members.among(root, [leaf]), "the block that links to it is not cached"
     cache[inner] = inner_block
-    assert members.belong(root, [leaf])
-    assert not members.belong(root, [leaf, foreign])
+    assert members.among(root, [leaf, foreign]) == {leaf}
+    assert members.among(leaf, [leaf, foreign]) == {leaf}
+
+
+def test_a_reader_that_descends_into_a_wide_object_finds_its_blocks_at_once() -> None:
+    leaves = [cid_of(str(number).encode()) for number in range(5 * EXPANDED_MAX)]
+    inner = [cid_of(linking_to(leaf), DAG_CBOR) for leaf in leaves]
+    root_block = json.dumps([{"/": cid_text(each)} for each in inner]).encode()
+    root = cid_of(root_block, DAG_CBOR)
+    members = Members({root: root_block, inner[-1]: linking_to(leaves[-1])}.get)
+    for cid in inner[-1], leaves[-1]:
+        assert members.among(root, [cid]) == {cid}

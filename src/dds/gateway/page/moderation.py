@@ -61,7 +61,7 @@ class Moderation:
         await asyncio.to_thread(DenylistFile.of_home(self._home).add, [cid_text(content)], "taken down on the page")
         await self._decide(Decision([], Access.BLOCKED, contents=[content]))
         restore_takedowns(self._home, owners)
-        return ["It is taken down. Other gateways stop serving it within a day."]
+        return ["It is taken down. Other gateways stop serving it within minutes."]
 
     async def block(self, word: str, consent: Consent, *, deletes: bool) -> list[str]:
         user = (await self._keeper.writer()).owners.user(key := parse_key(word))

@@ -1,8 +1,8 @@
 """The edge cache: serves blocks to nearby readers and fetches them on a miss.
 
 Handles requests and cache sweeps. Eviction is in protocol/edge_cache.py, the disk layout in
-storage/node_state/block_cache.py, fetching in warming.py and access control in part.py. An edge adds no durability and is not
-trusted: readers verify every block.
+storage/node_state/block_cache.py, fetching in warming.py, removals in leases.py and access control in part.py. An edge adds
+no durability and is not trusted: readers verify every block.
 
 Source: docs/spec/retrieval.md, "Edges".
 """
@@ -19,11 +19,12 @@ from pathlib import Path
 from typing import Final, ParamSpec, TypeVar
 
 from dds.client.discovery.network import Network
+from dds.node.edge.leases import Leases
 from dds.node.edge.members import Members
 from dds.node.edge.warming import Warmer
 from dds.node.reads.popularity import ContentCounter
 from dds.primitives.cid import CID, RAW, cid_from_bytes, codec_of
-from dds.protocol.erasure import CACHE_LEASE_MS
+from dds.protocol.erasure import EDGE_AGE_MS
 from dds.protocol.warming_budget import account_of
 from dds.runtime.logs import event
 from dds.runtime.metrics import Registry
@@ -56,9 +57,10 @@ class Edge:
 
     def __init__(self, root: Path, config: NodeConfig, parts: EdgeParts) -> None:
         self._config, self._parts = config, parts
-        self._cache = BlockCache(root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, age_s_max=CACHE_LEASE_MS / 1000)
+        self._cache = BlockCache(root, config.edge_bytes_max, config.edge_ttl_s, parts.seed, age_s_max=EDGE_AGE_MS / 1000)
         self._denied = DeniedBlocks(parts.denylist, self._cache.peek)
         self._members = Members(self._cache.peek)
+        self._leases = Leases(parts.network)
         self.warmer = Warmer(parts.network, self)
         self.popularity = ContentCounter(root)
 
@@ -74,6 +76,7 @@ class Edge:
 
     async def stop(self) -> None:
         await self.warmer.stop()
+        await self._leases.stop()
         await self.popularity.save()
 
     def jobs(self) -> Mapping[str, Worker]:
@@ -99,7 +102,9 @@ class Edge:
         content, cids = cid_from_bytes(message.content), [cid_from_bytes(raw) for raw in message.blocks]
         if content in self._parts.denylist.look().contents:  # a miss: after an error, readers would avoid this edge
             return [None] * len(cids)
-        blocks, missed = await self._run(self._collect, cids)
+        if any(cid in self._cache for cid in cids) and not await self._leases.is_online(content):
+            return [None] * len(cids)
+        blocks, missed = await self._run(self._collect, content, cids)
         is_walk, reader = cids == [content] and codec_of(content) != RAW, account_of(address)
         self.warmer.served(reader, sum(len(block) for block in blocks if block is not None))
         if missed or is_walk:
@@ -107,20 +112,11 @@ class Edge:
         self.popularity.served(content, _data_bytes(cids, blocks))
         return blocks
 
-    async def are_of_content(self, message: EdgeReadRequest) -> bool:
-        """Whether `read` would serve only blocks of the content that the message names.
-
-        Raises:
-            FormatError: as `read`.
-        """
-        cids = [cid_from_bytes(raw) for raw in message.blocks]
-        return await self._run(self._members.belong, cid_from_bytes(message.content), cids)
-
-    def _collect(self, cids: Sequence[CID]) -> tuple[list[bytes | None], list[CID]]:
+    def _collect(self, content: CID, cids: Sequence[CID]) -> tuple[list[bytes | None], list[CID]]:
         """Return the cached blocks that fit the reply, and the CIDs of the missing ones."""
         blocks: list[bytes | None] = []
         missed: list[CID] = []
-        room, denied = EDGE_REPLY_BYTES_MAX, self._denied.current()
+        room, denied, members = EDGE_REPLY_BYTES_MAX, self._denied.current(), self._members.among(content, cids)
         for cid in cids:
             if room <= 0:
                 blocks.append(None)
@@ -128,7 +124,7 @@ class Edge:
             block = self._cache.get(cid)
             if block is None:
                 missed.append(cid)
-            elif cid in denied:
+            elif cid in denied or cid not in members:
                 block = None
             elif len(block) > room:
                 block, room = None, 0
@@ -138,7 +134,9 @@ class Edge:
         return blocks, missed
 
     async def block(self, cid: CID) -> bytes | None:
-        """Return a cached block. A miss is counted but not fetched, because the block's object is unknown."""
+        """Return the cached root of an object. A miss is counted but not fetched, because the block's object is unknown."""
+        if cid in self._cache and not await self._leases.is_online(cid):
+            return None
         return await self._run(lambda: None if cid in self._denied.current() else self._cache.get(cid))
 
     # -- the warmer's interface (warming.py) ------------------------------------------------------------------------------

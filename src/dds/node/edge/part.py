@@ -47,7 +47,7 @@ class EdgePart(Part):
 
     async def _read(self, request: Request) -> Response:
         message = decode(request.body, EdgeReadRequest, max_bytes=EDGE_REQUEST_BYTES_MAX)
-        wanted = partial(Blocks, message.content, partial(self.edge.are_of_content, message))
+        wanted = partial(Blocks, message.content)
         charge = None if self._meter is None else await self._meter.payer_of(request, wanted)
         blocks = await self.edge.read(message, request.address)
         if self._meter is not None and charge is not None:

@@ -465,11 +465,7 @@ class NodeRoutes:
 
 def _root_wanted(request: Request) -> Blocks:
     """A single block can be attributed only to the object whose root it is."""
-
-    async def belong() -> bool:
-        return True
-
-    return Blocks(parse_cid(request.params["cid"]), belong)
+    return Blocks(parse_cid(request.params["cid"]))
 
 
 def _fragment_wanted(request: Request) -> Fragments:

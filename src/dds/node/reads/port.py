@@ -5,7 +5,7 @@ It separates serving (keep/routes.py, the edge cache's routes) from accounting (
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, fields
 from typing import Protocol, Self
 
@@ -32,10 +32,9 @@ class Fragments:
 
 @dataclass(frozen=True, slots=True)
 class Blocks:
-    """The blocks that a request reads. The reader claims that they are part of `content`; `belong` verifies that."""
+    """The blocks that a request reads. An edge serves only those that are part of `content`."""
 
     content: bytes
-    belong: Callable[[], Awaitable[bool]]
 
 
 Wanted = Callable[[], Fragments | Blocks]  # called only for a reader beyond its free allowance

@@ -96,7 +96,7 @@ class SponsoredReads:
         """Returns None unless sponsors pay for all of it. `is_urgent`: the reader cannot pay itself."""
         if isinstance(wanted, Blocks):
             slot = await self._slot(edge_subject(wanted.content), None, is_urgent=is_urgent)
-            return self._charging([(slot, 1)]) if slot is not None and await wanted.belong() else None
+            return self._charging([(slot, 1)]) if slot is not None else None
         roots, weighted = [root for root, _ in wanted.sizes], []
         all_uses = await asyncio.get_running_loop().run_in_executor(self._pool, lambda: list(map(self._store.uses_of, roots)))
         for uses, (_, size) in zip(all_uses, wanted.sizes, strict=True):
