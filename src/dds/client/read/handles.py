@@ -94,6 +94,7 @@ class ContentHandle:
         self._resting: set[asyncio.Task[None]] = set()
         self.checked_until_s = float("-inf")  # in event loop time
         self._outlasted_ms: int | None = None  # the home's removal after which nodes have shown another copy
+        self._removals: int | None = None  # for a part: those around it, when it was last checked
 
     async def fetch(self, refs: Sequence[Ref]) -> list[bytes]:
         """Return the verified blocks, in order.
@@ -133,9 +134,11 @@ class ContentHandle:
         if self.own is None or (now_s := asyncio.get_running_loop().time()) < self.checked_until_s:
             return
         through_ms = self.own.offline_through(self.root.cid)
-        if through_ms is not None and through_ms != self._outlasted_ms:
+        removals = self.own.removals_around(self.root.cid)
+        may_be_removed = removals != self._removals and (removals, self._removals) != (0, None)
+        if may_be_removed or (through_ms is not None and through_ms != self._outlasted_ms):
             await self.confirm()
-            self._outlasted_ms = through_ms
+        self._outlasted_ms, self._removals = through_ms, removals
         self.checked_until_s = now_s + REMOVAL_NOTICED_S
 
     def _check_open(self) -> None:

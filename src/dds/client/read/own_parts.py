@@ -9,18 +9,22 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from contextlib import closing
 from typing import Final
 
 from cachetools import FIFOCache
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.resolver import Found, Resolver
 from dds.client.discovery.segments import Segment, open_segment
+from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.fetcher import Fetcher
 from dds.content.block import Ref
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, LongBlockError, NotFoundError
-from dds.primitives.ids import SegmentID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.storage.client_state.catalog import Catalog
+from dds.wire.api import ContentReply
 from dds.wire.manifest import Manifest
 from dds.wire.segment import IndexEntry
 
@@ -38,6 +42,36 @@ class OwnParts:
         """Whether the home has stored this block as a part, and not as an object of its own, listed or removed."""
         catalog = self._catalog
         return bool(catalog.lookup([cid])) and catalog.content(cid) is None and not catalog.removed.segments(cid)
+
+    def removals_around(self, cid: CID) -> int | None:
+        """None if the block is no part. Otherwise 0, unless an object that may have contained it has been removed."""
+        place = self._catalog.lookup([cid]).get(cid)
+        return None if place is None or not self.is_part(cid) else self._catalog.removed.count_left(place.segment_id)
+
+    async def is_served(self, cid: CID, fetcher: Fetcher) -> bool:
+        """Whether it is a part of a listed object. A segment keeps the blocks of removed ones until it is repacked.
+
+        Raises:
+            UnavailableError, FormatError: a large object's manifest cannot be read.
+        """
+        if not (removals := self.removals_around(cid)):  # in a thread, it would keep concurrent lookups apart
+            return removals is not None
+        from dds.client.read.content_stat import Usage
+        from dds.storage.fragments.manifest_order import parse_stored
+
+        catalog = self._catalog
+        for segment, row in catalog.lookup([cid]).values():
+            users, unknown = await asyncio.to_thread(catalog.terms.users, [segment])
+            for user in (*users[segment], *unknown):
+                if (manifest := parse_stored(await asyncio.to_thread(catalog.care.manifest, user))) is None:
+                    continue
+                found, usage = Found(manifest, b"", NodeID(b""), ContentReply([], [], [])), Usage()
+                with closing(Resolver(fetcher.network)) as resolver:
+                    async for body in ContentBlocks(found, resolver, fetcher).bodies():
+                        usage.add(body)
+                if usage.bits.get(segment, 0) >> row & 1:
+                    return True
+        return False
 
     def offline_through(self, content: CID) -> int | None:
         """If the home has taken the object offline: the latest date of the manifests that this covers."""

@@ -91,7 +91,7 @@ class Sources:
                 async for source in copies:
                     yield source
             return
-        if own is not None and own.is_part(self._content):  # in a thread, it would keep concurrent lookups apart
+        if own is not None and await own.is_served(self._content, self._fetcher):
             yield OwnPart(own, self._content, self._fetcher)
         async with contextlib.aclosing(self._ordinary()) as ordinary:
             self._edges = open_edges(self._network, self._content, self._fetcher.culprits)

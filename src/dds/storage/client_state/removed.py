@@ -85,6 +85,10 @@ class RemovedRecords:
         self.add(UNKNOWN_OBJECT, end_epochs, now_ms, is_erased=True)
         self._write("UPDATE erased SET end_epoch = ?2 WHERE segment = ?1 AND end_epoch IS NULL", list(end_epochs.items()))
 
+    def has_interrupted(self, now_ms: int) -> bool:
+        """Whether the repack of such a segment is due."""
+        return bool(self._rows("SELECT 1 FROM removed WHERE cid = ? AND due_ms <= ? LIMIT 1", UNKNOWN_OBJECT, now_ms))
+
     def interrupted(self) -> dict[SegmentID, int]:
         return dict(self._rows("SELECT segment, end_epoch FROM erased WHERE end_epoch IS NOT NULL"))
 
@@ -93,6 +97,11 @@ class RemovedRecords:
 
     def segments(self, cid: CID) -> list[SegmentID]:
         return [segment for (segment,) in self._rows("SELECT segment FROM removed WHERE cid = ?", cid)]
+
+    def count_left(self, segment: SegmentID) -> int:
+        """A number that is positive if objects have left the segment, and changes when another does."""
+        query = "SELECT (SELECT 2 * count(*) FROM former WHERE segment = ?1) + (SELECT count(*) FROM erased WHERE segment = ?1)"
+        return int(self._rows(query, segment)[0][0])
 
     def due(self, now_ms: int, *, only_erased: bool = False) -> set[SegmentID]:
         query = "SELECT DISTINCT segment FROM removed WHERE due_ms <= ? AND is_erased >= ?"
