@@ -162,7 +162,7 @@ async def remove(
         if problems := _problems(found, [cid for cid in online if cid in stored]):
             message = f"it is removed, but not offline yet: {'; '.join(problems)}"
             raise UnavailableError(message, hint=HOW_TO_FINISH.format("dds catalog sync"))
-        plan = replace(plan, in_log=0, readable=offline if stored or offline.notes else None)
+        plan = replace(plan, readable=offline if stored or offline.notes else None)
     return await _with_undo(client, plan)
 
 
@@ -280,7 +280,7 @@ async def _erase(
     ):
         now_ms = client.network.now_ms()
         date_ms = gone_by_ms(now_ms, params.grace_ms, await _binding_notice_ms(client, params))
-    return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+    return replace(plan, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
 
 
 async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
@@ -296,7 +296,7 @@ async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[
     try:
         await asyncio.to_thread(drop_copies, client.home, (cid for cid in contents if not client.catalog.references(cid)))
     except DDSError as error:
-        return [f"this home's gateway may serve it for a day, unless you restart it: {error.message}"]
+        return [f"this home's gateway may serve it for 10 minutes, unless you restart it: {error.message}"]
     return []
 
 

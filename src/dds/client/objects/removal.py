@@ -87,7 +87,6 @@ class RemovalPlan:
     contracts: list[str]  # the classes of the refunded contracts
     unread: list[str]  # objects whose manifest is unavailable; their payments run to the end of the term
     compaction: CompactionResult | None = None  # set afterwards: compaction of the shared segments
-    in_log: int = 0  # set afterwards: objects that the log's holders still serve until it is packed
     elsewhere: int = 0  # segments that stay paid because another home of this key relies on them
     staying: Mapping[CID, Sequence[Reference]] = field(default_factory=dict)  # objects that other references keep
     erasure: Erasure | None = None  # set afterwards, if it was asked for

@@ -65,9 +65,9 @@ def rm(
     A name removes only that name: content that you also put under another one stays. A ContentID removes all its names.
     A name with several versions needs --at or --all-versions, unless you confirm the removal of all at a terminal.
 
-    Nodes and this home's gateway stop serving it at once, and other gateways within a day. For two weeks it stays paid, and
-    'dds restore' brings it back. --erase also purges it, even after an earlier removal. It takes any link, and a name then
-    covers its removed versions too.
+    Nodes and this home's gateway stop serving it at once, edges within a minute, and other gateways within 10 minutes. For two
+    weeks it stays paid, and 'dds restore' brings it back. --erase also purges it, even after an earlier removal. It takes any
+    link, and a name then covers its removed versions too.
     """
     if not contents:
         raise InputError("no object to remove was given", hint="list your objects with: dds list")
@@ -131,7 +131,6 @@ def rm(
         "refund_to_account": plan.refund_to_account,
         "refund_from": plan.refund_from,
         "unread": plan.unread,
-        "readable_in_log": plan.in_log,
         "compaction": None if plan.compaction is None else compaction_json(plan.compaction),
         "undo": _undo_command(session, plan, contents if at is None else ()),
         "restorable_until_ms": plan.restorable_until_ms,
@@ -226,7 +225,7 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
     session.result({**data, **erased, "staying": erasure.staying, "problems": erasure.problems}, lines)
     if date_ms is not None:
         session.say(
-            f"other gateways and caches stop serving it within a day; its bytes leave the disks by {date_text(date_ms)}"
+            f"other gateways and caches stop serving it within minutes; its bytes leave the disks by {date_text(date_ms)}"
         )
     _show_undo(session, data, plan)
     for line in erasure.staying:

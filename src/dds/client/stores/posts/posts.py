@@ -224,8 +224,8 @@ class Posts:
         gone = [row for row in rows if row.cid not in staying]
         if is_undoable and (only_logged := unpacked.intersection(row.cid for row in gone)):
             await self._store_for_undo(only_logged, is_required=must_be_undoable)
-        if gone and not await self._withdraw(gone):
-            plan = replace(plan, in_log=len(gone))
+        if gone:
+            await self._withdraw(gone)
 
         def is_packed(content: CID) -> bool:
             note = self._catalog.content(content)
@@ -288,9 +288,9 @@ class Posts:
             entry, body = (left.entry, left.post) if left else (None, None)
             await self.log.append(post.content, entry, body, removed=going[post.content])
 
-    async def _withdraw(self, rows: Sequence[PostRow]) -> bool:
+    async def _withdraw(self, rows: Sequence[PostRow]) -> None:
         """Mark posts as removed, so that they are not packed. Holders serve them until the log is next packed or has no other
-        posts. Returns whether that has happened already.
+        posts.
 
         Raises:
             As `Log.append`, or `pack` if the log is full.
@@ -300,12 +300,10 @@ class Posts:
         def is_removed(gap: range, _silent: int) -> bool:
             return positions.issuperset(gap)
 
-        is_gone = True
         try:
             async with only_packing(self._catalog, LOCK_WAIT_S):
                 with suppress(NotFoundError):  # the log has expired
                     await gather_all([self.log.append(row.cid, removed=_names(row)) for row in rows])
-                    is_gone = False
         except LogFull:
             await self.pack(without={row.cid for row in rows}, gives_up=is_removed)
         for row in rows:
@@ -315,8 +313,6 @@ class Posts:
                 found = await self.log.salvage()
                 if not (self.log.posts_in(found.records) or last_puts(self.log.key, found.records)):
                     await self.log.drop(found.records, [gap for gap in found.gaps if is_removed(gap, found.silent)])
-                    is_gone = True
-        return is_gone
 
     def _forget(self, content: CID) -> None:
         self._catalog.posts.forget(content)
