@@ -1,8 +1,12 @@
 """A share ends with its term, while automatic renewal keeps the original. The real programs, in virtual time."""
 
+import asyncio
+
 from dds.client.ended_shares import remove_ended_shares
-from dds.client.objects.shares import due_shares
+from dds.client.objects.shares import due_shares, shares_of
 from dds.client.session import open_client
+from dds.storage.client_state.catalog import Catalog
+from harness.sim.tester.objects import Objects
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_shares import archived, stranger
@@ -116,3 +120,20 @@ async def the_share_ends_between_two_daily_checks(world):
 
 def test_the_next_command_removes_an_ended_share(tmp_path):
     play(the_share_ends_between_two_daily_checks, tmp_path)
+
+
+async def only_the_daemon_runs(world):
+    it, me = await shared(world)
+    made = await it.dds(it.home, "share photos/will.txt --term 2h --yes")
+    assert await Objects(it.users).start_daemon(it.home)
+    assert await opens(it, made["link"], "friend")
+    await world.pass_epochs(8)
+    await asyncio.sleep(30)
+    with Catalog(it.home.home.catalog_file) as catalog:  # any command would remove it itself
+        assert not shares_of(catalog)
+    assert not await opens(it, made["link"], "finder")
+    assert await me.names() == ["photos"]
+
+
+def test_the_daemon_removes_an_ended_share(tmp_path):
+    play(only_the_daemon_runs, tmp_path)

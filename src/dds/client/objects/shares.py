@@ -57,11 +57,12 @@ def shares_of(catalog: Catalog, origins: Collection[str] | None = None) -> list[
 
 
 def due_shares(catalog: Catalog, now_ms: int) -> list[ContentNote]:
-    """The shares whose term is over, as far as the home's records show."""
+    """The shares whose term is over or would be renewed, as far as the home's records show."""
     notes = [] if catalog.refusal else shares_of(catalog)
     contents = [note.cid for note in notes]
-    due = {cid for cid, end in catalog.terms.ends(contents).items() if end.ends_ms <= now_ms}
-    due |= {cid for cid, kept in catalog.terms.kept(contents).items() if kept.state != RenewalState.PAID}
+    ends, kept = catalog.terms.ends(contents), catalog.terms.kept(contents)
+    due = {cid for cid, end in ends.items() if end.ends_ms <= now_ms}
+    due |= {cid for cid in kept.keys() & ends if kept[cid].state != RenewalState.PAID or kept[cid].kept_ms > ends[cid].ends_ms}
     return [note for note in notes if note.cid in due]
 
 

@@ -69,6 +69,7 @@ from dds.wire.ledger import (
     SetRenewalBudget,
     SetRenewing,
     Transfer,
+    Unsponsor,
     WithdrawEscrow,
 )
 from dds.wire.pins import PIN_BYTES
@@ -232,7 +233,7 @@ class Executor:
         bounded = [replace_fields(each, cost_max=each.cost_max + spare) for each in payments]
         opening = [self.opening[each] for each in dict.fromkeys(contracts) if each in self.opening]
         if shares := next((each for each in opening if each.class_name == SHARES_CONTRACT), None):
-            await self._open_for_shares(shares)
+            await self.open_for_shares(shares)
             opening.remove(shares)
         budget = await self._missing_budget()
         before: list[AnyBody] = [*budget, *opening]
@@ -260,7 +261,7 @@ class Executor:
             self.budgeting.clear()
         return [SetRenewalBudget(each.limit) for each in self.budgeting]
 
-    async def _open_for_shares(self, body: OpenContract) -> None:
+    async def open_for_shares(self, body: OpenContract) -> None:
         """The ledger opens every contract with renewal on. Nothing is bought until it has confirmed that it is off."""
         stop = SetRenewing(contract_id(self.key.public, SHARES_CONTRACT), False)
         for outcome in await self.ledger.submit_many(self.key, [body, stop]):
@@ -327,6 +328,10 @@ class Executor:
         live = {at: live_pins(books, self.key.public, at) for at, _ in paid}
         ours = (KnownPins(at, sorted(pins.intersection(known[at]))) for at, pins in live.items())
         await self._in_batches(ReleaseSegments, [each for each in ours if each.pins or not live[SegmentID(each.segment_id)]])
+
+    async def leave(self, contract: bytes, segments: Collection[SegmentID]) -> None:
+        """End one contract's rent, where another of this publisher has taken it over."""
+        await self._in_batches(partial(Unsponsor, contract), sorted(map(bytes, segments)))
 
     async def erase(self, segments: Collection[SegmentID], epochs_max: int = EPOCH_MAX) -> None:
         """Have nodes delete these released or expired segments within the default notice period."""
