@@ -233,9 +233,6 @@ async def a_neighbour_of_erased_data_is_restored(world, command):
     await wait_days(world, 13)
     name = "note" if command == "restore" else note["content"]
     await it.dds(it.home, command, name, "--term", "1y", "--yes")
-    if command == "renew":
-        assert await Erasures(it.users, it.faults, None).start_daemon(it.home)
-        await asyncio.sleep(40)
     await wait_days(world, 2)
     assert command == "renew" or not await removed(it)
     erased = _Erased(it.owner, parse_cid(secret["content"]), data(1, 2000), gone_by_ms)
@@ -255,7 +252,8 @@ async def a_renewed_neighbour_is_removed_before_its_repack(world):
     await it.dds(it.home, "compact", "--yes")
     await release(it, note)
     await me.rm("secret", "--erase")
-    await it.dds(it.home, "renew", note, "--term", "1y", "--yes")
+    with patch("dds.apps.cli.common.overdue_check.catch_up"):  # as if it were killed before the repack
+        await it.dds(it.home, "renew", note, "--term", "1y", "--yes")
     await wait_days(world, 20)
     await me.rm(note)
     assert await Erasures(it.users, it.faults, None).start_daemon(it.home)

@@ -172,8 +172,8 @@ class Command:
 
 @contextmanager
 def _then_catching_up(session: Session) -> Iterator[None]:
-    """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check, and remove
-    ended shares.
+    """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check, remove
+    ended shares, and repack what it has taken back with erased data.
     """
 
     def catch_up() -> None:
@@ -322,7 +322,11 @@ def with_client(
             result = await use(client)
             with suppress(DDSError):
                 catalog, now_ms = client.catalog, client.network.now_ms()
-                if home.client_config().ledger and (is_overdue(catalog, now_ms, is_put=is_put) or due_shares(catalog, now_ms)):
+                if home.client_config().ledger and (
+                    is_overdue(catalog, now_ms, is_put=is_put)
+                    or due_shares(catalog, now_ms)
+                    or catalog.removed.has_interrupted(now_ms)
+                ):
                     session.overdue.append(home)
             return result
 
