@@ -73,6 +73,7 @@ class Storing(Reading):
             PartlyStoredError: files of a folder changed or vanished. The rest is stored, and the error has the result.
         """
         client, home = self._opened()
+        await self._check_opened(source, options)
         if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
             options.setdefault("ack", home.client_config().ack)
         elif not name:  # unnamed data cannot be a new version of private content
@@ -84,6 +85,14 @@ class Storing(Reading):
             async with as_path(source, home.spool_dir, name) as path:
                 result = await client.put(path, chosen, progress, confirm=confirm)
         return _complete(result)
+
+    async def _check_opened(self, source: Source, options: Options) -> None:
+        """The copy of an open file no longer shows where it came from."""
+        if hasattr(source, "fileno"):
+            from dds.client.write.public_streams import check_opened
+
+            client, _ = self._opened()
+            await asyncio.to_thread(check_opened, client.catalog, client.network.key, source, put_options(options))
 
     async def import_car(
         self,
@@ -193,6 +202,7 @@ class Storing(Reading):
         from dds.client.sites.sites import publish
 
         client, home = self._opened()
+        await self._check_opened(source, options)
         chosen = put_options({**options_for(source, options), "segment": True})
         async with self._paying(max_cost, "publishing") as confirm, as_path(source, home.spool_dir, "") as path:
             done = await publish(
