@@ -281,7 +281,10 @@ class ContentWriter(Reader):
             elif options.keep_key:
                 raise InputError("only a file or directory can keep its key", hint="use --key-of (in Python: key_of)")
             else:
-                attempt, is_grouped = await self._route(opened, options, progress, total_bytes, salt)
+                from dds.client.write.public_streams import checked_stream
+
+                checked = await checked_stream(self._catalog, self.network.key, opened, options)
+                attempt, is_grouped = await self._route(checked, options, progress, total_bytes, salt)
                 result = await attempt(confirm)
         return await self._after_put(concluded(result, options), is_grouped=is_grouped)
 
@@ -410,9 +413,9 @@ class ContentWriter(Reader):
         Otherwise returns None, and the caller uses `put`.
         """
         from dds.client.write.consent import informed
-        from dds.storage.homes.key_texts import has_key
+        from dds.client.write.public_streams import reveals_key
 
-        if "posting" not in vars(self) or has_key(name, data):
+        if "posting" not in vars(self) or reveals_key(name, data, self.network.key):
             return None
         posted = await self.posting.put_bytes(name, data, options, informed(confirm, options))
         return posted and replace(posted, private=False)

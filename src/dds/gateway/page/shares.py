@@ -80,4 +80,4 @@ async def erase(client: ClientSession, content: CID, consent: Consent) -> list[s
     if plan.erasure.problems:
         hint = f"run: dds rm --erase {cid_text(content)}"
         raise UnavailableError(f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint=hint)
-    return ["Erased. Other gateways stop serving it within a day.", *(f"Note: {each}." for each in plan.erasure.staying)]
+    return ["Erased. Other gateways stop serving it within minutes.", *(f"Note: {each}." for each in plan.erasure.staying)]
