@@ -52,3 +52,9 @@ def test_ten_nodes_of_three_operators_repair_on_slow_links_without_their_witness
     assert decade.main(["--years", "0.25", "--nodes", "10", "--operators", "3", "--link", "20 Mbit/s"]) == exits.OK
     said = capsys.readouterr().out
     assert "shares repaired without a quorum" in said and "rooms of 3+6: " in said
+
+
+def test_seven_nodes_that_lose_four_at_once_wait_for_new_ones_without_futile_requests() -> None:
+    report = play(1, Scenario(years=0.25, operators=7, node_count=7, disks=(16, 8, 4, 2, 2, 2, 2)))
+    assert not report.broken and report.due_epochs_max > 100
+    assert report.refusals.total() < 2 * report.counts["shares repaired"], report.refusals

@@ -53,12 +53,17 @@ def has_room(network: Network, host: Host, size_bytes: int) -> bool:
     return node is not None and node.promised_bytes + sum(rebuilt) + size_bytes <= host.capacity_bytes
 
 
+def read_disks(network: Network) -> list[Disk]:
+    """As the ledger has them."""
+    ledger = network.ledger
+    nodes = ((ledger.find(NODES, key), ledger.find(STANDINGS, key) or Standing()) for key in map(number_key, network.hosts))
+    return [disk for node, standing in nodes if node is not None and (disk := disk_of(node, standing, ledger.params))]
+
+
 def quote(network: Network, data_bytes: int = 0, object_bytes: int | None = None) -> Layout | None:
     """What a client would be told now about a put of so many simulated bytes."""
-    ledger, scale, disks = network.ledger, scale_of(network.scenario), list[Disk]()
-    for key in map(number_key, network.hosts):
-        node = ledger.find(NODES, key)
-        if node is not None and (disk := disk_of(node, ledger.find(STANDINGS, key) or Standing(), ledger.params)):
-            size_bytes = disk.size_bytes - SMALL_BYTES  # at full scale, these remainders would seem to hold shares
-            disks.append(disk._replace(size_bytes=size_bytes * scale, used_bytes=disk.used_bytes * scale))
+    scale, disks = scale_of(network.scenario), list[Disk]()
+    for disk in read_disks(network):
+        size_bytes = disk.size_bytes - SMALL_BYTES  # at full scale, these remainders would seem to hold shares
+        disks.append(disk._replace(size_bytes=size_bytes * scale, used_bytes=disk.used_bytes * scale))
     return layout(disks, data_bytes * scale, object_bytes=object_bytes)

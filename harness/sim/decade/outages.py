@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from dds.ledger.outages import OUTAGE_EPOCHS, are_claims_open
-from dds.ledger.records import SEGMENTS, VERDICTS
+from dds.ledger.outages import OUTAGE_EPOCHS
+from dds.ledger.records import SEGMENTS, STANDINGS, VERDICTS, Standing, number_key
 from dds.primitives.ids import SegmentID
 from dds.protocol.neighbours import row_of
+from dds.protocol.provisional_shares import settling
 from dds.protocol.repair.outage import due_indices
 from dds.protocol.repair.policy import VERDICT_EPOCHS
 from dds.wire.ledger import ClaimShare, Loss
@@ -28,9 +29,9 @@ class OutageRepairs:
                 self._repair(stored)
             return
         self._silent, self._running = {}, {}
-        for stored in network.stored.values() if are_claims_open(verdicts, network.epoch) else ():
+        for stored in (each for each in network.stored.values() if each.provisional):
             stored.provisional = [
-                each for each in stored.provisional if each in stored.shares and not self._claim(stored, *each)
+                each for each in stored.provisional if each in stored.shares and not self._settle(stored, *each)
             ]
 
     def _repair(self, stored: Stored) -> None:
@@ -54,5 +55,14 @@ class OutageRepairs:
                 stored.provisional.append((host, index))
                 network.counts["shares repaired without a quorum"] += 1
 
-    def _claim(self, stored: Stored, host: Host, index: int) -> bool:
-        return host.is_online and self._network.send(host.key, ClaimShare(Loss(stored.segment_id, index), stored.root)).ok
+    def _settle(self, stored: Stored, host: Host, index: int) -> bool:
+        """Whether the share is no longer provisional."""
+        network, ledger = self._network, self._network.ledger
+        if not host.is_online:
+            return False
+        if (entry := ledger.find(SEGMENTS, stored.segment_id)) is None or not entry.sponsors:
+            return True
+        standing = ledger.find(STANDINGS, number_key(entry.assignments[index].node)) or Standing()
+        step = settling(entry, index, host.number, standing, ledger.find(VERDICTS), ledger.epoch, ledger.params)
+        claim = ClaimShare(Loss(stored.segment_id, index), stored.root)
+        return step.is_over or (step.may_claim and network.send(host.key, claim).ok)

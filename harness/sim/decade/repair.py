@@ -6,11 +6,15 @@ from dataclasses import dataclass
 
 from dds.client.maintenance.repair.places import NO_NODES
 from dds.ledger.awaited import awaited
-from dds.ledger.records import receipt_contract
+from dds.ledger.records import SEGMENTS, receipt_contract
+from dds.ledger_client.disks import PAGE_NODES_MAX
 from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.repair.assigned import Assigned
-from dds.protocol.repair.checker import Checker
+from dds.protocol.repair.checker import NO_TAKER, Checker
+from dds.protocol.repair_room import awaits_node
+from dds.protocol.space import Disk
 from dds.wire.ledger import AddReceipts, HandOver, Redraw
+from harness.sim.decade.disks import read_disks
 from harness.sim.decade.network import Host, Network, Stored
 from harness.sim.decade.scenario import DAY_EPOCHS
 from harness.sim.repair import Checkers
@@ -46,10 +50,15 @@ class Repairs:
         self.checkers.hear()
 
     def _work(self, host: Host, checker: Checker, now_ms: int) -> None:
-        while (entry := checker.queue.take(now_ms)) is not None:
-            is_due = checker.is_due(self.checkers.row(entry.segment_id))
-            repair = self._begin if self.network.scenario.link_bytes_per_s else self._repair
-            checker.finish(entry.segment_id, repair(host, self.network.stored[entry.segment_id]) if is_due else "", now_ms)
+        network, disks = self.network, list[Disk]()  # a node reads them once an epoch, unless they are many
+        repair = self._begin if network.scenario.link_bytes_per_s else self._repair
+        while (task := checker.queue.take(now_ms)) is not None:
+            entry, problem = network.ledger.find(SEGMENTS, task.segment_id), ""
+            if entry is not None and checker.is_due(self.checkers.row(task.segment_id)):
+                disks = disks or (read_disks(network) if network.ledger.chain.nodes <= PAGE_NODES_MAX else [])
+                is_futile = disks and awaits_node(entry, disks, checker.absences)
+                problem = NO_TAKER if is_futile else repair(host, network.stored[task.segment_id])
+            checker.finish(task.segment_id, problem, now_ms)
 
     def _begin(self, _repairer: Host, stored: Stored) -> str:
         """Start the clock for as many missing shares as there are nodes to take them."""

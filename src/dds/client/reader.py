@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from dds.client.read.exporting import ExportResult
     from dds.client.read.fetch_once import FetchOnce
     from dds.ledger_client.client import LedgerClient
+    from dds.protocol.nines import SpareNodes
 
 
 def silent(progress: Progress) -> None:
@@ -295,13 +296,13 @@ class Reader:
         lane_nodes = min(map(self.network.lane_size, {each.class_name for each in needed}), default=0)
         speed = await self._measured_speed(held_bytes)
 
-        def nines_on(nodes: int) -> float | None:
-            return whole.nines(params, nodes, map(live_by_subnet, needed), held_bytes, speed)
+        def nines_with(spares: SpareNodes | None) -> float | None:
+            return whole.nines(params, lane_nodes, map(live_by_subnet, needed), held_bytes, speed, spares)
 
-        stat = replace(stat, nines=nines_on(lane_nodes), measured_upload_bytes_per_s=speed)
+        stat = replace(stat, nines=nines_with(None), measured_upload_bytes_per_s=speed)
         if params is not None and (ledger := self._paying_ledger()) is not None:
             try:
-                return await with_repair_room(stat, needed, ledger, nines_on)
+                return await with_repair_room(stat, needed, ledger, lane_nodes, nines_with)
             except DDSError as error:
                 return replace(stat, findings=[*stat.findings, f"the room for repairs is unknown: {error.message}"])
         return stat

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Final, NamedTuple
 
 from dds.ledger.params import Params
 from dds.ledger.records import CHAIN, NODES, PARAMS, STANDINGS, Chain, Node, NodeStatus, Standing, number_key
 from dds.ledger.rules.market import wide_ask_max
-from dds.ledger.rules.standing import is_gone, is_suspended, is_unavailable, is_vetted
+from dds.ledger.rules.standing import is_gone, is_offline, is_suspended, is_unavailable, is_vetted
 from dds.ledger_client.client import LedgerClient
-from dds.placement.roles import SSN
+from dds.placement.roles import SSN, storage_role
 from dds.primitives.ids import NodeID
+from dds.protocol.nines import SpareNodes
 from dds.protocol.placeable import Place
-from dds.protocol.space import Disk
+from dds.protocol.space import Disk, spare_nodes
 
 FIRST_PAGE_NODES: Final = 24  # one request settles a network up to class standard
 PAGE_NODES_MAX: Final = 256
@@ -33,7 +35,8 @@ def disk_of(node: Node, standing: Standing, params: Params, role: str = SSN, epo
         return None
     is_online = not is_unavailable(standing, params) and node.pool_free > 0
     place = Place(node.subnet, node.operator.hex(), node.region, epoch is None or is_vetted(node, standing, params, epoch))
-    return Disk(node.number, node.capacity_bytes, node.promised_bytes, is_online=is_online, place=place)
+    is_away = is_offline(standing, params) or standing.absence is not None
+    return Disk(node.number, node.capacity_bytes, node.promised_bytes, is_online=is_online, place=place, is_away=is_away)
 
 
 def is_selectable(node: Node, standing: Standing, chain: Chain, params: Params, role: str) -> bool:
@@ -72,4 +75,11 @@ async def read_offered(
                 ids[node.number] = NodeID(node.node_id)
         first = end
         end = min(chain.nodes, first + min(max(first, enough or PAGE_NODES_MAX), PAGE_NODES_MAX))
+    if registered_by is None:
+        ledger.numbers.disks[role] = disks
     return Offered(disks, ids, first >= end)
+
+
+def known_spares(ledger: LedgerClient, class_name: str, lane_nodes: int, more_bytes: int = 0) -> SpareNodes:
+    """`spare_nodes` of the disks as they were last read. Makes no request."""
+    return partial(spare_nodes, ledger.numbers.disks.get(storage_role(class_name), ()), lane_nodes, more_bytes=more_bytes)

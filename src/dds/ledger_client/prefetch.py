@@ -8,12 +8,15 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from dds.ledger.records import NODES, Table, number_key
 from dds.primitives.ids import NodeID
 from dds.wire.codec import encode
 from dds.wire.ledger_api import PROVE_QUERY, EntriesReply
+
+if TYPE_CHECKING:
+    from dds.protocol.space import Disk
 
 NODES_AHEAD_MAX: Final = 10  # node entries added to another reply: it still fits TCP's initial window
 NODES_PREFETCHED_MAX: Final = 40  # on a larger ledger, few of them would be the ones that a put needs
@@ -58,6 +61,7 @@ class NodeNumbers:
         self.held: dict[int, int] = {}  # the bytes assigned to each, when it was last read
         self.capacities: dict[int, int] = {}  # in bytes, as last read
         self.locations: dict[NodeID, tuple[str, str]] = {}  # region and subnet, as last read
+        self.disks: dict[str, Sequence[Disk]] = {}  # by role, as last read; of a large network, a sample
         self.load_bytes = 0  # that the default parity follows (protocol/space.py), as last computed
         self.count = NODES_AHEAD_MAX  # nodes ever registered; an estimate until the ledger reports it
 

@@ -1,9 +1,10 @@
 """The probability of losing any of a set of segments, from the deaths of the nodes that they share.
 
-Thousands of segments on a few disks are not independent: one burst of deaths decides for all. Data is lost in two ways:
+Thousands of segments on a few disks are not independent: one burst of deaths decides for all. Data is lost in three ways:
 
     a burst       more than m holders of one segment die before the first is repaired
     a shortage    fewer than k nodes are left at all, because a repair needs a node that holds nothing of the segment
+    a backlog     the nodes have no room for further repairs, and more than m holders die before new nodes have joined
 
 Source: docs/spec/repair.md, "Durability".
 """
@@ -11,7 +12,7 @@ Source: docs/spec/repair.md, "Durability".
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from math import comb
 from typing import Final
@@ -37,6 +38,14 @@ class Conditions:
     node_life_years: float = NODE_LIFE_YEARS
     repair_days_min: float = REPAIR_DAYS
     replaced_days: float = REPLACED_DAYS
+    spare_nodes: tuple[tuple[int, int], ...] = ()  # by width: for how many lost nodes the others have room; absent: for all
+
+    def spare(self, geometry: Geometry, nodes: int) -> int | None:
+        """The spare ones among so many of the nodes; None if room does not limit them."""
+        spare = dict(self.spare_nodes).get(geometry.n)
+        if spare is None or spare >= self.nodes - geometry.n:
+            return None
+        return min(spare * nodes // max(nodes, self.nodes), max(0, nodes - geometry.n))
 
     def repair_days(self, geometry: Geometry, dead: int = 1) -> float:
         """How long the other nodes take to send k fragments of each damaged segment, and the rebuilt ones."""
@@ -53,15 +62,27 @@ def losses_per_year(segments: Mapping[Geometry, int], given: Conditions) -> floa
     """How often a death destroys any of these segments. `segments`: how many there are of each geometry."""
     nodes = max(min(given.nodes, NETWORK_NODES_MAX), *(each.n for each in segments))
     days = given.wait_days + max(map(given.repair_days, segments))
-    recent, burst = given.dies_within(days), 0.0
-    for others in range(nodes):  # that have died and are not repaired yet
+    burst = _destroys_any([(each, count, 0) for each, count in segments.items()], nodes, given.dies_within(days))
+    left, unreplaced = min(nodes, given.nodes), given.dies_within(days + given.replaced_days)
+    shortage = _at_least(left - 1, left - max(each.k for each in segments), unreplaced)
+    waiting = [(each, count, spare) for each, count in segments.items() if (spare := given.spare(each, nodes)) is not None]
+    backlog = _destroys_any(waiting, nodes, unreplaced) if waiting else 0.0
+    return nodes / given.node_life_years * min(1.0, burst + max(shortage, backlog))
+
+
+def _destroys_any(segments: Sequence[tuple[Geometry, int, int]], nodes: int, recent: float) -> float:
+    """The probability that a death does, if each other node has died lately with the probability `recent`.
+
+    Each geometry comes with the number of its segments, and with how many of those deaths have been repaired.
+    """
+    found = 0.0
+    for others in range(nodes):
         chance = _binomial(nodes - 1, others, recent)
-        if others > nodes * recent and chance <= burst * NEGLIGIBLE:
+        if others > nodes * recent and chance <= found * NEGLIGIBLE:
             break
-        burst += chance * min(1.0, sum(count * _is_fatal(each, nodes, others) for each, count in segments.items()))
-    left = min(nodes, given.nodes)
-    shortage = _at_least(left - 1, left - max(each.k for each in segments), given.dies_within(days + given.replaced_days))
-    return nodes / given.node_life_years * min(1.0, burst + shortage)
+        fatal = (count * _is_fatal(each, nodes - done, others - done) for each, count, done in segments if done <= others)
+        found += chance * min(1.0, sum(fatal))
+    return found
 
 
 def loss_before_repair(geometry: Geometry, live: int, segments: int, given: Conditions, dead: int = 1) -> float:
@@ -69,7 +90,10 @@ def loss_before_repair(geometry: Geometry, live: int, segments: int, given: Cond
     days, fatal = given.wait_days + given.repair_days(geometry, dead), live - geometry.k + 1
     nodes, recent = max(live, min(given.nodes - dead, NETWORK_NODES_MAX)), given.dies_within(days)
     burst = min(segments * _at_least(live, fatal, recent), _at_least(nodes, fatal, recent))
-    return min(1.0, burst + _at_least(nodes, nodes - geometry.k + 1, given.dies_within(days + given.replaced_days)))
+    unreplaced, backlog = given.dies_within(days + given.replaced_days), 0.0
+    if (spare := given.spare(geometry, nodes + dead)) is not None:
+        backlog = min(segments * _at_least(live, fatal, unreplaced), _at_least(nodes, fatal + spare, unreplaced))
+    return min(1.0, burst + max(backlog, _at_least(nodes, nodes - geometry.k + 1, unreplaced)))
 
 
 def loss_after_region(geometry: Geometry, segments: int, given: Conditions, regions: int) -> float:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -21,6 +21,8 @@ from dds.protocol.plan import nines_of
 
 SUBNET_LIFE_YEARS: Final = 100.0  # until all its disks are lost at once, as in a fire
 
+SpareNodes = Callable[[int], int | None]  # for segments of a width, as `space.spare_nodes`
+
 
 def stated_nines(
     segments: Iterable[tuple[Geometry, int]],
@@ -30,22 +32,26 @@ def stated_nines(
     held_bytes: int = 0,
     measured_bytes_per_s: int | None = None,
     relay_losses: int | None = None,
+    spare_nodes: SpareNodes | None = None,
 ) -> float | None:
     """The nines of keeping all `segments` for a year, rounded down to a tenth; None if there are no segments.
 
     Each segment comes with its number of live fragments. Without `params`, the default waits before a repair apply.
     `subnets`: for each segment, its live fragments by subnet. `held_bytes`: what a node holds on average.
     `measured_bytes_per_s`: what it uploads for a rebuild, if that is known. `relay_losses`: one more loss than these cuts
-    readers and repairers off from the holders.
+    readers and repairers off from the holders. Without `spare_nodes`, every node has room for repairs.
     """
     segments = list(segments)
     if not segments:
         return None
+    widths = sorted({geometry.n for geometry, _ in segments})
+    spares = tuple((n, spare) for n in widths if spare_nodes and (spare := spare_nodes(n)) is not None)
     if relay_losses is not None:
         segments.append((Geometry(1, relay_losses), relay_losses + 1))
     nodes = max(network_nodes, *(live for _, live in segments))
     link_bytes_per_s = measured_bytes_per_s or LINK_BYTES_PER_S
-    given = Conditions(nodes, waits_of(params or Params(), nodes).wait_days, held_bytes // GIB * GIB, link_bytes_per_s)
+    wait_days = waits_of(params or Params(), nodes).wait_days
+    given = Conditions(nodes, wait_days, held_bytes // GIB * GIB, link_bytes_per_s, spare_nodes=spares)
     loss = _loss(frozenset(Counter(segments).items()), given)
     struck = defaultdict[str, Counter[tuple[Geometry, int, int]]](Counter)
     for (geometry, live), fragments in zip(segments, subnets, strict=False):
@@ -58,10 +64,11 @@ def stated_nines(
     return math.floor(10 * nines_of(min(1.0, loss))) / 10
 
 
-def geometry_nines(geometry: Geometry, segments: int, network_nodes: int, held_bytes: int) -> float:
+def geometry_nines(geometry: Geometry, segments: int, network_nodes: int, held_bytes: int, spare: int | None = None) -> float:
     """Like `stated_nines`, for so many complete segments of one geometry."""
     nodes = max(network_nodes, geometry.n)
-    given = Conditions(nodes, waits_of(Params(), nodes).wait_days, held_bytes // GIB * GIB)
+    spares = () if spare is None else ((geometry.n, spare),)
+    given = Conditions(nodes, waits_of(Params(), nodes).wait_days, held_bytes // GIB * GIB, spare_nodes=spares)
     return math.floor(10 * nines_of(min(1.0, _loss(frozenset({((geometry, geometry.n), segments)}), given)))) / 10
 
 

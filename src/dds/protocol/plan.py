@@ -39,11 +39,13 @@ class Wish:
     link_bytes_per_s: int = LINK_BYTES_PER_S
     is_link_measured: bool = False  # otherwise it is assumed
     archive_waits: Waits | None = None  # among the archive nodes; None: `waits`
+    spare_nodes: int | None = None  # lost storage nodes for which the others have room; None: room is no limit
 
     def conditions(self, geometry: Geometry) -> Conditions:
         nodes = max(self.waits.network_nodes or NETWORK_NODES_MAX, geometry.n)
         held = self.held_bytes + int(self.size_bytes * geometry.expansion / nodes)
-        return Conditions(nodes, self.waits.wait_days, held, self.link_bytes_per_s, self.node_life_years, self.repair_days)
+        given = Conditions(nodes, self.waits.wait_days, held, self.link_bytes_per_s, self.node_life_years, self.repair_days)
+        return given if self.spare_nodes is None else replace(given, spare_nodes=((geometry.n, self.spare_nodes),))
 
     def nodes_for(self, class_name: str) -> int:
         most = self.archive_nodes_max if class_name == ARCHIVE_CLASS else None
@@ -85,7 +87,7 @@ def options(wish: Wish, archive: Geometry = ARCHIVE) -> list[Option]:
 
 def option(wish: Wish, class_name: str, geometry: Geometry) -> Option:
     if class_name == ARCHIVE_CLASS and wish.archive_waits is not None:
-        wish = replace(wish, waits=wish.archive_waits)
+        wish = replace(wish, waits=wish.archive_waits, spare_nodes=None)
     segments, given = -(-wish.size_bytes // geometry.segment_bytes), wish.conditions(geometry)
     loss = -math.expm1(-losses_per_year({geometry: segments}, given) * wish.years)
     return Option(

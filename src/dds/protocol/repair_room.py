@@ -1,5 +1,5 @@
 """Which segments cannot be repaired because the nodes that could take their fragments are full, and what that leaves of the
-nines. A network that merely has no spare node is in nines.py. Source: docs/manual/storing.md, "A full network".
+nines. The wait for a new node is in deaths.py. Source: docs/manual/storing.md, "A full network".
 """
 
 from __future__ import annotations
@@ -10,14 +10,18 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from dds.erasure.geometry import Geometry
+from dds.ledger import rent
+from dds.ledger.awaited import members
 from dds.ledger.danger import is_in_danger
 from dds.ledger.headroom import REPAIR_HEADROOM_PPM
+from dds.ledger.records import Holding, Segment
 from dds.primitives.ids import NodeID
 from dds.primitives.money import share_ppm
 from dds.primitives.text import counted
 from dds.protocol.deaths import Conditions, loss_before_repair
 from dds.protocol.durability import YEAR_DAYS
 from dds.protocol.plan import nines_of
+from dds.protocol.repair.absence import Absences
 from dds.protocol.space import Disk
 
 REMEDY: Final = "add a node, raise a node's capacity (dds node set --capacity) or remove content; repairs then resume"
@@ -54,6 +58,21 @@ def lack_of_room(segments: Sequence[Stored], online: Mapping[NodeID, Disk]) -> L
         if len(able) < min(len(others), max(1, missing)):
             (found.stuck if missing > 0 else found.exposed).add(at)
     return found
+
+
+def awaits_node(entry: Segment, disks: Iterable[Disk], absences: Absences) -> bool:
+    """Whether none of these disks, which are all of its lane, could take a share, so that a repair would be futile.
+
+    It errs towards trying. A holder that has only begun to fail its audits may answer, and get its share back. A node that the
+    entry awaits has the share among its promised bytes already.
+    """
+    holders = {each.node for each in entry.assignments if each.state not in (Holding.FREED, Holding.PENDING)}
+    if any(each in absences.silent and each not in absences.gone for each in holders):
+        return False
+    sizes = (rent.stripes_bytes(entry.stripes, index, entry.released) for index in range(len(entry.assignments)))
+    share_bytes, named = min(filter(None, sizes), default=0), members(entry)
+    others = (each for each in disks if not each.is_away and each.number not in holders)
+    return not any(each.number in named or each.size_bytes - each.used_bytes >= share_bytes for each in others)
 
 
 def nines_without_repair(segments: Iterable[Stored], nodes: int) -> float:

@@ -21,6 +21,7 @@ from dds.primitives.text import counted
 
 if TYPE_CHECKING:
     from dds.ledger.params import Params
+    from dds.protocol.nines import SpareNodes
 
 RISK_PART: Final = 3  # at risk when at most m // 3 more fragments may be lost
 RELAYS_SEARCHED_MAX: Final = 8  # shared relays; with more, the losses are a lower bound
@@ -89,12 +90,15 @@ class Safety:
         subnets: Iterable[Mapping[str, int]] = (),
         held_bytes: int = 0,
         measured_bytes_per_s: int | None = None,
+        spare_nodes: SpareNodes | None = None,
     ) -> float | None:
         """As `stated_nines`. A traffic cap ends with its month, so it does not count."""
         from dds.protocol.nines import stated_nines
 
         segments = [(Geometry(each.k, max(0, each.n - each.k)), each.live) for each in self.parts]
-        return stated_nines(segments, params, network_nodes, subnets, held_bytes, measured_bytes_per_s, self.relay_losses)
+        return stated_nines(
+            segments, params, network_nodes, subnets, held_bytes, measured_bytes_per_s, self.relay_losses, spare_nodes
+        )
 
 
 def assess(parts: Iterable[Part]) -> Safety:

@@ -51,6 +51,7 @@ class Disk(NamedTuple):
     bytes_per_s: int = LINK_BYTES_PER_S  # its uplink
     is_online: bool = True  # and it takes new shares
     place: Place | None = None
+    is_away: bool = False  # the ledger selects it for nothing, not even for an endangered segment
 
     @property
     def offered_bytes(self) -> int:
@@ -124,11 +125,11 @@ class Layout:
 
     @property
     def nines(self) -> float:
-        """A year, for a full network at `geometry`."""
+        """A year, for a network that is filled at `geometry` up to the room for repair, or beyond it if that is used."""
         return self.nines_at(self.geometry)
 
     def nines_at(self, geometry: Geometry) -> float:
-        return _nines(geometry, len(self.disks), self.usable_bytes, self.held_bytes)
+        return _nines(geometry, len(self.disks), self.usable_bytes, self.held_bytes, 1 if self.safe_bytes else 0)
 
 
 def layout(
@@ -232,6 +233,19 @@ def safe_space(geometry: Geometry, disks: Sequence[Disk]) -> int | None:
         return most
     steps = bisect_left(range(STEP_PART), True, key=lambda step: not _has_takers(geometry, disks, most * step // STEP_PART))
     return most * max(0, steps - 1) // STEP_PART
+
+
+def spare_nodes(disks: Sequence[Disk], network_nodes: int, width: int, more_bytes: int = 0) -> int | None:
+    """How many of the largest disks may be lost while the others that are online have room for all shares.
+
+    Further repairs wait for new nodes. None if the number of nodes is the only limit. `disks` may be a sample of the network.
+    `more_bytes`: shares that they do not show yet.
+    """
+    sizes = sorted((each.offered_bytes for each in disks if each.is_online), reverse=True)
+    nodes = max(1, network_nodes, len(disks))
+    used_bytes = max(1, sum(each.used_bytes for each in disks) + more_bytes * len(disks) // nodes)
+    spare = bisect_left(range(1, len(sizes)), True, key=lambda lost: width * level_of(sizes[lost:], width) < used_bytes)
+    return None if spare >= len(disks) - width else spare * nodes // len(disks)
 
 
 def _has_takers(geometry: Geometry, disks: Sequence[Disk], more_bytes: int) -> bool:
@@ -373,9 +387,9 @@ def _speed(disk: Disk) -> int:
     return speed
 
 
-def _nines(geometry: Geometry, nodes: int, content_bytes: int, held_bytes: int) -> float:
+def _nines(geometry: Geometry, nodes: int, content_bytes: int, held_bytes: int, spare: int | None = None) -> float:
     segments = content_bytes // geometry.segment_bytes + 1
-    return geometry_nines(geometry, segments, nodes, held_bytes)
+    return geometry_nines(geometry, segments, nodes, held_bytes, spare)
 
 
 def _distinct(geometries: Iterable[Geometry]) -> list[Geometry]:

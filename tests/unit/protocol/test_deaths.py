@@ -62,3 +62,18 @@ def test_the_model_agrees_with_counting_bursts_and_shortages():
     lost = sum(dead(at, 2.25) >= 5 or dead(at, 9.25) >= 6 for at in range(deaths))
     told = losses_per_year({Geometry(2, 4): 1000}, Conditions(7, WAIT_DAYS, node_life_years=life_days / 365.25))
     assert lost / days[-1] * 365.25 == pytest.approx(told, rel=0.15)
+
+
+@pytest.mark.parametrize("spare", [0, 1, 2])
+def test_the_model_agrees_with_counting_repairs_that_wait_for_room(spare):
+    """Twelve places with so many segments of 2+4 that any five unrepaired deaths lose one. The first `spare` are repaired."""
+    random, life_days, deaths = Random(1), 45, 300_000
+    days = list(accumulate(random.expovariate(12 / life_days) for _ in range(deaths)))
+    places = [random.randrange(12) for _ in days]
+
+    def dead(at, within):
+        return len(set(places[bisect_left(days, days[at] - within) : at + 1]))
+
+    lost = sum(dead(at, 2.25) >= 5 or dead(at, 9.25) >= 5 + spare for at in range(deaths))
+    given = Conditions(12, WAIT_DAYS, node_life_years=life_days / 365.25, spare_nodes=((6, spare),))
+    assert lost / days[-1] * 365.25 == pytest.approx(losses_per_year({Geometry(2, 4): 10_000}, given), rel=0.15)

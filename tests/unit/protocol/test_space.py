@@ -12,7 +12,7 @@ from dds.placement.sizing import OPTIONS, default_class
 from dds.primitives.units import GIB
 from dds.protocol.nines import geometry_nines
 from dds.protocol.placeable import Place
-from dds.protocol.space import Disk, Widening, layout, safe_space, space
+from dds.protocol.space import Disk, Widening, layout, safe_space, space, spare_nodes
 
 TB = 10**12
 TIB = 1024 * GIB
@@ -86,7 +86,18 @@ def test_equal_and_lightly_loaded_nodes_get_the_default_for_their_number(nodes):
 @pytest.mark.parametrize(("nodes", "geometry"), [(10, (3, 6)), (20, (9, 8)), (30, (15, 10))])
 def test_parity_follows_the_load_from_the_first_put(nodes, geometry):
     disks = disks_of([4.08 * TB] * nodes)
-    assert layout(disks).geometry == geometry and layout(disks).nines >= 6
+    found = layout(disks)
+    assert found.geometry == geometry and geometry_nines(found.geometry, 10**5, nodes, found.held_bytes) >= 6
+    assert found.nines == {10: 6.4, 20: 5.6, 30: 5.6}[nodes], "once only one lost node can be repaired without a new one"
+
+
+def test_spare_nodes_are_the_largest_disks_that_the_others_can_replace():
+    def spare(sizes, used, width, nodes=0, more=0):
+        return spare_nodes([Disk(at, size * TB, int(used * TB)) for at, size in enumerate(sizes)], nodes, width, more * TB)
+
+    assert [spare([1] * 20, used, 16) for used in (0.7, 0.8, 0.9, 0.95)] == [None, 3, 1, 0]
+    assert [spare([16, 8, 4, 2, 2, 2, 2], 1, 6, more=more) for more in (4, 5)] == [None, 0]
+    assert spare([1] * 20, 0.9, 16, nodes=200) == 10 and spare([], 0, 16) is None
 
 
 def test_slow_uplinks_get_more_parity_and_noise_changes_nothing():

@@ -9,17 +9,22 @@ from typing import Final
 from dds.client.results import ContentStat, SegmentStat
 from dds.erasure.geometry import Geometry
 from dds.ledger_client.client import LedgerClient
-from dds.ledger_client.disks import read_offered
+from dds.ledger_client.disks import known_spares, read_offered
 from dds.placement.roles import storage_role
+from dds.protocol.nines import SpareNodes
 from dds.protocol.repair_room import Lack, Stored, lack_of_room, lack_text, nines_without_repair
 
 SAMPLE_PER_FRAGMENT: Final = 2  # nodes that are read first; all are, only if those lack room
 
 
 async def with_repair_room(
-    stat: ContentStat, needed: Sequence[SegmentStat], ledger: LedgerClient, nines_on: Callable[[int], float | None]
+    stat: ContentStat,
+    needed: Sequence[SegmentStat],
+    ledger: LedgerClient,
+    lane_nodes: int,
+    nines_with: Callable[[SpareNodes], float | None],
 ) -> ContentStat:
-    """`needed`: the segments that its nines cover. `nines_on`: those nines on a network of so many nodes.
+    """`needed`: the segments that its nines cover. `nines_with`: those nines, given the spare nodes.
 
     Raises:
         DDSError: the ledger cannot be read.
@@ -40,11 +45,19 @@ async def with_repair_room(
         found = await _lack(ledger, role, [segments[at] for at in places])
         lack.stuck.update(places[at] for at in found.stuck)
         lack.exposed.update(places[at] for at in found.exposed)
-    if stat.nines is None or not any(lack):
+    if stat.nines is None:
         return stat
-    width = max(segments[at].geometry.n for at in lack.stuck | lack.exposed)
-    nines = min(stat.nines, nines_on(width) or 0.0)  # as if there were no spare nodes
+
+    def spare_nodes(width: int) -> int | None:
+        if any(segments[at].geometry.n == width for at in lack.stuck | lack.exposed):
+            return 0
+        classes = {each.class_name for each in needed if each.n == width}
+        found = (known_spares(ledger, name, lane_nodes)(width) for name in classes)
+        return min((each for each in found if each is not None), default=None)
+
+    nines = nines_with(spare_nodes) or 0.0
     if lack.stuck:
+        width = max(segments[at].geometry.n for at in lack.stuck)
         nines = min(nines, nines_without_repair((segments[at] for at in lack.stuck), width))
     stuck = {needed[at].segment for at in lack.stuck}
     return replace(

@@ -47,6 +47,7 @@ from dds.client.write.reuse_paid import pay_for_reused
 from dds.client.write.stored_segments import StoredSegments
 from dds.client.write.term_keeper import TermKeeper
 from dds.erasure.geometry import SIZED_CLASSES, SMALL_CLASS, SMALL_GEOMETRIES, Geometry
+from dds.ledger_client.disks import known_spares
 from dds.ledger_client.outage import surviving_outages
 from dds.placement.subnet import counted_subnets
 from dds.primitives.errors import RemoteError, UnavailableError
@@ -406,6 +407,8 @@ class Put(PutThread):
         )
         health = [(each, len(holders)) for each, holders in zip(shapes, live.values(), strict=True)]
         held_bytes = 0 if self.desk is None else self.desk.ledger.numbers.held_bytes
+        name, lane_nodes = self.options.class_name, self.network.lane_size(self.options.class_name)
+        spares = None if self.desk is None else known_spares(self.desk.ledger, name, lane_nodes, self._segments.encoded_bytes)
         losses = self._segments.stored.losses_survived(self._rows, m)
         safety = assess(
             part_of(self.network, each.k, each.n, holders, len(holders))
@@ -439,6 +442,6 @@ class Put(PutThread):
             parity=losses,
             fatal_losses=fatal_losses(zip((each.k for each in shapes), places, strict=True)),
             unread_files=self.unread.files,
-            nines=safety.nines(params, self.network.lane_size(self.options.class_name), subnets, held_bytes),
+            nines=safety.nines(params, lane_nodes, subnets, held_bytes, spare_nodes=spares),
         )
         return with_changes(result, self._built)

@@ -13,7 +13,6 @@ from typing import Final
 
 from dds.client.maintenance.repair.segment import repair_segment
 from dds.ledger import rent
-from dds.ledger.outages import are_claims_open, was_lost_in_outage
 from dds.ledger.records import CHAIN, NUMBERS, PARAMS, SEGMENTS, STANDINGS, VERDICTS, Holding, Segment, Standing, number_key
 from dds.node.keep.admission import TICKET_MS_MAX
 from dds.node.keep.service import own_encoding
@@ -21,7 +20,7 @@ from dds.node.repair.last_state import OutageWatcher
 from dds.node.repair.service import NodeRepair
 from dds.primitives.errors import DDSError, LedgerRefused, PaymentRequired
 from dds.primitives.ids import SegmentID, SegmentRoot, id_text
-from dds.protocol.garbage_collection import has_passed_lately
+from dds.protocol.provisional_shares import settling
 from dds.runtime.logs import event
 from dds.runtime.tasks import gather_all
 from dds.storage.fragments.reader import HoldKey
@@ -99,17 +98,14 @@ class ProvisionalShares:
         )
         if entry is None or not entry.sponsors or entry.segment_root != hold.root:
             return True
-        holder, is_lost, is_gone = entry.assignments[hold.place], True, True
-        if holder.state == Holding.ACTIVE:
-            standing = await ledger.find(STANDINGS, number_key(holder.node)) or Standing()
-            if (own is not None and holder.node == own.number) or has_passed_lately(standing, holder, chain.epoch, params):
-                return True
-            is_lost = verdicts is not None and was_lost_in_outage(standing, verdicts, params)
-            is_gone = standing.missed_in_row >= params.down_epochs
-        if is_lost and are_claims_open(verdicts, chain.epoch):
+        holder = entry.assignments[hold.place]
+        standing = await ledger.find(STANDINGS, number_key(holder.node)) if holder.state == Holding.ACTIVE else None
+        number = None if own is None else own.number
+        step = settling(entry, hold.place, number, standing or Standing(), verdicts, chain.epoch, params)
+        if step.may_claim:
             with suppress(LedgerRefused):
                 await ledger.submit(key, ClaimShare(Loss(hold.segment, hold.place), hold.root))
                 return True
-        if is_gone:  # the ledger's holders may be too few to try
+        if step.may_repair and not await self._repair.awaits_node(entry):  # the ledger's holders may be too few to try
             await repair_segment(await client.network(), ledger, hold.segment, at_hand=client.at_hand, stripes=client.stripes)
-        return False
+        return step.is_over

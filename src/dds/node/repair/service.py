@@ -22,6 +22,7 @@ from dds.client.discovery.network import Network
 from dds.client.maintenance.repair.segment import SegmentReport, repair_segment
 from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger_client.client import LedgerClient
+from dds.ledger_client.disks import PAGE_NODES_MAX, Offered, read_offered
 from dds.ledger_client.epoch_worker import EpochWorker
 from dds.ledger_client.watch import EpochClock
 from dds.node.part import Part
@@ -35,9 +36,10 @@ from dds.primitives.ids import NodeID, SegmentID, id_text
 from dds.primitives.money import MILLION
 from dds.protocol.neighbours import row_of
 from dds.protocol.repair.absence import Absences
-from dds.protocol.repair.checker import Checker
+from dds.protocol.repair.checker import NO_TAKER, Checker
 from dds.protocol.repair.policy import Policy, Urgency
 from dds.protocol.repair.queue import Entry
+from dds.protocol.repair_room import awaits_node
 from dds.protocol.speeds import slow_nodes
 from dds.runtime.logs import event
 from dds.runtime.workers import Wait, Worker
@@ -67,6 +69,7 @@ class NodeRepair(Part):
         self.book = RepairRecorder(node.repairs_file)
         self.health_now: dict[str, int] = {}  # segments by their health
         self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders from our repairs that lack the manifests
+        self._offered: dict[str, Offered] = {}  # by role, read at most once an epoch
         self._alarmed: set[SegmentID] = set()  # unavailable segments that were logged
         self._more = asyncio.Event()  # set when the queue grows
         self._looked = asyncio.Event()  # set when this epoch's absent nodes are known
@@ -130,6 +133,7 @@ class NodeRepair(Part):
         Raises:
             DDSError: the ledger is unreachable.
         """
+        self._offered = {}
         await self.holders.flush()
         await self.absence.look(await asyncio.to_thread(self.neighbours.nodes))
         self.checker.slow = slow_nodes(self.client.speeds.speeds())
@@ -222,14 +226,24 @@ class NodeRepair(Part):
         """The index may be hours old, and one entry of the ledger costs less than asking all holders."""
         (entry,) = await self.ledger.find_many([(SEGMENTS, segment_id)])
         self.holders.heard_of(segment_id, entry)
-        if not self.checker.is_due(row_of(segment_id, entry)):
+        if entry is None or not self.checker.is_due(row_of(segment_id, entry)):
             return None
         if not self.may_work() and not self.checker.is_urgent(row_of(segment_id, entry)):
             raise UnavailableError("the monthly traffic cap is reached")
+        if await self.awaits_node(entry):
+            raise UnavailableError(NO_TAKER)
         network = await self.network()
         held = await asyncio.to_thread(self.node.store.segment, segment_id)
         encoding, at_hand, stripes = held[0][0] if held else b"", self.client.at_hand, self.client.stripes
         return await repair_segment(network, self.ledger, segment_id, encoding=encoding, at_hand=at_hand, stripes=stripes)
+
+    async def awaits_node(self, entry: Segment) -> bool:
+        """Whether no node could take a share. On a large network it is cheaper to try."""
+        if self.ledger.numbers.count > PAGE_NODES_MAX:
+            return False
+        if (offered := self._offered.get(entry.role)) is None:
+            offered = self._offered[entry.role] = await read_offered(self.ledger, entry.role, enough=PAGE_NODES_MAX)
+        return offered.is_complete and awaits_node(entry, offered.disks, self.absences)
 
     def _tell(self, entry: Entry, found: SegmentReport | None, problem: str, now_ms: int) -> None:
         segment = id_text(entry.segment_id)

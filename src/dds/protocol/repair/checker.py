@@ -24,6 +24,7 @@ from dds.protocol.repair.policy import Urgency, urgency
 from dds.protocol.repair.queue import ENTRIES_MAX, RepairQueue
 
 HOPELESS_LISTED_MAX: Final = 4096  # unavailable segments queued for reports; all are counted
+NO_TAKER: Final = "no other node can accept a fragment"  # a problem that is checked again after every epoch
 STAND_IN_RISK: Final = (N_MAX, N_MAX)  # after the node's own segments of the same health
 
 
@@ -112,7 +113,7 @@ class Checker:
     def finish(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
         """Report on a taken entry. `problem` says why the segment still needs repair, or is empty."""
         if problem:
-            self.queue.failed(segment_id, problem, now_ms)
+            self.queue.failed(segment_id, problem, now_ms, self.absences.params.epoch_ms if problem == NO_TAKER else 0)
             return
         self.queue.done(segment_id)
         if (task := self.findings.tasks.get(segment_id)) is not None:

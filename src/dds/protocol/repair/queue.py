@@ -103,13 +103,13 @@ class RepairQueue:
         self._remove(segment_id)
         self._taken.discard(segment_id)
 
-    def failed(self, segment_id: SegmentID, problem: str, now_ms: int) -> None:
-        """Schedule a retry; the delay doubles with each failure."""
+    def failed(self, segment_id: SegmentID, problem: str, now_ms: int, delay_ms: int = 0) -> None:
+        """Schedule a retry. Unless it is given, the delay doubles with each failure."""
         self._taken.discard(segment_id)
         found = self.entries.get(segment_id)
         if found is not None:
             self._unfile(found)
-            wait_ms = min(RETRY_MS_MAX, self.retry_ms_min << min(found.failures, 32))
+            wait_ms = min(RETRY_MS_MAX, delay_ms or self.retry_ms_min << min(found.failures, 32))
             found.failures, found.not_before_ms, found.problem = found.failures + 1, now_ms + wait_ms, problem
             self._file(found)
 

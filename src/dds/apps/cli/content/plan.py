@@ -84,6 +84,7 @@ def plan(
     from dds.placement.sizing import class_of
     from dds.protocol.durability import waits_of
     from dds.protocol.plan import Wish, cheapest, option, options
+    from dds.protocol.space import spare_nodes
 
     sure, wanted = parse_nines(nines), session.size(size)
     if not 0 < wanted <= QUOTE_BYTES_MAX:
@@ -112,6 +113,9 @@ def plan(
     usual = None if laid_out is None else class_of(laid_out.usual if real is None else laid_out.fitting)
     if usual is not None and not isinstance(market, str):
         wish = replace(wish, nodes_max=max(most, usual.geometry.n))
+    if real is not None and laid_out is not None and laid_out.fits:
+        geometry = laid_out.fitting
+        wish = replace(wish, spare_nodes=spare_nodes(real.disks, network_nodes, geometry.n, int(wanted * geometry.expansion)))
     archive = (None if isinstance(market, str) else market.archive) or _archive(session)
     if not isinstance(market, str) and nodes is None:  # only archive nodes hold that class, or replace its holders
         sellers = market.sellers["asn"]

@@ -24,6 +24,7 @@ from dds.primitives.hashing import tagged_hash
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
 from dds.protocol.repair.assigned import Assigned, assigned_of, crowded_of, named_by
+from dds.protocol.repair.checker import NO_TAKER
 from dds.wire.ledger import HandOver, Redraw
 
 NO_NODES: Final = "not-enough-nodes"
@@ -143,4 +144,4 @@ async def _select(
             wanted.pop()
         else:
             return "" if len(wanted) == len(indices) else "too few other nodes can accept a fragment"
-    return "no other node can accept a fragment"
+    return NO_TAKER

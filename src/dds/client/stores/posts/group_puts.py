@@ -34,6 +34,7 @@ from dds.client.write.storing import PreparedPut, Storing, dag_bytes
 from dds.content.block import Block
 from dds.content.builder import Sink
 from dds.erasure.geometry import SMALL_CLASS, Geometry
+from dds.ledger_client.disks import known_spares
 from dds.ledger_client.outage import surviving_outages
 from dds.ledger_client.spending import paid_jointly, separately, spending_limit
 from dds.placement.selection import Bend
@@ -190,7 +191,7 @@ class GroupPuts:
         return outcomes
 
     def _with_pack_terms(self, result: PutResult, payment: PutPayment, bends: Sequence[Bend]) -> PutResult:
-        m = payment.geometry.m
+        m, lane_nodes = payment.geometry.m, self._network.lane_size(result.class_name)
         shape, subnets = Geometry(result.nodes - m, m), [bent_subnets(bends, result.nodes)]
         return replace(
             result,
@@ -202,10 +203,11 @@ class GroupPuts:
             nines=stated_nines(
                 [(shape, shape.n)],
                 payment.terms.params,
-                self._network.lane_size(result.class_name),
+                lane_nodes,
                 subnets,
                 payment.ledger.numbers.held_bytes,
                 relay_losses=result.losses_survived,
+                spare_nodes=known_spares(payment.ledger, result.class_name, lane_nodes),
             ),
         )
 

@@ -13,6 +13,7 @@ from dds.client.read.locations import locations_of
 from dds.client.replicated.log.writer import Log
 from dds.client.write.holder_places import places_of
 from dds.ledger.params import Params
+from dds.ledger_client.disks import known_spares
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.subnet import UNOBSERVED, counted_subnets
 from dds.primitives.errors import DDSError
@@ -49,7 +50,8 @@ class PostNines:
             part_of(self._network, 1, copies, holders.preferred, copies),
             part_of(self._network, width - copies + 1, width, holders.group.nodes, width),
         )
-        inputs = needed, holders.group, self._subnets, params, nodes
+        ledger = self._network.configured_ledger()
+        inputs = needed, holders.group, self._subnets, params, nodes, ledger and dict(ledger.numbers.disks)
         if inputs == self._last[0]:
             return self._last[1]
         safety = assess(needed)
@@ -57,8 +59,8 @@ class PostNines:
         places = (places_of(self._network, each) for each in (holders.preferred, holders.group.nodes))
         self.fatal_losses = fatal_losses(zip((each.k for each in needed), places, strict=True))
         subnets = map(self._by_subnet, (holders.preferred, holders.group.nodes))
-        ledger = self._network.configured_ledger()
-        self._last = inputs, safety.nines(params, nodes, subnets, ledger.numbers.held_bytes if ledger else 0)
+        spares = known_spares(ledger, FALLBACK_CLASS, nodes) if ledger else None
+        self._last = inputs, safety.nines(params, nodes, subnets, ledger.numbers.held_bytes if ledger else 0, None, spares)
         return self._last[1]
 
     def _by_subnet(self, nodes: Sequence[NodeID]) -> Counter[str]:
