@@ -57,4 +57,4 @@ def test_ten_nodes_of_three_operators_repair_on_slow_links_without_their_witness
 def test_seven_nodes_that_lose_four_at_once_wait_for_new_ones_without_futile_requests() -> None:
     report = play(1, Scenario(years=0.25, operators=7, node_count=7, disks=(16, 8, 4, 2, 2, 2, 2)))
     assert not report.broken and report.due_epochs_max > 100
-    assert report.refusals.total() < 2 * report.counts["shares repaired"], report.refusals
+    assert report.refusals.total() < report.counts["shares repaired"], report.refusals

@@ -56,7 +56,8 @@ class Repairs:
             entry, problem = network.ledger.find(SEGMENTS, task.segment_id), ""
             if entry is not None and checker.is_due(self.checkers.row(task.segment_id)):
                 disks = disks or (read_disks(network) if network.ledger.chain.nodes <= PAGE_NODES_MAX else [])
-                is_futile = disks and awaits_node(entry, disks, checker.absences)
+                silent = {each.node for each in entry.assignments} & checker.absences.silent.keys()
+                is_futile = disks and awaits_node(entry, disks) and not any(network.online >> each & 1 for each in silent)
                 problem = NO_TAKER if is_futile else repair(host, network.stored[task.segment_id])
             checker.finish(task.segment_id, problem, now_ms)
 

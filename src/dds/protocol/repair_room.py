@@ -21,7 +21,6 @@ from dds.primitives.text import counted
 from dds.protocol.deaths import Conditions, loss_before_repair
 from dds.protocol.durability import YEAR_DAYS
 from dds.protocol.plan import nines_of
-from dds.protocol.repair.absence import Absences
 from dds.protocol.space import Disk
 
 REMEDY: Final = "add a node, raise a node's capacity (dds node set --capacity) or remove content; repairs then resume"
@@ -60,15 +59,12 @@ def lack_of_room(segments: Sequence[Stored], online: Mapping[NodeID, Disk]) -> L
     return found
 
 
-def awaits_node(entry: Segment, disks: Iterable[Disk], absences: Absences) -> bool:
-    """Whether none of these disks, which are all of its lane, could take a share, so that a repair would be futile.
+def awaits_node(entry: Segment, disks: Iterable[Disk]) -> bool:
+    """Whether none of these disks, which are all of its lane, could become a new holder.
 
-    It errs towards trying. A holder that has only begun to fail its audits may answer, and get its share back. A node that the
-    entry awaits has the share among its promised bytes already.
+    It errs towards no. A node that the entry awaits has the share among its promised bytes already.
     """
     holders = {each.node for each in entry.assignments if each.state not in (Holding.FREED, Holding.PENDING)}
-    if any(each in absences.silent and each not in absences.gone for each in holders):
-        return False
     sizes = (rent.stripes_bytes(entry.stripes, index, entry.released) for index in range(len(entry.assignments)))
     share_bytes, named = min(filter(None, sizes), default=0), members(entry)
     others = (each for each in disks if not each.is_away and each.number not in holders)

@@ -106,6 +106,6 @@ class ProvisionalShares:
             with suppress(LedgerRefused):
                 await ledger.submit(key, ClaimShare(Loss(hold.segment, hold.place), hold.root))
                 return True
-        if step.may_repair and not await self._repair.awaits_node(entry):  # the ledger's holders may be too few to try
+        if step.may_repair and not await self._repair.is_futile(entry):  # the ledger's holders may be too few to try
             await repair_segment(await client.network(), ledger, hold.segment, at_hand=client.at_hand, stripes=client.stripes)
         return step.is_over

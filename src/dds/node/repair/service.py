@@ -19,6 +19,7 @@ from functools import cached_property
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.discovery.pinging import is_reachable
 from dds.client.maintenance.repair.segment import SegmentReport, repair_segment
 from dds.ledger.records import SEGMENTS, Segment
 from dds.ledger_client.client import LedgerClient
@@ -42,6 +43,7 @@ from dds.protocol.repair.queue import Entry
 from dds.protocol.repair_room import awaits_node
 from dds.protocol.speeds import slow_nodes
 from dds.runtime.logs import event
+from dds.runtime.tasks import gather_all
 from dds.runtime.workers import Wait, Worker
 from dds.storage.disk.clock import wall_clock_ms
 from dds.storage.node_state.holder_files import DIRECTORY
@@ -70,6 +72,7 @@ class NodeRepair(Part):
         self.health_now: dict[str, int] = {}  # segments by their health
         self._supplied: dict[SegmentID, list[NodeID]] = {}  # new holders from our repairs that lack the manifests
         self._offered: dict[str, Offered] = {}  # by role, read at most once an epoch
+        self._answers: dict[int, bool] = {}  # likewise, by the number of a holder that fails its audits
         self._alarmed: set[SegmentID] = set()  # unavailable segments that were logged
         self._more = asyncio.Event()  # set when the queue grows
         self._looked = asyncio.Event()  # set when this epoch's absent nodes are known
@@ -133,7 +136,7 @@ class NodeRepair(Part):
         Raises:
             DDSError: the ledger is unreachable.
         """
-        self._offered = {}
+        self._offered, self._answers = {}, {}
         await self.holders.flush()
         await self.absence.look(await asyncio.to_thread(self.neighbours.nodes))
         self.checker.slow = slow_nodes(self.client.speeds.speeds())
@@ -230,20 +233,32 @@ class NodeRepair(Part):
             return None
         if not self.may_work() and not self.checker.is_urgent(row_of(segment_id, entry)):
             raise UnavailableError("the monthly traffic cap is reached")
-        if await self.awaits_node(entry):
+        if await self.is_futile(entry):
             raise UnavailableError(NO_TAKER)
         network = await self.network()
         held = await asyncio.to_thread(self.node.store.segment, segment_id)
         encoding, at_hand, stripes = held[0][0] if held else b"", self.client.at_hand, self.client.stripes
         return await repair_segment(network, self.ledger, segment_id, encoding=encoding, at_hand=at_hand, stripes=stripes)
 
-    async def awaits_node(self, entry: Segment) -> bool:
-        """Whether no node could take a share. On a large network it is cheaper to try."""
+    async def is_futile(self, entry: Segment) -> bool:
+        """Whether no node could take a share. On a large network it is cheaper to try.
+
+        A holder that fails its audits but answers may have its share, or get it back.
+        """
         if self.ledger.numbers.count > PAGE_NODES_MAX:
             return False
         if (offered := self._offered.get(entry.role)) is None:
             offered = self._offered[entry.role] = await read_offered(self.ledger, entry.role, enough=PAGE_NODES_MAX)
-        return offered.is_complete and awaits_node(entry, offered.disks, self.absences)
+        if not (offered.is_complete and awaits_node(entry, offered.disks)):
+            return False
+        network, answers = await self.network(), self._answers
+        silent = {
+            number: self.absences.members[number].node_id
+            for number in {each.node for each in entry.assignments} & self.absences.silent.keys()
+        }
+        unasked = [number for number in silent if number not in answers]
+        answers.update(zip(unasked, await gather_all([is_reachable(network, silent[each]) for each in unasked]), strict=True))
+        return not any(answers[number] for number in silent)
 
     def _tell(self, entry: Entry, found: SegmentReport | None, problem: str, now_ms: int) -> None:
         segment = id_text(entry.segment_id)
