@@ -83,7 +83,7 @@ async def refunded(world):
     wallet = await it.dds(it.home, "wallet show")
     assert wallet["refunds_held"] == pytest.approx(removed["refund"], rel=0.02)
     assert wallet["balance"] - before < removed["refund"] // 50
-    await world.leap(datetime.fromisoformat(removed["refund_from"]).timestamp() + 3600 - world.now_ms() / 1000)
+    await world.leap(datetime.fromisoformat(removed["refund_from"]).timestamp() + 4 * 3600 - world.now_ms() / 1000)
     assert await balance(it) - before == pytest.approx(removed["refund"], rel=0.02)
 
 

@@ -45,9 +45,10 @@ async def the_owner_stays_away(world):
     await require_a_week(it, me)
     (made,) = (await it.dds(it.home, "share --list"))["shares"]
     assert await opens(it, made["link"], "friend")
-    for _ in range(8):
-        await world.leap(10 * DAY_S)
-        await world.pass_epochs(1)
+    await world.leap(6.9 * DAY_S)
+    assert await opens(it, made["link"], "latecomer")
+    await world.leap(0.2 * DAY_S)
+    await world.pass_epochs(6)
     assert not await opens(it, made["link"], "finder")
 
 

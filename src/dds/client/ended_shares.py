@@ -1,4 +1,4 @@
-"""Removes the shares whose term is over: nodes would serve them, like all expired content, for 60 more days.
+"""Removes the shares whose term is over, so that they leave the list, and gateways and caches stop serving them.
 
 Source: docs/spec/private.md, "Shares".
 """

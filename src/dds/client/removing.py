@@ -40,7 +40,6 @@ from dds.protocol.histories import Version
 from dds.protocol.references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.homes.working_key import working_key_of
 from dds.storage.node_state.erased_copies import drop_copies
 
 HOW_TO_FINISH: Final = "a running daemon goes on with it, and so does the next removal; or run: {}"
@@ -121,7 +120,6 @@ async def remove(
         for _, note in repeats
     ]
 
-    refunds_root = working_key_of(client.home) is not None
     stored = await asyncio.to_thread(lambda: {cid for cid in gone if cid not in queued or catalog.references(cid)})
     # Heads, logs and packs are not read through their manifests.
     online = [cid for cid in gone if not (going[cid] and all(each.role.is_exclusive for each in going[cid]))]
@@ -129,7 +127,7 @@ async def remove(
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
         taken = {cid: [one.name for one in each] for cid, each in going.items()}
-        return replace(plan, names=taken, warnings=warnings, refunds_root=refunds_root, readable=readable)
+        return replace(plan, names=taken, warnings=warnings, readable=readable)
 
     listed, plan = (
         [cid for cid in contents if not erase or references[cid]],

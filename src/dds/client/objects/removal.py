@@ -22,9 +22,10 @@ from dds.client.objects.home_terms import HomeTerms, needs_of_home, terms_of
 from dds.client.payment.books import active_holders, find_all, read_books
 from dds.client.payment.executor import Executor
 from dds.client.payment.holds import releasing_segments
+from dds.ledger import rules_11
 from dds.ledger.notice import EXPIRED_MS
 from dds.ledger.pins import pins_of
-from dds.ledger.records import CONTRACTS, SEGMENTS, SponsorEntry
+from dds.ledger.records import CONTRACTS, SEGMENTS, UPGRADE, WORKING_KEYS, SponsorEntry
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import InputError, UnavailableError
@@ -273,6 +274,8 @@ class Removal:
         unused = await release.unused(own - foreign, going, self.which) - await asyncio.to_thread(catalog.keeping.held, now_ms)
         elsewhere = await release.relied_on_elsewhere(books, unused)
         plan = self._plan(books, sponsorships(books, unused - elsewhere), len(own - unused))
+        if self.is_undoable and plan.refund_to_account and plan.refund_ms is not None:
+            plan = await _for_working_key(self.ledger, self.key.public, books, plan, plan.refund_ms)
         plan = self._confirmed(replace(plan, elsewhere=len(elsewhere), staying=staying, keeps_rent=bool(staying)))
         await asyncio.to_thread(self._leave_tombstones, now_ms)  # first, so that no release is without its way back
         await release.run(own - foreign, going, self.which)
@@ -315,6 +318,18 @@ class Removal:
         unread = [note.name for note in self.chosen if note.cid not in self.found.needs]
         segments = len({segment for segment, _ in paid})
         return RemovalPlan(list(self.chosen), segments, shared, others, back, when, names, unread, refund_to_account=to_account)
+
+
+async def _for_working_key(
+    ledger: LedgerClient, account: bytes, books: LedgerSnapshot, plan: RemovalPlan, ends_ms: int
+) -> RemovalPlan:
+    """Its refund is held for another notice period."""
+    key, upgrade = await ledger.find_many([(WORKING_KEYS, account), (UPGRADE, b"")])
+    if key is None:
+        return plan
+    if rules_11.govern(upgrade):
+        return replace(plan, refunds_root=True)
+    return replace(plan, refund_ms=ends_ms + (1 + books.notice_epochs) * books.params.epoch_ms)
 
 
 def needed_segments(found: HomeTerms, staying: Sequence[ContentNote], now_ms: int, outcome: str) -> set[SegmentID]:

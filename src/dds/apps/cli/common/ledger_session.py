@@ -453,7 +453,9 @@ def told(session: Session, done: TxDone, text: str, **data: object) -> None:
 
 
 def refunded(done: TxDone, account: bytes) -> tuple[int, str]:
-    """Return what a transaction paid out, and words to append if a working key's root got it."""
+    """Return what a transaction paid out, and words to append if a working key did not get it."""
+    if held := sum(event.amount for event in done.events if event.name == "refund-held"):
+        return held, "; it reaches this working key after its notice period"
     credits = [event for event in done.events if event.delta > 0]
     is_roots = any(event.account != account for event in credits)
     return sum(event.delta for event in credits), " to the root; to use it here, run: dds key fund" * is_roots
