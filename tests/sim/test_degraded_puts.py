@@ -76,6 +76,31 @@ async def servers(world):
     assert v.alerts() == ["weak-parity"]
 
 
-@pytest.mark.parametrize("story", [scripts, backups, servers])
+async def uploads_after_a_rollback(world):
+    v = await unequal(world)
+    await v.dds(v.home, "put", v.photos(1, "first"), "--yes")
+    snapshot = world.snapshot(world.ledger)
+    put = await v.dds(v.home, "put", v.photos(20, "photos"), "--yes", "--allow-degraded")
+    for host in world.nodes:
+        await host.daemon.stop()
+    world.restore_ledger(world.ledger, snapshot)
+    for host in (world.ledger, *world.nodes):
+        await world.start(host).started()
+    await world.leap(3600)
+    before = v.promised()
+    refused = await world.dds(v.home, "recover", "--upload", "--yes")
+    assert refused.status == 1 and "--allow-degraded" in str(refused.results) and v.promised() == before, refused
+    rows = (await v.dds(v.home, "recover", "--upload", "--yes", "--allow-degraded"))["contents"]
+    assert [row["content"] for row in rows] == [put["content"]] and not v.alerts()
+
+
+async def accepted_shares(world):
+    v = await unequal(world)
+    await v.dds(v.home, "put", photos := v.photos(20, "photos"), "--private", "--yes", "--allow-degraded")
+    await v.dds(v.home, "share", photos.name, "--yes", "--allow-degraded")
+    assert not v.alerts()
+
+
+@pytest.mark.parametrize("story", [scripts, backups, servers, uploads_after_a_rollback, accepted_shares])
 def test_less_parity_is_never_silent(story, tmp_path):
     play(story, tmp_path)

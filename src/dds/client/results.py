@@ -157,6 +157,10 @@ class PutResult:
             *self.degraded,
         ]
 
+    def degraded_by(self, note: str, options: PutOptions) -> PutResult:
+        """Make a note on a lasting loss of safety a warning, unless the user has accepted that or no data is new."""
+        return self if options.allow_degraded or not self.encoded_bytes else replace(self, degraded=[*self.degraded, note])
+
 
 @dataclass(frozen=True, slots=True)
 class UnfinishedPut:

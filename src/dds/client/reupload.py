@@ -34,7 +34,7 @@ from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger_client.spending import counting
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
-from dds.protocol.references import ADDRESS_PREFIX, Role, foremost
+from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role, foremost
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import private_directory
@@ -45,7 +45,7 @@ NOT_COPIED_HINT: Final = "publish a site again; for buckets: dds s3 repair; for 
 
 
 async def upload_again(
-    client: ClientSession, contents: Sequence[CID] = (), term: str = "", confirm: Confirm = accept
+    client: ClientSession, contents: Sequence[CID] = (), options: PutOptions | None = None, confirm: Confirm = accept
 ) -> RecoveryResult:
     """Store these listed objects, or all, if the ledger lacks them. Each has its own quote, and keeps its references and its
     date. A failure of one is reported in its row.
@@ -53,7 +53,7 @@ async def upload_again(
     Raises:
         ConfigError: the network has no ledger. RemoteError: it is unreachable.
     """
-    catalog, rows = client.catalog, list[Renewed]()
+    catalog, rows, options = client.catalog, list[Renewed](), options or PutOptions()
     catalog.check_writable()
     await client.refresh_catalog()
     notes = [note for note in await asyncio.to_thread(all_contents, catalog) if not contents or note.cid in contents]
@@ -62,13 +62,13 @@ async def upload_again(
         for note in sorted(notes, key=lambda each: each.put_ms):  # versions stay in their order
             if found.terms[note.cid].is_unregistered:
                 try:
-                    rows.append(Renewed(note.cid, note.name, None, await _store(client, note, term, confirm)))
+                    rows.append(Renewed(note.cid, note.name, None, await _store(client, note, options, confirm)))
                 except DDSError as error:
                     rows.append(Renewed(note.cid, note.name, None, None, error.message, error.hint))
     return RecoveryResult(rows, spent["rent"], spent["fee"], spent["reserve"])
 
 
-async def _store(client: ClientSession, note: ContentNote, term: str, confirm: Confirm) -> int:
+async def _store(client: ClientSession, note: ContentNote, options: PutOptions, confirm: Confirm) -> int:
     """Return until when the new copy is paid."""
     head = await _site_head(client, note) if note.role == Role.ADDRESS else None
     if head is None and (note.role.is_exclusive or is_anchor(note)):
@@ -78,7 +78,7 @@ async def _store(client: ClientSession, note: ContentNote, term: str, confirm: C
         lambda: (catalog.terms.end(note.cid), catalog.tier(note.cid), note.cid in catalog.care.partials())
     )
     listed = foremost(note.references, note.name)
-    options = PutOptions(term=term, until_ms_min=0 if end is None else end.ends_ms, dedup="home")
+    options = replace(options, until_ms_min=0 if end is None else end.ends_ms, dedup="home")
     options = replace(options, version_name=listed.name, role=listed.role, owner=listed.owner)
     if note.class_name == CUSTOM_CLASS:
         options = replace(options, class_name=CUSTOM_CLASS, k=tier.k, m=tier.m)
@@ -139,9 +139,9 @@ async def with_built_versions(
         try:
             more = await client.recover([part.content], term, confirm=confirm)
         except UnavailableError as error:
-            result = replace(
-                result, notes=[*result.notes, f"the site {part.site} may be lost; publish it again: {error.message}"]
-            )
+            hint = f"try again later; if it stays so, publish the site {part.site} again"
+            failed = Renewed(part.content, SITE_PREFIX + part.site, None, None, error.message, hint)
+            result = replace(result, contents=[*result.contents, failed])
         else:
             costs = {name: getattr(result, name) + getattr(more, name) for name in ("rent", "fee", "reserve")}
             result = replace(result, contents=[*result.contents, *more.contents], **costs)

@@ -107,8 +107,9 @@ async def share(
         version = await checked_version(client.catalog, asked, content, part, plain.fetch)
         origin = await _origin(client, content, path, asked.name)
         await quoter.expect(part.tsize)
-        options = PutOptions(term=term, price_max=price_max, dedup="home")  # nobody else can have these blocks
-        confirm = informed(confirm, PutOptions(private=True, allow_degraded=allow_degraded))
+        # Nobody else can have these blocks.
+        options = PutOptions(term=term, price_max=price_max, dedup="home", allow_degraded=allow_degraded)
+        confirm = informed(confirm, replace(options, private=True))
         inner_name = names[-1] if names else plain.table.name
         stored = await _copy(client, plain, part, inner_name, origin, options, confirm, progress)
     client.batching.changed()

@@ -262,7 +262,7 @@ class ContentWriter(Reader):
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.write.class_choice import check_exclusions
-        from dds.client.write.consent import concluded, informed
+        from dds.client.write.consent import informed
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
 
@@ -283,7 +283,7 @@ class ContentWriter(Reader):
             else:
                 attempt, is_grouped = await self._route(opened, options, progress, total_bytes, salt)
                 result = await attempt(confirm)
-        return await self._after_put(concluded(result, options), is_grouped=is_grouped)
+        return await self._after_put(replace(result, private=options.is_private), is_grouped=is_grouped)
 
     async def _route(
         self,

@@ -8,18 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dds.primitives.errors import InputError, LedgerRefused
 
 if TYPE_CHECKING:
     from dds.placement.selection import Draw
     from dds.protocol.quote import PutQuote
-
-# The beginnings of the warnings that last until somebody adds space. An outage narrows a put only until the nodes are back.
-WEAKER_NOTE: Final = "the network has too little space for this put at its usual"
-WEAKER_ARCHIVE_NOTE: Final = "the archive nodes lack the space for"
-REPAIR_ROOM_USED: Final = "this put uses the space that is kept for repairs"
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +35,8 @@ class Offer:
     shortens_others: str = ""  # a sentence, if the put may make other objects end earlier
     for_catalog: int = field(default=0, kw_only=True)  # the part of the total that keeps the catalog as long as the put
     is_extension: bool = field(default=False, kw_only=True)  # of a running put: a new term for what is stored, and the rest
+    # What `narrowed` says lasts until somebody adds space. An outage narrows a put only until the nodes are back.
+    degrades: bool = field(default=False, kw_only=True)
     private: bool | None = field(default=None, kw_only=True)  # False: anyone can read it; None: the quote does not decide that
 
     @property
@@ -101,11 +98,6 @@ class Declined(InputError):
     def warn(self, warning: str) -> None:
         if warning:
             self.fields["warning"] = joined_warnings(warning, str(self.fields.get("warning", "")))
-
-
-def is_degrading(warning: str) -> bool:
-    """Whether it says that the put gets lastingly less parity, or takes the room for repair."""
-    return any(each in warning for each in (WEAKER_NOTE, WEAKER_ARCHIVE_NOTE, REPAIR_ROOM_USED))
 
 
 def readers_text(private: bool) -> str:

@@ -160,7 +160,7 @@ class PutQuoting:
         nodes = self.ledger.numbers
         plan = plan_put(self.terms, demand, balance, nodes.count, nodes.capacities.values())
         self._payer.terms, offer, self.missing = plan
-        return replace(offer, narrowed=warning)
+        return replace(offer, narrowed=warning, degrades=bool(warning))
 
     async def _read_terms(self, segment: SegmentID | None) -> tuple[Contract | None, int, int]:
         """Set `terms`, usually with one request. Returns the contract if it is open, the balance and the ledger's epoch."""

@@ -6,12 +6,12 @@ Source: docs/manual/classes.md, "Usable space".
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
 from dds.client.discovery.network import Network
-from dds.client.payment.offers import REPAIR_ROOM_USED, NoSpace
+from dds.client.payment.offers import NoSpace
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions
 from dds.erasure.geometry import Geometry, class_geometry
@@ -25,7 +25,7 @@ from dds.protocol.space import Layout, holds, reachable_space, safe_space
 
 STREAM_BYTES_MIN: Final = MIB  # a stream does not start with less space than this
 REPAIR_ROOM_NOTE: Final = (
-    f"{REPAIR_ROOM_USED}: if a node is lost, the others cannot rebuild all that it held until "
+    "this put uses the space that is kept for repairs: if a node is lost, the others cannot rebuild all that it held until "
     "somebody adds a disk or removes content. 'dds top' shows whose disk is the limit"
 )
 MORE_SPACE_HINT: Final = "store less, remove content, or add space: 'dds top' shows whose disk is the limit"
@@ -48,7 +48,7 @@ class SpaceCheck:
     ledger: LedgerClient
     counts: NodeCounts
     options: PutOptions
-    notes: list[str] = field(default_factory=list)  # for the result
+    warning: str = ""  # for the result
 
     async def is_ample(self, new_bytes: int) -> bool:
         """Whether so much passes `check` without a warning."""
@@ -73,10 +73,9 @@ class SpaceCheck:
         Raises:
             NoSpace, OtherGeometry
         """
-        warning = await self._warning(new_bytes)
-        self.notes[:] = filter(None, [warning])
+        self.warning = await self._warning(new_bytes)
         self.counts.claim((new_bytes or 0) * self._geometry.n // self._geometry.k)
-        return warning
+        return self.warning
 
     async def check_stream(self, stored_bytes: int) -> None:
         """A stream's quote cannot know whether it will take the room for repair, so its result says that it has."""
@@ -84,7 +83,7 @@ class SpaceCheck:
             self.counts.forget()
             with suppress(DDSError):  # the put has succeeded
                 found = await self.counts.layout(self.network, self.ledger, self._role, 0, 0)
-                self.notes[:] = [REPAIR_ROOM_NOTE] if found is not None and found.safe_bytes == 0 else []
+                self.warning = REPAIR_ROOM_NOTE if found is not None and found.safe_bytes == 0 else ""
 
     @property
     def _geometry(self) -> Geometry:

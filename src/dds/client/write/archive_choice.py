@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 from dds.client.discovery.network import Network
-from dds.client.payment.offers import WEAKER_ARCHIVE_NOTE
 from dds.client.payment.put_payment import NO_NODES
 from dds.client.payment.registry import NodeCounts
 from dds.client.results import PutOptions, on_network
@@ -47,7 +46,7 @@ async def choose_with_archive(
         choice = replace(choice, options=_fitted(choice.options, config, disks, data_bytes))
         if disks is not None and choice.geometry != (usual := usual_archive_geometry(disks, data_bytes)):
             sized = (
-                f"{WEAKER_ARCHIVE_NOTE} {usual} fragments, so it is stored at {choice.geometry}: it survives "
+                f"the archive nodes lack the space for {usual} fragments, so it is stored at {choice.geometry}: it survives "
                 f"the loss of any {choice.geometry.m} nodes. When there is room, 'dds tier move --to archive' widens it"
             )
             choice = replace(choice, sized=sized, weaker=sized, is_narrowed=True)

@@ -15,9 +15,9 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from dds.client.payment.offers import WEAKER_NOTE, Confirm, Offer, accept, joined_warnings
+from dds.client.payment.offers import Confirm, Offer, accept, joined_warnings
 from dds.client.payment.put_payment import NO_NODES
-from dds.client.results import PutOptions
+from dds.client.results import PutOptions, PutResult
 from dds.client.write.private import encrypted_dag_max, name_of
 from dds.client.write.renaming import STAYS
 from dds.client.write.source_limits import check_limits
@@ -85,10 +85,12 @@ class Choice:
         """The notes for a put's result."""
         return [*filter(None, (self.note, self.sized)), *self.said]
 
-    def notes_before(self, notes: list[str]) -> list[str]:
+    def noted_in(self, result: PutResult) -> PutResult:
         """Add `self.notes` to a put's. Those about the class do not apply if an earlier copy stays in its own."""
-        is_kept = any(each.startswith(STAYS) for each in notes)
-        return [*(self.said if is_kept else self.notes), *notes]
+        if any(each.startswith(STAYS) for each in result.notes):
+            return replace(result, notes=[*self.said, *result.notes])
+        result = replace(result, notes=[*self.notes, *result.notes])
+        return result.degraded_by(self.sized, self.options) if self.weaker else result
 
     @property
     def note(self) -> str | None:
@@ -102,7 +104,13 @@ class Choice:
         """Wrap `confirm` so that its quote warns of a narrowed geometry."""
         if not self.is_narrowed or confirm is accept:
             return confirm
-        return lambda offer: confirm(replace(offer, narrowed=joined_warnings(self.sized, offer.narrowed)))
+        return lambda offer: confirm(self.warned(offer))
+
+    def warned(self, offer: Offer) -> Offer:
+        if not self.is_narrowed:
+            return offer
+        narrowed = joined_warnings(self.sized, offer.narrowed)
+        return replace(offer, narrowed=narrowed, degrades=offer.degrades or bool(self.weaker))
 
     @property
     def is_default(self) -> bool:
@@ -234,9 +242,10 @@ def _laid_out(choice: Choice, found: Layout) -> Choice:
     if found.fitting != found.usual and found.fits:
         nines, usual_nines = (found.nines_at(each) for each in (found.fitting, found.usual))
         sized = (
-            f"{WEAKER_NOTE} {found.usual} fragments, so it is stored at {found.fitting}: it survives the loss of any "
-            f"{found.fitting.m} nodes, with {nines} nines a year instead of {usual_nines}. 'dds top' shows whose disk is the "
-            "limit. When there is room, the home's daemon or 'dds tier upgrade' spreads it further"
+            f"the network has too little space for this put at its usual {found.usual} fragments, so it is stored at "
+            f"{found.fitting}: it survives the loss of any {found.fitting.m} nodes, with {nines} nines a year instead of "
+            f"{usual_nines}. 'dds top' shows whose disk is the limit. When there is room, the home's daemon or "
+            "'dds tier upgrade' spreads it further"
         )
         choice = replace(choice, sized=sized, weaker=sized, is_narrowed=True)
     elif name == SMALL_CLASS and nodes < STANDARD_NODES_MIN:

@@ -9,8 +9,8 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from dds.client.payment.offers import Confirm, Offer, accept, is_degrading
-from dds.client.results import PutOptions, PutResult
+from dds.client.payment.offers import Confirm, Offer, accept
+from dds.client.results import PutOptions
 from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
 from dds.storage.client_state.catalog import Catalog
@@ -37,12 +37,12 @@ def check_readers(catalog: Catalog, path: Path, options: PutOptions) -> None:
 
 def informed(confirm: Confirm, options: PutOptions) -> Confirm:
     """Wrap a user's `confirm`, so that each quote says who can read the content, and it decides only about the price.
-    A backup goes on, since a weak copy is better than none, and fails afterwards (`concluded`).
+    A backup goes on, since a weak copy is better than none, and fails afterwards (`PutResult.degraded`).
     """
 
     def ask(offer: Offer) -> bool:
         is_new = bool(offer.total or offer.per_gib)
-        if is_new and is_degrading(offer.narrowed) and not (options.allow_degraded or options.retention is not None):
+        if is_new and offer.degrades and not (options.allow_degraded or options.retention is not None):
             raise InputError(
                 offer.narrowed,
                 hint="add space or remove content; to store it anyway, pass --allow-degraded (in Python: allow_degraded=True)",
@@ -51,9 +51,3 @@ def informed(confirm: Confirm, options: PutOptions) -> Confirm:
         return confirm(replace(offer, private=options.is_private))
 
     return confirm if confirm is accept else ask
-
-
-def concluded(result: PutResult, options: PutOptions) -> PutResult:
-    """Add who can read it, and the lasting warnings that nobody has accepted."""
-    is_unasked = result.encoded_bytes > 0 and not options.allow_degraded
-    return replace(result, private=options.is_private, degraded=[*filter(is_degrading, result.notes)] if is_unasked else [])

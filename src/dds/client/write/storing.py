@@ -18,7 +18,7 @@ from dds.client.discovery.network import Network
 from dds.client.links import link_text
 from dds.client.objects.shares import is_share, origin_of
 from dds.client.payment.dependency_offers import catalog_pricing, quoting_catalog
-from dds.client.payment.offers import Confirm, Declined, NoSpace, accept, joined_warnings
+from dds.client.payment.offers import Confirm, Declined, NoSpace, accept
 from dds.client.payment.put_payment import NO_NODES, PutPayment, open_payment
 from dds.client.payment.put_quoting import SharedByPuts
 from dds.client.payment.registry import NodeCounts
@@ -214,7 +214,7 @@ class Storing(Fitting):
         async def store(choice: Choice) -> PutResult:
             source = source_in(class_geometry(choice.options.class_name, choice.options.k, choice.options.m))
             result = await self.store(source, choice.options, progress, facts.size_bytes, choice.warning(confirm))
-            return replace(result, notes=choice.notes_before(result.notes))
+            return choice.noted_in(result)
 
         return await self._fitted(partial(self.choose, facts, options), store)
 
@@ -284,7 +284,7 @@ class Storing(Fitting):
             await asyncio.to_thread(self._catalog.care.guard, cid_text(result.content))  # a get may use this as the file name
             result = replace(result, kind=plain.kind, files=plain.files, content_bytes=plain.content_bytes, link=link)
             result = with_changes(replace(result, unread_files=put.private.unread.files), plain)
-        return replace(result, notes=put.choice.notes_before(result.notes))
+        return put.choice.noted_in(result)
 
     async def store(
         self,
@@ -351,7 +351,8 @@ class Storing(Fitting):
         if payment is not None and payment.space is not None:
             if packed_bytes is None:
                 await payment.space.check_stream(result.content_bytes)
-            result = replace(result, notes=[*result.notes, *payment.space.notes])
+            if warning := payment.space.warning:
+                result = replace(result, notes=[*result.notes, warning]).degraded_by(warning, options)
         if options.class_name == SMALL_CLASS and options.ack == "all" and result.losses_survived is None:
             result = replace(result, losses_survived=result.parity)
         return replace(result, link=link_text(result.content))
@@ -412,8 +413,8 @@ class Storing(Fitting):
         if choice.options.private or choice.options.key_of is not None:
             notes.append("this quote is for all of it; the put pays less for what is stored under the same key already")
         notes = [*found.notes, *filter(None, [offer.narrowed]), *notes]
-        warning = joined_warnings(choice.sized if choice.is_narrowed else "", offer.narrowed)
-        return replace(found, offer=with_catalog(offer), notes=tuple(notes), warning=warning)
+        offer = choice.warned(offer)
+        return replace(found, offer=with_catalog(offer), notes=tuple(notes), warning=offer.narrowed)
 
     async def import_car(
         self,
@@ -444,7 +445,7 @@ class Storing(Fitting):
     ) -> PutResult:
         kept = kept_source(dag, choice.options, self.network.key.public)
         result = await self.store(kept, choice.options, progress, dag.unique_bytes, choice.warning(confirm))
-        return replace(result, notes=choice.notes_before(result.notes))
+        return choice.noted_in(result)
 
     def payment(self, options: PutOptions, confirm: Confirm) -> PutPayment | None:
         config = self._home.client_config()

@@ -18,7 +18,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from dds.client.payment.offers import Confirm, Offer, is_degrading
+from dds.client.payment.offers import Confirm, Offer
 from dds.client.receipts import cost_text
 from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.session import ClientSession
@@ -107,7 +107,7 @@ class Upload:
         found = await self._client.explain(self._source, options)
         if found.no_offer:
             raise InputError(found.no_offer)
-        options = replace(options, allow_degraded=is_degrading(found.warning))  # the user sees that among the notes
+        options = replace(options, allow_degraded=bool(found.offer and found.offer.degrades))  # the notes show that
         note: Confirm = self._note_offer
         if site:
             note = await with_address(self._client, await find_site(self._client, site), options, note)

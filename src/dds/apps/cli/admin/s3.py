@@ -25,10 +25,9 @@ from dds.apps.cli.content.put import (
     DegradedOption,
     MaxPriceOption,
     TermOption,
-    is_asked,
     parse_price_max,
     put_options,
-    quote_prompt,
+    with_consent,
 )
 from dds.primitives.amounts import parse_duration_ms, parse_epochs
 from dds.primitives.errors import DDSError, InputError, RemoteError, UnavailableError
@@ -298,8 +297,9 @@ def publish(
     if public and public_only:
         raise InputError("--public cannot be combined with --public-only", hint="remove one of the two options")
     options = replace(options, private=False if public else None)
-    options = replace(options, allow_degraded=allow_degraded or is_asked(session, accept=yes))
-    confirm = quote_prompt(session, accept=yes, question="Publish it for anyone to read?", even_if_free=True)
+    options, confirm = with_consent(
+        session, options, yes=yes, allow_degraded=allow_degraded, question="Publish it for anyone to read?", even_if_free=True
+    )
 
     async def work(client: ClientSession) -> Publication:
         from dds.client.buckets.publishing import files_of, publish_bucket

@@ -21,12 +21,11 @@ from dds.apps.cli.content.put import (
     DegradedOption,
     MaxPriceOption,
     TermOption,
-    is_asked,
     parse_price_max,
     put_options,
     puts_until,
-    quote_prompt,
     summary,
+    with_consent,
 )
 from dds.client import name_uses
 from dds.primitives.errors import StorageError
@@ -80,8 +79,7 @@ def import_(
     options = replace(options, term=term, price_max=parse_price_max(max_price))
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
-    options = replace(options, allow_degraded=allow_degraded or is_asked(session, accept=yes))
-    confirm = quote_prompt(session, accept=yes)
+    options, confirm = with_consent(session, options, yes=yes, allow_degraded=allow_degraded)
 
     async def work(client: ClientSession) -> None:
         sources, report = [sys.stdin.buffer if path == STDIN else Path(path) for path in paths], Reporter()

@@ -19,11 +19,10 @@ from dds.apps.cli.content.put import (
     IndexOption,
     RereadOption,
     dates_to_show,
-    is_asked,
     parse_price_max,
     put_options,
-    quote_prompt,
     summary,
+    with_consent,
 )
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
@@ -90,8 +89,7 @@ def publish(
     options = replace(options, term=term, price_max=parse_price_max(max_price), reread=reread)
     ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
     session = with_build_key(replace(session, quiet=quiet))
-    options = replace(options, allow_degraded=allow_degraded or is_asked(session, accept=yes))
-    confirm = quote_prompt(session, accept=yes, question="Publish it?")
+    options, confirm = with_consent(session, options, yes=yes, allow_degraded=allow_degraded, question="Publish it?")
 
     async def work(client: ClientSession) -> Publication:
         from dds.client.objects.sponsoring import sponsorship_notes

@@ -76,6 +76,7 @@ DegradedOption = Annotated[
         "--allow-degraded", help="Store it even with lastingly less parity, or in the room for repair. --yes accepts neither."
     ),
 ]
+STORE_IT: Final = "Store it?"
 PRIVATE_NOTE: Final = "private: anyone with this link can read it, and that cannot be revoked; 'dds key list' shows it again"
 BACKUP_ADVICE: Final = ". One 'dds key backup' covers all links, even later ones"
 EXTENSION_ANSWER_S: Final = 60.0  # the upload stands still during a question, while its term runs out
@@ -192,9 +193,8 @@ def put(
         raise InputError("--name needs one file or directory", hint="put each by itself")
     if name and (ack not in (None, "all") or segment is False):
         raise InputError("--name cannot be combined with --ack fast, --ack local or --append-log", hint="omit that option")
-    options = replace(
-        options, name=name, allow_empty=allow_empty, allow_degraded=allow_degraded or is_asked(session, accept=yes)
-    )
+    options = replace(options, name=name, allow_empty=allow_empty)
+    options, confirm = with_consent(session, options, yes=yes, allow_degraded=allow_degraded)
     if key_of is not None:
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
@@ -218,7 +218,6 @@ def put(
 
         explain_puts(session, paths, replace(asked, ack=usual))
         return
-    confirm = quote_prompt(session, accept=yes)
     if session.bytes_per_s_max and usual != "all":
         raise InputError(
             f"--limit-rate does not apply to --ack {usual}, where the daemon uploads",
@@ -361,13 +360,27 @@ def parse_price_max(text: str) -> int | None:
     return price_per_mib_epoch(parse_tokens(text)) if text else None
 
 
-def is_asked(session: Session, *, accept: bool) -> bool:
+def _is_asked(session: Session, *, accept: bool) -> bool:
     """Whether the user sees a quote with its warnings, and answers it."""
     return not (accept or session.json) and sys.stdin.isatty() and not session.open_home().client_config().accept_quotes
 
 
+def with_consent(
+    session: Session,
+    options: PutOptions,
+    *,
+    yes: bool,
+    allow_degraded: bool,
+    question: str = STORE_IT,
+    even_if_free: bool = False,
+) -> tuple[PutOptions, Callable[[Offer], bool]]:
+    """A put's options and its `quote_prompt`. Whoever answers the question accepts its warnings too; --yes does not."""
+    options = replace(options, allow_degraded=allow_degraded or _is_asked(session, accept=yes))
+    return options, quote_prompt(session, accept=yes, question=question, even_if_free=even_if_free)
+
+
 def quote_prompt(
-    session: Session, *, accept: bool, question: str = "Store it?", even_if_free: bool = False
+    session: Session, *, accept: bool, question: str = STORE_IT, even_if_free: bool = False
 ) -> Callable[[Offer], bool]:
     """A callback that accepts a quote by --yes, by the home's setting or by asking. A quote that is accepted in advance is
     shown only with --verbose, because the summary states the cost. `even_if_free`: the question is about more than money."""
@@ -376,7 +389,7 @@ def quote_prompt(
     def confirm(offer: Offer) -> bool:
         if offer.is_free and not (accept or even_if_free):
             return True
-        asks = is_asked(session, accept=accept)
+        asks = _is_asked(session, accept=accept)
         teller = replace(session, quiet=session.quiet and not asks)
         for line in quote_lines(offer)[: None if session.verbose else 0 if accept else 1]:
             teller.say(line)

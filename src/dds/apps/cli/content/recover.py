@@ -35,6 +35,7 @@ def recover(
     upload: Annotated[
         bool, typer.Option("--upload", help="Download your objects and store them again, if they cannot be registered.")
     ] = False,
+    allow_degraded: put.DegradedOption = False,
 ) -> None:
     """Register content again that a restored ledger has lost.
 
@@ -54,9 +55,11 @@ def recover(
 
     async def work(client: ClientSession) -> RecoveryResult:
         if upload:
+            from dds.client.results import PutOptions
             from dds.client.reupload import upload_again
 
-            return await upload_again(client, own, term, put.quote_prompt(session, accept=yes))
+            options, for_put = put.with_consent(session, PutOptions(term=term), yes=yes, allow_degraded=allow_degraded)
+            return await upload_again(client, own, options, for_put)
         from dds.client.reupload import with_built_versions
 
         result = await client.recover([*own, *others], term, confirm=confirm)

@@ -17,11 +17,10 @@ from dds.apps.cli.content.put import (
     DegradedOption,
     MaxPriceOption,
     TermOption,
-    is_asked,
     parse_price_max,
     puts_until,
-    quote_prompt,
     summary,
+    with_consent,
 )
 from dds.client import name_uses
 from dds.primitives.cid import cid_text
@@ -63,6 +62,8 @@ def share(
 
     If the local copy differs from the newest version, it asks. --yes does not answer that; --at states the version.
     """
+    from dds.client.results import PutOptions
+
     session = replace(session, quiet=quiet)
     if listing:
         if session.given & {"term", "max_price", "at"}:
@@ -74,7 +75,7 @@ def share(
     price_max = parse_price_max(max_price)
     typed, content = content, typed_name(session, content, name_uses.SHARE, at)
     link = find_link(session, content, at=at)
-    confirm = quote_prompt(session, accept=yes, question="Share it?")
+    options, confirm = with_consent(session, PutOptions(), yes=yes, allow_degraded=allow_degraded, question="Share it?")
 
     def confirm_difference(text: str) -> bool:
         return not session.json and sys.stdin.isatty() and ask_yes(f"{text}. Share the stored version?")
@@ -92,7 +93,7 @@ def share(
                 asked=Asked(typed, content, span_of(at), confirm_difference),
                 term=term,
                 price_max=price_max,
-                allow_degraded=allow_degraded or is_asked(session, accept=yes),
+                allow_degraded=options.allow_degraded,
                 confirm=confirm,
                 consent=read_prompt(session, yes=yes),
                 progress=report,
