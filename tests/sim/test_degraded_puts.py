@@ -101,6 +101,30 @@ async def accepted_shares(world):
     assert not v.alerts()
 
 
-@pytest.mark.parametrize("story", [scripts, backups, servers, uploads_after_a_rollback, accepted_shares])
+async def moves(world):
+    use_small_segments(world.history)
+    use_small_disks()
+    v = await disks(world, [12 * MB] * 4)
+    put = await v.dds(v.home, "put", v.photos(9, "photos"), "--class", "custom", "-k", 3, "-m", 1, "--yes")
+    await world.pass_epochs(2)
+    words = ("tier move", put["content"], "--to", "custom", "-k", 1, "-m", 2, "--yes")
+    refused = await world.dds(v.home, *words)
+    assert refused.status == 2 and "kept for repairs" in refused.stderr, refused
+    assert (await v.dds(v.home, *words, "--allow-degraded"))["moved"]
+
+
+async def moves_to_the_archive(world):
+    use_small_segments(world.history)
+    world.archives = 12
+    v = await disks(world, [200 * MB] * 11 + [2 * MB] * 5)
+    put = await v.dds(v.home, "put", v.photos(20, "photos"), "--yes")
+    await world.pass_epochs(2)
+    refused = await world.dds(v.home, "tier move", put["content"], "--to", "archive", "--yes")
+    assert refused.status == 2 and "lack the space" in refused.stderr, refused
+
+
+@pytest.mark.parametrize(
+    "story", [scripts, backups, servers, uploads_after_a_rollback, accepted_shares, moves, moves_to_the_archive]
+)
 def test_less_parity_is_never_silent(story, tmp_path):
     play(story, tmp_path)

@@ -44,7 +44,7 @@ async def the_backup_knows_only_the_lost_machine(world):
 
     new = Laptop(it, "new")
     restore = f"dds key restore {file} {' '.join(map(str, passphrase))}"
-    shown = await new.type(restore)
+    shown = await new.type(restore, status=exits.UNAVAILABLE)
     assert "unfinished" in shown and "dds network join INVITATION" in shown and "later" not in shown
     for line, status in ("dds list", exits.BAD_INPUT), ("dds status", exits.FAILED):
         shown = " ".join((await new.type(line, status=status)).split())

@@ -312,11 +312,12 @@ class Client(Storing):
         k: int | None = None,
         m: int | None = None,
         term: str = "",
+        allow_degraded: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = silent,
     ) -> Moved:
         """Move content to the storage class "standard", "hot", "archive" or "custom" (with `k` and `m`). It keeps its
-        ContentID and stays readable. `term` and `max_cost` are as in `put`.
+        ContentID and stays readable. `term`, `allow_degraded` and `max_cost` are as in `put`.
 
         Raises:
             InputError: this home did not store it, others also pay for it, or the price is not accepted.
@@ -329,4 +330,8 @@ class Client(Storing):
             raise InputError(f"{content} has several versions", hint="move each one's `content` from client.versions(name)")
         reading = client.read_quoter([cid], read_consent(max_cost, is_open_ended=True), all_shares=True)
         async with self._paying(max_cost, "moving") as confirm, reading.paying():
-            return moved_of(await client.move(cid, class_name, k=k, m=m, term=term, confirm=confirm, progress=progress))
+            return moved_of(
+                await client.move(
+                    cid, class_name, k=k, m=m, term=term, allow_degraded=allow_degraded, confirm=confirm, progress=progress
+                )
+            )

@@ -366,11 +366,16 @@ class SyncClient:
         k: int | None = None,
         m: int | None = None,
         term: str = "",
+        allow_degraded: bool = False,
         max_cost: str | int | None = None,
         progress: Callable[[Progress], None] = lambda _: None,
     ) -> Moved:
         """As `Client.move`; `progress` is called in another thread."""
-        return self._run(self._client.move(content, class_name, k=k, m=m, term=term, max_cost=max_cost, progress=progress))
+        return self._run(
+            self._client.move(
+                content, class_name, k=k, m=m, term=term, allow_degraded=allow_degraded, max_cost=max_cost, progress=progress
+            )
+        )
 
     # -- reading ----------------------------------------------------------------------------------------------------------
 

@@ -32,7 +32,7 @@ from dds.client.results import PutResult as PutResult
 from dds.client.results import on_network as on_network
 from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.writer import ContentWriter
-from dds.erasure.geometry import ARCHIVES, class_geometry
+from dds.erasure.geometry import ARCHIVES
 from dds.ledger_client.spending import quoted
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, InsufficientBalance
@@ -90,6 +90,7 @@ class ClientSession(ContentWriter):
         m: int | None = None,
         term: str = "",
         price_max: int | None = None,
+        allow_degraded: bool = False,
         confirm: Confirm = accept,
         on_plan: Callable[[MovePlan], None] = lambda plan: None,
         progress: Callable[[Progress], None] = silent,
@@ -105,7 +106,10 @@ class ClientSession(ContentWriter):
         from dds.client.maintenance.tiering.move import Move, Target
         from dds.client.objects.home_terms import load_terms
         from dds.client.payment.put_payment import PutPayment
-        from dds.client.write.archive_choice import archive_options
+        from dds.client.payment.registry import NodeCounts
+        from dds.client.payment.space import SpaceCheck
+        from dds.client.write.archive_choice import choice_for_move
+        from dds.client.write.consent import informed
 
         self.network.require_ledger()
         self._catalog.check_writable()
@@ -119,17 +123,26 @@ class ClientSession(ContentWriter):
                 hint="only its publisher can move it; list this home's content with: dds tier status",
             )
         config, key = self._home.client_config(), self.network.key
-        options = await archive_options(PutOptions(class_name=class_name, k=k, m=m), self.network, config, note.size_bytes)
-        target, address = Target(class_name, class_geometry(class_name, options.k, options.m)), config.ledger
-        with quoted(confirm, may_pay_for_reads=True) as limiting:
+        options = PutOptions(class_name=class_name, k=k, m=m, allow_degraded=allow_degraded)
+        choice = await choice_for_move(options, self.network, config, note.size_bytes)
+        target, address, options = Target(class_name, choice.geometry), config.ledger, choice.options
+        with quoted(choice.warning(informed(confirm, options, is_put=False)), may_pay_for_reads=True) as limiting:
             payment = needed = None
             if address:
                 name, ledger = target.contract_name, self.network.ledger(address)
                 needed = await DependencyRenewal.load(self.network, self._catalog, ledger, content)
                 asking = needed.including(limiting)
                 payment = PutPayment(ledger, key, name, target.geometry, term, price_max, asking, self._shared, self._standing)
+
+            def planned(plan: MovePlan) -> None:
+                if (
+                    payment is not None and plan.after_bytes > plan.before.stored_bytes
+                ):  # the others must work on a full network
+                    payment.space = SpaceCheck(self.network, payment.ledger, NodeCounts(self.network.now_ms), options)
+                on_plan(plan)
+
             moved = await Move(
-                self.network, self._catalog, self._home.spool_dir, note, target, payment, on_plan, progress
+                self.network, self._catalog, self._home.spool_dir, note, target, payment, planned, progress
             ).run()
             if needed is not None and moved.payment is not None:
                 if term:  # it may be shorter than the promise

@@ -99,4 +99,5 @@ def _options(named: Named, version: NamedVersion) -> SourceOptions:
         return SourceOptions()
     note = named.history.versions[named.versions.index(version)].note
     patterns = tuple(os.fsdecode(each) for file in note.settings.exclude_files for each in file.patterns or ())
-    return replace(SourceOptions.of(note.settings), is_backup=note.retention is not None, file_patterns=patterns)
+    options = replace(SourceOptions.of(note.settings), is_private=True)  # a public version had nothing that this skips
+    return replace(options, is_backup=note.retention is not None, file_patterns=patterns)

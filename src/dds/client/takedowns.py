@@ -42,7 +42,8 @@ class Earlier:
 
     contents: list[CID] = field(default_factory=list)
     tombstones: list[Tombstone] = field(default_factory=list)  # some may be only in a restore point
-    notes: list[str] = field(default_factory=list)  # what may be missing
+    notes: list[str] = field(default_factory=list)  # what is left out
+    doubts: list[str] = field(default_factory=list)  # why some may be missing
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +100,7 @@ class Targets:
 
     def __init__(self, client: ClientSession, dns_link: DnsLink | None = None) -> None:
         self.notes: list[str] = []
+        self.doubts: list[str] = []  # why some versions may not have been found
         self._client = client
         self._dns_link = dns_link
         self._removed: Removed | None = None
@@ -142,7 +144,10 @@ class Targets:
         self.notes += [f"{cid_text(CID(cid))}: not erased, so that {name} can be restored" for cid, name in others.items()]
         earlier = [cid for cid in earlier if cid not in others]
         tombstones = [each for each in tombstones if each.content not in others]
-        return replace(result, earlier=Earlier(earlier, tombstones, self.notes))
+        again = shlex.join(["dds", "rm", "--erase", *(each.site or each.name for each in found if each.site or each.name)])
+        by_name = any(each.site or each.name for each in found)
+        doubts = [f"{each} (to find them later, repeat: {again})" for each in self.doubts if by_name]
+        return replace(result, earlier=Earlier(earlier, tombstones, self.notes, doubts))
 
     async def refuse_paths(self, texts: Iterable[str]) -> None:
         """For a plain removal that has failed. Raises InputError if that is because one is a path in an object or own site."""
@@ -306,7 +311,7 @@ class Targets:
         if state.value.head is not None and state.value.head.has_build_key:
             self.notes.append(f"{site} has a build key, which pays for its own versions: repeat this in a home that has it")
         for gap in state.gaps[:1]:
-            self.notes.append(f"versions of {site} that this home has not stored may stay readable: {gap.error.message}")
+            self.doubts.append(f"versions of {site} that this home has not stored may stay readable: {gap.error.message}")
         # A build server's version that this home has renewed is listed by its ContentID.
         notes = await asyncio.to_thread(catalog.contents_of, versions)
         adopted = [note.cid for note in notes if all(each.name == cid_text(note.cid) for each in note.references)]
@@ -331,7 +336,7 @@ class Targets:
             except (RemoteError, UnavailableError) as error:
                 note = f"versions that only restore points know may stay readable: {error.message}"
                 self._removed = Removed(await asyncio.to_thread(self._client.catalog.deleted.since), {}, [], [note])
-            self.notes += self._removed.notes
+            self.doubts += self._removed.notes
         return self._removed.tombstones
 
 

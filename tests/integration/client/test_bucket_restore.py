@@ -150,6 +150,20 @@ async def test_a_restore_point_outlives_an_overwritten_log(tmp_path):
             assert not store.settings("key/")
 
 
+async def test_a_restore_point_that_cannot_be_read_is_a_problem(tmp_path):
+    async with paid_network(tmp_path, 3) as paid:
+        async with machine(paid, "first") as (client, store):
+            await fill(store)
+            await store.maintain()
+            at_ms, layers = paid.desk.now_ms[0], list(store.layers)
+            paid.desk.now_ms[0] += 1
+            await overwrite_log(client, store)
+            lose(paid, client, *layers)
+        async with machine(paid, "first") as (_, store):
+            await store.create_bucket("media")
+        assert "restore point" in (await restore(paid, at_ms)).problems[0]
+
+
 async def test_a_version_whose_data_is_gone_replaces_nothing(tmp_path):
     async with paid_network(tmp_path, 3) as paid:
         async with machine(paid, "first") as (client, store):

@@ -455,7 +455,8 @@ async def test_revocations_outlive_the_server_and_reads_do_not_need_the_ledger(
             assert json.loads((await dds("--json", "s3", "key", "revoke", "first"))[1])["on_network"]
             await cancel_all([supervising])
             old.keys.revoke("last")
-        assert "does not have this revocation" in (await dds("s3", "key", "revoke", "late"))[2]
+        status, _, told = await dds("s3", "key", "revoke", "late")
+        assert status == 4 and "does not have this revocation" in told
 
         host, _, port = paid.desk.home.client_config().ledger.rpartition(":")
         with socket.socket() as down:  # refuses connections until it listens

@@ -66,6 +66,7 @@ class BucketRestore:
     replaced: int = 0  # those of `objects` that take the place of a later version
     created: list[str] = field(default_factory=list)  # buckets that had been deleted
     unavailable: list[str] = field(default_factory=list)  # BUCKET/KEY of the objects whose data was not found
+    gaps: list[str] = field(default_factory=list)  # why some objects of that time may not be known
     notes: list[str] = field(default_factory=list)
     cost: int = 0  # in base units: the quote, or what was paid
     started_ms: int | None = None  # restoring that moment brings the replaced versions back; None: nothing has changed
@@ -80,7 +81,7 @@ class BucketRestore:
         names = self.unavailable[:PROBLEMS_NAMED_MAX]
         if more := len(self.unavailable) - len(names):
             names.append(f"{counted(more, 'more object')} of buckets")
-        return [f"{each}: too few holders answer, or they have deleted the data" for each in names]
+        return [*(f"{each}: too few holders answer, or they have deleted the data" for each in names), *self.gaps]
 
 
 def select(path: str, at_ms: int | Span | None = None, *, public: bool = False) -> Selection:
@@ -115,6 +116,7 @@ class Restore:
         self._sponsoring = Sponsoring(client)
         self._points: list[History] = []
         self._notes: list[str] = []
+        self._gaps: list[str] = []
         self._since_ms = 0
         self._options = PutOptions()
         self.planned = BucketRestore()
@@ -171,7 +173,7 @@ class Restore:
         for note in after[:1] + before[-1:]:
             point = await stack.enter_async_context(read_store(self._client, room_bytes=self._room_bytes, at=note))
             if point.unreadable:
-                self._notes.append(f"{unreadable_point(note, point).message}; objects that only it lists are left out")
+                self._gaps.append(f"{unreadable_point(note, point).message}; objects that only it lists are left out")
             else:
                 self._points.append(point.value)
 
@@ -202,6 +204,7 @@ class Restore:
             replaced=sum(each.replaces for each in plan.versions),
             created=[*plan.buckets],
             unavailable=plan.lost,
+            gaps=self._gaps,
             notes=[*notes, *self._notes, *([TAKES_OVER] if counts else [])],
             cost=cost,
             started_ms=started_ms,

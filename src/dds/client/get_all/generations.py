@@ -19,6 +19,7 @@ from dds.client.get_all.sessions import Sessions
 from dds.client.keys import key_list
 from dds.client.keys.registration import ROOT_HEIR
 from dds.client.keys.ring import generation_of, read_ring, salt_of
+from dds.client.payment.contracts import contracts_on_ledger, find_contracts, living
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.stores.state import Gap
 from dds.ledger.records import KEY_RINGS, WORKING_KEYS
@@ -137,6 +138,9 @@ class Generations:
             self.gaps.append(Gap(f"the key that has replaced {newest.label}", NotFoundError(f"it is unknown; {why}")))
         if len(line) > 1 and not (newest.holdings.has_catalog or newest.holdings.gaps):
             self.gaps.append(Gap(f"the catalog of the key {newest.label}", NotFoundError("no holder of it was found")))
+        elif not (newest.holdings.has_catalog or newest.holdings.gaps) and (why := await _may_store(sessions, newest.key)):
+            todo = "run 'dds catalog sync' in the home that has stored it"
+            self.gaps.append(Gap(f"the catalog of the key {newest.label}", NotFoundError(f"none was found, {why}; {todo}")))
         if is_finished and newest.holdings.has_catalog:
             return
         later = [newest.holdings]
@@ -159,6 +163,19 @@ def guessed_keys(root: SigningKey, names: Sequence[str]) -> list[SigningKey]:
     return [
         derive_working_key(root, name, salt_of(each)) for name in sorted({*names, key_list.DEFAULT_NAME}) for each in numbers
     ]
+
+
+async def _may_store(sessions: Sessions, key: SigningKey) -> str:
+    """Why a key without a catalog may have objects all the same; empty if the ledger denies it, or the network has none."""
+    unknown = "and the ledger cannot tell whether the account pays for stored data"
+    if (ledger := (await sessions.of(key)).network.configured_ledger()) is None:
+        return unknown if sessions.is_ledger_silent else ""
+    try:
+        found = await find_contracts(ledger, await contracts_on_ledger(ledger, key.public))
+    except DDSError:
+        return unknown
+    is_paying = any(each.staying_segments for each in living(key.public, found).values())
+    return "but the account pays for stored data" if is_paying else ""
 
 
 async def _has_heir(sessions: Sessions, key: SigningKey) -> bool:

@@ -116,7 +116,7 @@ async def get_all(
             why = "none was found. If the home had a working key, pass its name with --key"
             found.gaps.append(Gap("the catalog", NotFoundError(why)))
         _add_problems(result, found)
-        result.warnings += sessions.warnings
+        result.warnings += ["the ledger does not answer, so only the nodes were asked"] * sessions.is_ledger_silent
         if not (result.missing or result.uncertain):
             await writer.on_disk(collection.set_aside_the_rest)
         await writer.on_disk(collection.write_index, _summary(config.network, found, result) | {"folders": writer.folders})

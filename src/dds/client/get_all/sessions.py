@@ -38,7 +38,7 @@ class Sessions:
         bytes_per_s_max: int,
     ) -> None:
         self.stores = stores
-        self.warnings = list[str]()
+        self.is_ledger_silent = False
         self._stack = stack
         self._config = (
             replace(config, directory=config.directory if payer else "") if stores is None else ClientConfig(config.network)
@@ -61,7 +61,7 @@ class Sessions:
             async with asyncio.timeout(client.network.connections.wait_s(LEDGER_TIMEOUT_S)):
                 await ledger.find(PARAMS)
         except DDSError, TimeoutError:
-            self.warnings.append("the ledger does not answer, so only the nodes were asked")
+            self.is_ledger_silent = True
             self._config = replace(self._config, ledger="", ledger_hosts=())
             self._open.clear()
         return await self.of(key)

@@ -33,8 +33,10 @@ from dds.ledger_client.client import LedgerClient
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol.references import Role
 from dds.protocol.safety import Safety
 from dds.protocol.terms import PUT_AGAIN
+from dds.protocol.uploads import STORE_NAME
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import HealthRecord, look_of
@@ -132,7 +134,7 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
         return []
     if row.term == "ended":
         date = "" if row.paid_until_ms is None else f" on {date_text(row.paid_until_ms)}"
-        return [trouble("ended", f"its term ended{date}", PUT_AGAIN if row.health == "lost" else RESCUE)]
+        return [trouble("ended", f"its term ended{date}", _if_lost(row) if row.health == "lost" else RESCUE)]
     found = []
     if is_worse_than_its_health(row):
         found.append(
@@ -142,7 +144,7 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
         is_lost = row.health == "lost"
         said = "too few to read it" if is_lost else "little redundancy is left"
         todo = (
-            f"it will be repaired when holders return; {PUT_AGAIN}"
+            f"it will be repaired when holders return; {_if_lost(row)}"
             if is_lost
             else f"dds repair {word_for(row.name, row.content)}"
         )
@@ -172,6 +174,17 @@ def of_row(row: ContentRow, since_ms: int, now_ms: int) -> list[Trouble]:
         says = f"stored until {until_text(row, now_ms)}" + (", when the money for renewals ends" if is_estimate(row) else "")
         found.append(trouble("ends", says, renew_command(row.name, row.content)))
     return found
+
+
+def _if_lost(row: ContentRow) -> str:
+    """No file of the user's is an address, a log or a part of a store."""
+    if row.role == Role.ADDRESS:
+        return "if it stays lost, publish the site again with --give-up-unreachable"
+    if row.role.is_of_buckets:
+        return f"if it stays lost, run: dds {'gateway' if row.owner == STORE_NAME else 's3'} repair"
+    if row.role == Role.ANCHOR:
+        return f"if it stays lost, run: dds repair {word_for(row.name, row.content)}"
+    return PUT_AGAIN
 
 
 def has_worsened(before: HealthRecord | None, after: HealthRecord) -> bool:

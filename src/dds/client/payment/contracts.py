@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from dds.client.payment.books import find_all
-from dds.erasure.geometry import built_in_contracts, default_contracts
+from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, default_contracts
 from dds.ledger.records import CONTRACTS, ENDOWMENTS, Contract, contract_id
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import SSN
@@ -32,6 +32,13 @@ def living(publisher: bytes, found: Mapping[bytes, Contract | None]) -> dict[byt
 
 async def find_contracts(ledger: LedgerClient, identifiers: Collection[bytes]) -> dict[bytes, Contract | None]:
     return dict(zip(identifiers, await find_all(ledger, CONTRACTS, list(identifiers)), strict=True))
+
+
+async def contracts_on_ledger(ledger: LedgerClient, publisher: bytes) -> list[bytes]:
+    """The IDs that an account's contracts may have: one per built-in class, and those that its remaining events name."""
+    own = [contract_id(publisher, name) for name in (*built_in_contracts(), CUSTOM_CLASS)]
+    paid = [row.event.contract async for row in ledger.all_events(account=publisher) if row.event.contract]
+    return list(dict.fromkeys([*own, *paid]))
 
 
 async def find_pools(ledger: LedgerClient, identifiers: Collection[bytes]) -> dict[bytes, int]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -14,12 +13,9 @@ from dds.client.sites.reading import site_at, site_named
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, NotFoundError
 from dds.protocol.references import ADDRESS_PREFIX, Reference, Role, address_of, version_of
-from dds.runtime.logs import TOLD
 
 if TYPE_CHECKING:
-    from dds.client.objects.renewal import RenewalOffer, RenewalResult
-
-told = logging.getLogger(TOLD)
+    from dds.client.objects.renewal import RenewalOffer, RenewalResult, Renewed
 
 
 async def contents_at(client: ClientSession, address: str) -> list[CID]:
@@ -48,16 +44,18 @@ async def outdated_sites(client: ClientSession) -> list[str]:
 
 async def _built_sites(
     client: ClientSession, chosen: Collection[CID], listed: Collection[CID]
-) -> tuple[dict[CID, Reference], dict[CID, int]]:
+) -> tuple[dict[CID, Reference], dict[CID, int], dict[str, Renewed]]:
     """Find this home's chosen sites that have a build key, which may have paid for the live version. Returns the reference
-    of each of their objects, and its site's date. An address among `listed` stands for its site.
+    of each of their objects, its site's date, and a failed row for each site that cannot be read. An address among `listed`
+    stands for its site.
     """
     from dds.client.objects.adoption import find_foreign
+    from dds.client.objects.renewal import Renewed
     from dds.client.sites.sites import promised_until
 
-    names, since_ms = dict[CID, Reference](), dict[CID, int]()
+    names, since_ms, unread = dict[CID, Reference](), dict[CID, int](), dict[str, Renewed]()
     anchors = await asyncio.to_thread(client.catalog.referred, Role.ADDRESS)
-    owners = {each.references[0].owner for each in anchors if each.cid in chosen}
+    owners = {each.references[0].owner: each.cid for each in anchors if each.cid in chosen}
     for name in sorted(each for each in owners if not each.startswith(ADDRESS_PREFIX)):
         try:
             site = (await site_named(client, name)).certain()
@@ -69,14 +67,13 @@ async def _built_sites(
                 await find_foreign(client.network, client.catalog, live)  # or it would fail the whole renewal
             until_ms = await promised_until(client, head)
         except DDSError as error:
-            told.warning(
-                "the live version of %s may not be renewed: %s; later, run: dds site renew %s", name, error.message, name
-            )
+            problem = f"its live version is unknown, and may be a build server's: {error.message}"
+            unread[name] = Renewed(owners[name], version_of(name).name, None, None, problem, f"run: dds site renew {name}")
             continue
         parts = {live: version_of(name), **dict.fromkeys(site.anchors, address_of(name))}
         names |= parts
         since_ms |= {each: max(until_ms, since_ms.get(each, 0)) for each in parts}
-    return names, since_ms
+    return names, since_ms, unread
 
 
 async def renew_with_sites(
@@ -97,7 +94,8 @@ async def renew_with_sites(
         version, *anchors = await contents_at(client, address)
         names |= {version: version_of(ADDRESS_PREFIX + address), **dict.fromkeys(anchors, address_of(ADDRESS_PREFIX + address))}
 
-    built, since_ms = await _built_sites(client, {*contents, *names}, listed)
+    chosen = {*contents, *names}
+    built, since_ms, unread = await _built_sites(client, chosen, listed)
     names |= built
 
     def name_adopted() -> None:
@@ -113,4 +111,7 @@ async def renew_with_sites(
     finally:
         await asyncio.to_thread(name_adopted)
     rows = [replace(row, name=names.get(row.content, row).name) if row.adopted else row for row in result.contents]
+    if unread:  # the renewal may have revived an address, which then shows that no build key is involved
+        built, _, still = await _built_sites(client, chosen, listed)
+        rows += [row for name, row in unread.items() if name in still or version_of(name) in built.values()]
     return replace(result, contents=rows)

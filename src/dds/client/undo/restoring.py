@@ -351,12 +351,14 @@ class _Restoring:
             "each stays until its term ends, or until you remove it with 'dds rm NAME --at TIME'"
             for name, count in Counter(each.note.name for each in self._outlived if each.content in self._ends_ms).items()
         ]
+        # A name is found or refused, but only the complete records show all that a home had.
+        doubts, gaps = ([], choice.removed.notes) if self.is_whole_home else (choice.removed.notes, [])
         return Restore(
             choice.removed.rows(self._left()),
             [each for each in choice.sites.values() if each.content in self._ends_ms],
             total,
             {content: end_ms for content, end_ms in self._ends_ms.items() if end_ms},
-            [*dict.fromkeys(filter(None, [*choice.removed.notes, *choice.notes, *unchanged, *kept, *notes]))],
-            [*dict.fromkeys([*choice.problems, *self._problems])],
+            [*dict.fromkeys(filter(None, [*doubts, *choice.notes, *unchanged, *kept, *notes]))],
+            [*dict.fromkeys([*gaps, *choice.problems, *self._problems])],
             earlier=earlier,
         )

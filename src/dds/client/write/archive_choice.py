@@ -21,6 +21,7 @@ from dds.primitives.errors import LedgerRefused
 from dds.protocol.archive import ARCHIVE_NODES_MIN, archive_geometry, usual_archive_geometry
 from dds.protocol.space import Disk
 from dds.storage.homes.home import ClientConfig
+from dds.storage.trees.source_facts import STREAM
 
 
 async def choose_with_archive(
@@ -44,20 +45,28 @@ async def choose_with_archive(
     if is_named or disks is None or len(disks) >= ARCHIVE_NODES_MIN:
         data_bytes = choice.facts.size_bytes or 0
         choice = replace(choice, options=_fitted(choice.options, config, disks, data_bytes))
-        if disks is not None and choice.geometry != (usual := usual_archive_geometry(disks, data_bytes)):
-            sized = (
-                f"the archive nodes lack the space for {usual} fragments, so it is stored at {choice.geometry}: it survives "
-                f"the loss of any {choice.geometry.m} nodes. When there is room, 'dds tier move --to archive' widens it"
-            )
+        if sized := _weaker(choice.options, disks, data_bytes):
             choice = replace(choice, sized=sized, weaker=sized, is_narrowed=True)
         if is_named or len(network.candidates(ARCHIVE_CLASS)) >= choice.geometry.n:
             return choice
     return await choose_class(source, options, policy, has_archive=False)
 
 
-async def archive_options(options: PutOptions, network: Network, config: ClientConfig, data_bytes: int) -> PutOptions:
+async def choice_for_move(options: PutOptions, network: Network, config: ClientConfig, data_bytes: int) -> Choice:
     """Fill in the geometry of class archive for a move. Raises like `choose_with_archive`."""
-    return _fitted(options, config, await _archive_disks(options, network, config, NodeCounts(network.now_ms)), data_bytes)
+    disks = await _archive_disks(options, network, config, NodeCounts(network.now_ms))
+    options = _fitted(options, config, disks, data_bytes)
+    sized = _weaker(options, disks, data_bytes)
+    return Choice(options, STREAM, None, "", sized=sized, weaker=sized, is_narrowed=bool(sized))
+
+
+def _weaker(options: PutOptions, disks: list[Disk] | None, data_bytes: int) -> str:
+    if disks is None or (options.k, options.m) == (usual := usual_archive_geometry(disks, data_bytes)):
+        return ""
+    return (
+        f"the archive nodes lack the space for {usual} fragments, so it is stored at {options.k}+{options.m}: it survives "
+        f"the loss of any {options.m} nodes. When there is room, 'dds tier move --to archive' widens it"
+    )
 
 
 async def _archive_disks(options: PutOptions, network: Network, config: ClientConfig, counts: NodeCounts) -> list[Disk] | None:

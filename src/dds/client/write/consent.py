@@ -35,9 +35,10 @@ def check_readers(catalog: Catalog, path: Path, options: PutOptions) -> None:
             )
 
 
-def informed(confirm: Confirm, options: PutOptions) -> Confirm:
+def informed(confirm: Confirm, options: PutOptions, *, is_put: bool = True) -> Confirm:
     """Wrap a user's `confirm`, so that each quote says who can read the content, and it decides only about the price.
     A backup goes on, since a weak copy is better than none, and fails afterwards (`PutResult.degraded`).
+    Without `is_put`, the readers stay as they are.
     """
 
     def ask(offer: Offer) -> bool:
@@ -48,6 +49,6 @@ def informed(confirm: Confirm, options: PutOptions) -> Confirm:
                 hint="add space or remove content; to store it anyway, pass --allow-degraded (in Python: allow_degraded=True)",
                 warning=offer.narrowed,
             )
-        return confirm(replace(offer, private=options.is_private))
+        return confirm(replace(offer, private=options.is_private) if is_put else offer)
 
     return confirm if confirm is accept else ask

@@ -246,6 +246,11 @@ class Storing(Fitting):
             NoSpace: its sizes show that it does not fit.
         """
         options, name, care = choice.options, name_of(source), self._catalog.care
+        if (tree := choice.tree) and tree.not_kept.hidden and not (tree.files or tree.symlinks or options.allow_empty):
+            raise InputError(
+                f"all files in {name} are hidden or excluded, so none would be stored",
+                hint="pass --private or --hidden (in Python: private=True or hidden=True); to store it empty, --allow-empty",
+            )
         await self._check_space(source, choice)
         if (job := job_of(source)) is not None:
             job.source_bytes = choice.facts.size_bytes or 0

@@ -1,4 +1,4 @@
-"""Recognizes the directories that a backup skips, by the contents of a file in them. A name alone never suffices.
+"""Recognizes the directories that private content skips, by the contents of a file in them. A name alone never suffices.
 
 Functions take an open directory. What cannot be read marks nothing, so the directory is stored.
 Source: docs/manual/backups.md, "What is stored"; the Cache Directory Tagging Specification.

@@ -12,6 +12,7 @@ from dds.content.builder import SizeOnly
 from dds.content.chunking import FIXED
 from dds.storage.trees.source_types import SourceOptions
 from dds.storage.trees.walk import Walk
+from dds.storage.trees.walk_frame import Frame
 
 
 def entries_below(root: Path, inner: Sequence[str], options: SourceOptions) -> dict[Path, set[bytes]]:
@@ -26,6 +27,12 @@ def entries_below(root: Path, inner: Sequence[str], options: SourceOptions) -> d
                 found[root / os.fsdecode(self._inside(name + b"/"))] = set(entries)
             wanted = way[depth : depth + 1] or entries
             return {each: entries[each] for each in wanted if stat.S_ISDIR(entries.get(each, 0))}
+
+        def _visit(self, frame: Frame, name: bytes) -> None:
+            homes = self._caveats.homes.count
+            super()._visit(frame, name)
+            if self._caveats.homes.count > homes:  # only entering it shows that it is skipped
+                found.get(root / os.fsdecode(self._inside(b"")), set()).discard(name)
 
     PartListing(root, replace(options, chunker=FIXED), SizeOnly()).run()
     return found

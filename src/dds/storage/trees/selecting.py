@@ -70,7 +70,7 @@ class Selector:
         follow = options.follow_symlinks
         shown = WELL_KNOWN if options.well_known and not inside else b""
         has_cache = options.exclude_caches and bool(inside) and is_cache(fd)
-        has_store = options.is_backup and bool(inside) and is_store(fd)
+        has_store = options.skips_machinery and bool(inside) and is_store(fd)
         if has_cache or has_store:
             (caveats.caches if has_cache else caveats.stores).add(inside)
         try:
@@ -117,7 +117,7 @@ class Selector:
             else:
                 self._caveats.vanished.append(inside + name)
             return None
-        if mode in _KINDS or not options.is_backup:
+        if mode in _KINDS or not options.skips_machinery:
             return mode
         self._caveats.special.add(inside + name)
         return None

@@ -28,8 +28,8 @@ class SourceOptions:
     may_change: bool = False  # changes inside a directory become caveats, which the caller must report
     file_bytes_max: int | None = None  # a larger file raises LimitError instead of being read
     well_known: bool = False  # the root's .well-known does not count as hidden
-    # Unreadable entries, special files and DDS's own directories become caveats, which the caller must report. Keys are stored.
-    is_backup: bool = False
+    is_backup: bool = False  # unreadable entries become caveats, which the caller must report. Keys are stored
+    is_private: bool = False
     reads_ignore_files: bool = True
     file_patterns: tuple[str, ...] = ()  # from exclude_files.py; `exclude` overrides them
     exclude_caches: bool = False
@@ -48,8 +48,14 @@ class SourceOptions:
             chosen.preserve_mtime,
             well_known=getattr(chosen, "well_known", False),  # only a publication has it
             is_backup=getattr(chosen, "retention", None) is not None,
+            is_private=getattr(chosen, "is_private", False),
             **{name: getattr(chosen, name) for name in _OF_BACKUPS if hasattr(chosen, name)},
         )
+
+    @property
+    def skips_machinery(self) -> bool:
+        """Whether special files and DDS's own directories become caveats. Every user's home directory has some."""
+        return self.is_backup or self.is_private
 
     def metadata_of(self, status: os.stat_result) -> Metadata | None:
         return self.metadata_from(status.st_mode, status.st_mtime_ns)

@@ -71,7 +71,7 @@ class _Unreadable(_Gone):
 
 
 class _Skipped(_Gone):
-    """A backup leaves out a listed entry on purpose, and has noted that."""
+    """A listed entry is left out on purpose, and that is noted."""
 
 
 class Walk:
@@ -353,14 +353,13 @@ class Walk:
         fd = self._open(directory_fd, name, platforms.O_DIRECTORY)
         try:
             before = os.fstat(fd)
-            if self._may_leave_out():
-                if not platforms.access(name, os.X_OK, dir_fd=directory_fd):
-                    raise _Unreadable("permission denied")  # its names can be listed, but nothing in it can be opened
-                if is_home(fd):
-                    self._caveats.homes.add(self._inside(name + b"/"))
-                    if lacks_key_backup(fd):
-                        self._caveats.only_keys.add(self._inside(name + b"/"))
-                    raise _Skipped
+            if self._may_leave_out() and not platforms.access(name, os.X_OK, dir_fd=directory_fd):
+                raise _Unreadable("permission denied")  # its names can be listed, but nothing in it can be opened
+            if self._options.skips_machinery and self._frames and is_home(fd):
+                self._caveats.homes.add(self._inside(name + b"/"))
+                if lacks_key_backup(fd):
+                    self._caveats.only_keys.add(self._inside(name + b"/"))
+                raise _Skipped
             return_fd = self._way_back(directory_fd, name, before)
             return fd, before, self._list(fd, name, before), return_fd
         except BaseException as error:

@@ -297,9 +297,10 @@ def publish(
     if public and public_only:
         raise InputError("--public cannot be combined with --public-only", hint="remove one of the two options")
     options = replace(options, private=False if public else None)
-    options, confirm = with_consent(
-        session, options, yes=yes, allow_degraded=allow_degraded, question="Publish it for anyone to read?", even_if_free=True
+    allow_degraded, confirm = with_consent(
+        session, yes=yes, allow_degraded=allow_degraded, question="Publish it for anyone to read?", even_if_free=True
     )
+    options = replace(options, allow_degraded=allow_degraded)
 
     async def work(client: ClientSession) -> Publication:
         from dds.client.buckets.publishing import files_of, publish_bucket
@@ -480,7 +481,7 @@ def revoke(session: Session, name: NameArgument) -> None:
     if not is_saved:
         todo = "if your server runs on another machine, revoke the key there; otherwise run 'dds s3 run' here to save it"
         todo = "keep the server here running until it has saved it" if keys.is_served() else todo
-        session.say(f"warning: the network does not have this revocation yet, so other machines accept the key; {todo}")
+        raise UnavailableError("the network does not have this revocation yet, so other machines accept the key", hint=todo)
 
 
 def _keys(session: Session) -> Keys:

@@ -79,7 +79,8 @@ def import_(
     options = replace(options, term=term, price_max=parse_price_max(max_price))
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
-    options, confirm = with_consent(session, options, yes=yes, allow_degraded=allow_degraded)
+    allow_degraded, confirm = with_consent(session, yes=yes, allow_degraded=allow_degraded)
+    options = replace(options, allow_degraded=allow_degraded)
 
     async def work(client: ClientSession) -> None:
         sources, report = [sys.stdin.buffer if path == STDIN else Path(path) for path in paths], Reporter()

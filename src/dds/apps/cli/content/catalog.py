@@ -9,7 +9,7 @@ import typer
 
 from dds.apps.cli.common.asking import GiveUpOption
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.money import format_tokens
 from dds.primitives.text import counted
 
@@ -50,18 +50,20 @@ def sync(
         set_catalog_mode(home, CatalogMode.RESTORING)
     with_point = working_key_of(home) is not None
 
-    async def work(client: ClientSession) -> SyncResult:
+    async def work(client: ClientSession) -> tuple[SyncResult, list[str]]:
         if with_point and not rebuild and client.catalog.posts.unpacked(1):
             await client.pack()
         result = await client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable, with_point=with_point)
         withdrawn = await withdraw_queued(client)  # the merge may have shown that an erased object was repacked
-        result.notes.extend(f"an erasure is not finished: {each}" for each in dict.fromkeys(withdrawn.problems.values()))
-        return result
+        return result, list(dict.fromkeys(withdrawn.problems.values()))
 
-    result = with_client(session, work)
+    result, problems = with_client(session, work)
     session.result(fields(result), _summary(result))
     for note in result.notes:
         session.say(f"note: {note}")
+    if problems:
+        message = f"a removal is not finished, so nodes may still serve it: {'; '.join(problems)}"
+        raise UnavailableError(message, hint="a running daemon goes on with it; or repeat this command")
 
 
 def status(session: Session) -> None:

@@ -417,20 +417,25 @@ def _merged(group: Sequence[ContentRow]) -> ContentRow:
 
 def _without_addresses(found: HomeList, parts: Sequence[SitePart]) -> HomeList:
     """A site's address counts in the cost of its live version. It has a row of its own only if it needs attention: it is not
-    healthy, its term is in another state, or no live version is listed. The version's date includes the address's."""
+    healthy, its term is in another state, or no live version is listed. The version's date includes the address's.
+    Behind a working or build key an address has two heads, which share that row while they are alike."""
     from dataclasses import replace
 
     rows = {row.content: row for row in found.contents}
     live = {part.site: part.content for part in parts if part.role == "live"}
+    first: dict[tuple[object, ...], CID] = {}
     for part in parts:
-        address, version = rows.get(part.content), rows.get(live.get(part.site, part.content))
-        if part.role != "address" or address is None or version is None or version is address:
+        address, other = rows.get(part.content), rows.get(live.get(part.site, part.content))
+        if part.role != "address" or address is None:
             continue
-        is_alike = (address.term, address.in_grace) == (version.term, version.in_grace)
-        if is_alike and address.health in ("healthy", "expired", "unknown"):
+        state = address.term, address.in_grace
+        is_fine = address.health in ("healthy", "expired", "unknown")
+        if other is None or other is address or not is_fine or state != (other.term, other.in_grace):
+            other = rows[first.setdefault((part.site, address.health, *state), address.content)]
+        if other is not address:
             del rows[address.content]
-            if version.rent_month is not None:
-                rows[version.content] = replace(version, rent_month=version.rent_month + (address.rent_month or 0))
+            if other.rent_month is not None:
+                rows[other.content] = replace(other, rent_month=other.rent_month + (address.rent_month or 0))
     hidden_bytes = sum(row.size_bytes for row in found.contents if row.content not in rows)
     return replace(found, contents=list(rows.values()), size_bytes=found.size_bytes - hidden_bytes)
 

@@ -89,7 +89,8 @@ def publish(
     options = replace(options, term=term, price_max=parse_price_max(max_price), reread=reread)
     ttl_s = parse_duration_ms(ttl) // 1000 if ttl else None
     session = with_build_key(replace(session, quiet=quiet))
-    options, confirm = with_consent(session, options, yes=yes, allow_degraded=allow_degraded, question="Publish it?")
+    allow_degraded, confirm = with_consent(session, yes=yes, allow_degraded=allow_degraded, question="Publish it?")
+    options = replace(options, allow_degraded=allow_degraded)
 
     async def work(client: ClientSession) -> Publication:
         from dds.client.objects.sponsoring import sponsorship_notes

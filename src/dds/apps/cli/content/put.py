@@ -193,8 +193,8 @@ def put(
         raise InputError("--name needs one file or directory", hint="put each by itself")
     if name and (ack not in (None, "all") or segment is False):
         raise InputError("--name cannot be combined with --ack fast, --ack local or --append-log", hint="omit that option")
-    options = replace(options, name=name, allow_empty=allow_empty)
-    options, confirm = with_consent(session, options, yes=yes, allow_degraded=allow_degraded)
+    allow_degraded, confirm = with_consent(session, yes=yes, allow_degraded=allow_degraded)
+    options = replace(options, name=name, allow_empty=allow_empty, allow_degraded=allow_degraded)
     if key_of is not None:
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
@@ -367,16 +367,15 @@ def _is_asked(session: Session, *, accept: bool) -> bool:
 
 def with_consent(
     session: Session,
-    options: PutOptions,
     *,
     yes: bool,
     allow_degraded: bool,
     question: str = STORE_IT,
     even_if_free: bool = False,
-) -> tuple[PutOptions, Callable[[Offer], bool]]:
-    """A put's options and its `quote_prompt`. Whoever answers the question accepts its warnings too; --yes does not."""
-    options = replace(options, allow_degraded=allow_degraded or _is_asked(session, accept=yes))
-    return options, quote_prompt(session, accept=yes, question=question, even_if_free=even_if_free)
+) -> tuple[bool, Callable[[Offer], bool]]:
+    """Whether less safety is accepted, and the `quote_prompt`. An answer accepts the quote's warnings too; --yes does not."""
+    allow_degraded = allow_degraded or _is_asked(session, accept=yes)
+    return allow_degraded, quote_prompt(session, accept=yes, question=question, even_if_free=even_if_free)
 
 
 def quote_prompt(

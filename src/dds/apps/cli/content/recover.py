@@ -58,8 +58,8 @@ def recover(
             from dds.client.results import PutOptions
             from dds.client.reupload import upload_again
 
-            options, for_put = put.with_consent(session, PutOptions(term=term), yes=yes, allow_degraded=allow_degraded)
-            return await upload_again(client, own, options, for_put)
+            is_allowed, for_put = put.with_consent(session, yes=yes, allow_degraded=allow_degraded)
+            return await upload_again(client, own, PutOptions(term=term, allow_degraded=is_allowed), for_put)
         from dds.client.reupload import with_built_versions
 
         result = await client.recover([*own, *others], term, confirm=confirm)

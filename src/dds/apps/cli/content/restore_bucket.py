@@ -112,8 +112,8 @@ def restore_bucket(session: Session, path: str, at_ms: int | Span | None, *, pub
     elif dry_run:
         lines.append(_quote_line(done))
     session.result({**fields(done), "dry_run": dry_run}, lines)
-    if done.unavailable and not dry_run:
-        problem = f"{counted(len(done.unavailable), 'object')} did not come back"
+    if done.problems and not dry_run:
+        problem = f"{counted(len(done.unavailable), 'object')} did not come back" if done.unavailable else done.gaps[0]
         raise UnavailableError(problem, hint="if nodes are offline, repeat the command when they are back")
 
 

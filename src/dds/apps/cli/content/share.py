@@ -62,8 +62,6 @@ def share(
 
     If the local copy differs from the newest version, it asks. --yes does not answer that; --at states the version.
     """
-    from dds.client.results import PutOptions
-
     session = replace(session, quiet=quiet)
     if listing:
         if session.given & {"term", "max_price", "at"}:
@@ -75,7 +73,7 @@ def share(
     price_max = parse_price_max(max_price)
     typed, content = content, typed_name(session, content, name_uses.SHARE, at)
     link = find_link(session, content, at=at)
-    options, confirm = with_consent(session, PutOptions(), yes=yes, allow_degraded=allow_degraded, question="Share it?")
+    allow_degraded, confirm = with_consent(session, yes=yes, allow_degraded=allow_degraded, question="Share it?")
 
     def confirm_difference(text: str) -> bool:
         return not session.json and sys.stdin.isatty() and ask_yes(f"{text}. Share the stored version?")
@@ -93,7 +91,7 @@ def share(
                 asked=Asked(typed, content, span_of(at), confirm_difference),
                 term=term,
                 price_max=price_max,
-                allow_degraded=options.allow_degraded,
+                allow_degraded=allow_degraded,
                 confirm=confirm,
                 consent=read_prompt(session, yes=yes),
                 progress=report,

@@ -13,7 +13,16 @@ from dds.apps.cli.common.links import typed_name
 from dds.apps.cli.common.read_prompt import read_prompt
 from dds.apps.cli.common.session import Session, command, fields, group, progress_on, with_client
 from dds.apps.cli.content.own_contents import contents_and_path
-from dds.apps.cli.content.put import MaxPriceOption, TermOption, paid, parse_price_max, payment_notes, puts_until, quote_prompt
+from dds.apps.cli.content.put import (
+    DegradedOption,
+    MaxPriceOption,
+    TermOption,
+    paid,
+    parse_price_max,
+    payment_notes,
+    puts_until,
+    with_consent,
+)
 from dds.apps.cli.content.tier_auto import auto, log
 from dds.client import name_uses
 from dds.primitives.cid import CID, cid_text
@@ -72,6 +81,7 @@ def move(
     term: TermOption = "",
     max_price: MaxPriceOption = "",
     yes: YesOption = False,
+    allow_degraded: DegradedOption = False,
 ) -> None:
     """Move an object to another class.
 
@@ -84,7 +94,9 @@ def move(
         raise InputError(
             "only a whole object can be moved, not a path inside it", hint=f"dds tier move {cid_text(roots[0])} --to {to}"
         )
-    confirm = quote_prompt(session, accept=yes, question="Move it?", even_if_free=True)
+    allow_degraded, confirm = with_consent(
+        session, yes=yes, allow_degraded=allow_degraded, question="Move it?", even_if_free=True
+    )
 
     async def work(client: ClientSession, root: CID) -> tuple[MoveResult, str]:
         with progress_on(session) as report:
@@ -96,6 +108,7 @@ def move(
                     m=m,
                     term=term,
                     price_max=parse_price_max(max_price),
+                    allow_degraded=allow_degraded,
                     confirm=confirm,
                     on_plan=lambda plan: _say_plan(session, plan),
                     progress=report,
@@ -145,12 +158,20 @@ def _standing(standing: SegmentStanding) -> str:
     return f"{'+'.join(standing.class_names)}: {human_bytes(standing.stored_bytes)} on the nodes{rent}"
 
 
-def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "", yes: YesOption = False) -> None:
+def run(
+    session: Session,
+    term: TermOption = "",
+    max_price: MaxPriceOption = "",
+    yes: YesOption = False,
+    allow_degraded: DegradedOption = False,
+) -> None:
     """Move every object to its recommended class now, from this machine.
 
     Objects under 'dds tier auto' are left to their holders. A move that fails is reported, and the others continue.
     """
-    confirm = quote_prompt(session, accept=yes, question="Move it?", even_if_free=True)
+    allow_degraded, confirm = with_consent(
+        session, yes=yes, allow_degraded=allow_degraded, question="Move it?", even_if_free=True
+    )
 
     async def work(client: ClientSession) -> tuple[list[MoveResult], list[dict[str, object]]]:
         moved: list[MoveResult] = []
@@ -168,6 +189,7 @@ def run(session: Session, term: TermOption = "", max_price: MaxPriceOption = "",
                         m=row.recommendation.m,
                         term=term,
                         price_max=parse_price_max(max_price),
+                        allow_degraded=allow_degraded,
                         confirm=confirm,
                         on_plan=lambda plan: _say_plan(session, plan),
                     )

@@ -97,7 +97,7 @@ def _look_up(session: Session, texts: Sequence[str]) -> list[list[CID]]:
 
         targets = targets_of(client)
         groups = [await targets.to_refuse(text) for text in texts]
-        for note in targets.notes:
+        for note in (*targets.notes, *targets.doubts):
             session.say(f"note: {note}")
         return groups
 

@@ -40,5 +40,12 @@ class SyncScheduler:
         if self._task is not None:
             await self._task
 
+    async def flush(self) -> None:
+        """As `finish`, in a session that goes on."""
+        try:
+            await self.finish()
+        finally:
+            self._closing.clear()
+
     async def cancel(self) -> None:
         await cancel_all([] if self._task is None else [self._task])
