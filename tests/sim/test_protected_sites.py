@@ -92,7 +92,8 @@ async def theft(world):
     new = await publish(it, "new", "--term", "2y", name="new")
     since = await now(world)
     await misuse(it, it.home)
-    await it.dds(it.home, "rm blog new --erase --force --yes")
+    erased = await world.dds(it.home, "rm blog new --erase --force --yes")
+    assert erased.results[0]["erased"] and "may stay readable" in erased.stderr  # the thief has spoiled the sites' records
     await wait_days(world, 13)
     it.home = world.new_host("new-laptop")
     await it.dds(it.home, "key revoke laptop --since", since, *backup, "--erased", "--yes")

@@ -131,8 +131,8 @@ class Storing(Reading):
         Check the result's `warnings`. `max_cost` includes the extension of earlier versions.
 
         Raises:
-            PartlyStoredError: as in `put`, or the network lacks the space for the usual safety. After any other error of `put`,
-                no version has been stored.
+            PartlyStoredError: as in `put`, or the network lacks the space for the usual safety.
+            UnavailableError: also if the version is stored, but the catalog on the network does not list it yet.
         """
         from dds.client.histories.backing_up import back_up
 

@@ -156,7 +156,7 @@ async def remove(
             await asyncio.to_thread(catalog.deleted.add, lost)  # only a restore point knew their segments
     plan = explained(plan)
     if erase:
-        plan = await _erase(client, [*contents, *unlisted], earlier.notes, plan, confirm_repack, progress)
+        plan = await _erase(client, [*contents, *unlisted], earlier, plan, confirm_repack, progress)
     elif online:
         found, offline = await _take_offline(client, online, stored)
         if problems := _problems(found, [cid for cid in online if cid in stored]):
@@ -246,7 +246,7 @@ async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
 async def _erase(
     client: ClientSession,
     contents: Sequence[CID],
-    notes: Sequence[str],
+    earlier: Earlier,
     plan: RemovalPlan,
     confirm: Callable[[CompactionResult], bool],
     progress: Callable[[Progress], None],
@@ -268,9 +268,9 @@ async def _erase(
             if len(contents) == 1 and not plan.contents:
                 raise InputError(whys[cid], hint="store a version without it, and then erase each version that has it")
     staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
-    problems = _problems(found, contents)
+    problems = [*earlier.doubts, *_problems(found, contents)]
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
-    staying += [*notes, *unaware, *_missed(found)]
+    staying += [*earlier.notes, *unaware, *_missed(found)]
     date_ms = None
     if (
         ledger is not None

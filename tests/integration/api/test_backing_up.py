@@ -47,6 +47,8 @@ def test_what_cannot_be_read_is_named_and_holds_the_last_complete_version(world,
         assert done.stdout, done.stderr
         return done.returncode, json.loads(done.stdout)
 
+    world.owner.put(b"first", name="first", class_name="custom", k=1, m=2)
+    assert run(["catalog", "sync", "--home", home]) == 0  # without a ledger, only this process can store the catalog's anchor
     os.mkfifo(source / "pipe")
     status, complete = backup("--keep-last", "1", *SMALL)
     assert status == 0 and "1 special file" in str(complete["notes"]) and complete["files"] == 3

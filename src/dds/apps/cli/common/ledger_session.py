@@ -286,18 +286,19 @@ class LedgerSession:
         """List the contracts that this account may have: one per class and per geometry that this home has used, those that it
         has opened, and those that the ledger's remaining events show it paid into.
         """
-        from dds.erasure.geometry import CUSTOM_CLASS, built_in_contracts, contract_class
+        from dds.client.payment.contracts import contracts_on_ledger
+        from dds.erasure.geometry import CUSTOM_CLASS, contract_class
         from dds.ledger.records import contract_id
         from dds.storage.client_state.catalog import Catalog
         from dds.storage.client_state.standing_terms import StandingTerms
 
-        names = [*built_in_contracts(), CUSTOM_CLASS]
+        names = []
         if self.home.catalog_file.exists():
             with Catalog(self.home.catalog_file) as catalog:
                 names += [contract_class(CUSTOM_CLASS, k, m) for k, m in sorted(catalog.geometries())]
         own = [contract_id(publisher, name) for name in names]
-        paid = [row.event.contract async for row in self.client.all_events(account=publisher) if row.event.contract]
-        return list(dict.fromkeys([*own, *paid, *StandingTerms(self.home.terms_dir).contracts()]))
+        known = await contracts_on_ledger(self.client, publisher)
+        return list(dict.fromkeys([*known, *own, *StandingTerms(self.home.terms_dir).contracts()]))
 
     async def own_contract(self, text: str) -> tuple[bytes, Contract]:
         """As `contract`, for a change. Raises ConfigError if the wallet has an heir, which has all its contracts."""
