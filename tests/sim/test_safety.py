@@ -69,6 +69,8 @@ async def few_ports_are_open(world, ports):
     assert max(put["nines"], stat["nines"]) < 2 * ports - 1 and "relays" in stat["weakest_link"]
     assert any("open port 4001" in each for each in put["notes"]) and "any 3" not in str(put["notes"])
     assert await stated(it, put["content"]) == (("at-risk", 0), ("safe", 1))[ports - 1]
+    preview = await it.dds("put", it.users.write({"": bytes(1_200_000)}, "other"), "--private", "--explain")
+    assert preview["links_losses_survived"] == put["links_losses_survived"] == ports - 1
     post = await it.dds("put", it.users.write({"": b"hello"}, "post"), "--private", "--append-log", "--yes")
     assert (post["class_name"], post["losses_survived"]) == ("log", ports - 1)
 
@@ -101,6 +103,7 @@ async def the_catalog_is_the_weakest_link(world):
     it = await Member().begin(world, nodes=3)
     put = await it.put("--term", "1y")
     assert put["parity"] == 2 and await stated(it, put["content"]) == ("safe", 1), "its head needs two of three holders"
+    assert put["links_losses_survived"] == 1
     world.power_off(world.nodes[2])
     assert await stated(it, put["content"]) == ("at-risk", 0)
     assert await gets_everything(it, Random(1_200_000).randbytes(1_200_000))
@@ -108,6 +111,21 @@ async def the_catalog_is_the_weakest_link(world):
 
 def test_an_object_survives_no_more_losses_than_the_catalog(tmp_path):
     play(the_catalog_is_the_weakest_link, tmp_path)
+
+
+async def puts_state_what_status_does(world, nodes, losses):
+    it = await Member().begin(world, nodes=nodes)
+    for seed in range(2):  # before there is a catalog, and after
+        source = it.users.write({"": Random(seed).randbytes(1_200_000)}, f"photo{seed}")
+        assert (await it.dds("put", source, "--private", "--explain"))["links_losses_survived"] == losses
+        put = await said(world, it.home, "put", str(source), "--private", "--yes")
+        assert set(re.findall(r"loss of any (\d+) node", put)) == {str(losses)}, put
+        assert (await it.status())["data"]["losses_survived"] == losses
+
+
+@pytest.mark.parametrize(("nodes", "losses"), [(3, 1), (7, 3)])
+def test_a_put_and_its_preview_state_the_losses_that_status_does(tmp_path, nodes, losses):
+    play(puts_state_what_status_does, tmp_path, nodes, losses)
 
 
 async def most_nodes_are_off(world):

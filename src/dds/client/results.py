@@ -136,6 +136,7 @@ class PutResult:
     link: str = field(default="", repr=False)  # the ContentID, followed by "#KEY" for private content
     origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
     parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
+    links_losses_survived: int | None = field(default=None, kw_only=True)  # with the catalog that leads to it, as in `status`
     nines: float | None = None  # with ack "all": durability over a year (protocol/nines.py)
     unread_files: int = 0  # taken as unchanged since an earlier put, and not read in full
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
@@ -146,6 +147,13 @@ class PutResult:
     reasons: dict[str, str] = field(default_factory=dict)  # for each of those
     private: bool | None = None  # False: anyone can read it; None: the put has not decided that
     degraded: list[str] = field(default_factory=list)  # the notes that `allow_degraded` would have accepted
+
+    @property
+    def stated_losses(self) -> int | None:
+        """The figure for people: the most complete one that is known."""
+        return next(
+            (each for each in (self.links_losses_survived, self.losses_survived, self.parity) if each is not None), None
+        )
 
     @property
     def warnings(self) -> list[str]:

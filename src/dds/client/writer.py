@@ -383,10 +383,17 @@ class ContentWriter(Reader):
 
         if not result.on_network:
             return result
+        if (own := result.stated_losses) is not None:
+            result = replace(result, links_losses_survived=await self._losses_with_catalog(own))
         if result.class_name != LOGGED_CLASS:
             result = self._changed(await self._log.keep_date(result))
         async with self._group_consent if is_grouped else nullcontext():
             return await self._tiered(result)
+
+    async def _losses_with_catalog(self, own: int) -> int:
+        from dds.client.objects.put_losses import losses_with_catalog
+
+        return await asyncio.to_thread(losses_with_catalog, self.network, self._catalog, self._home, own)
 
     async def _tiered(self, result: PutResult) -> PutResult:
         return replace(result, notes=[*result.notes, *await self.allow_moves(result.content)])
@@ -479,18 +486,27 @@ class ContentWriter(Reader):
             InputError, SourceChangedError: the source or the options are invalid.
             ConfigError: the home's class policy file is invalid.
         """
+        from dds.client.discovery.ways import part_of
         from dds.client.write.class_choice import check_exclusions
         from dds.client.write.continuing import begin_version
+        from dds.protocol.safety import assess
 
         options = _with_defaults(options)
         await check_exclusions(source, options)
         if isinstance(source, Path) and self._has_history(source, options):
-            found = await self.history_for(source, options.name, is_backup=options.retention is not None)
-            options = await in_stoppable_thread(begin_version, self._catalog, found, source, options)
+            history = await self.history_for(source, options.name, is_backup=options.retention is not None)
+            options = await in_stoppable_thread(begin_version, self._catalog, history, source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:
-            return await self.posting.explain(source, options, may_pay=may_pay)
-        return await self.storing.explain(source, options)
+            found = await self.posting.explain(source, options, may_pay=may_pay)
+        else:
+            found = await self.storing.explain(source, options)
+        own = found.losses_survived
+        if self.network.is_small:  # whichever nodes are selected
+            nodes = self.network.storing_nodes()
+            relayed = assess([part_of(self.network, found.nodes_per_segment - own, len(nodes), nodes)]).relay_losses
+            own = own if relayed is None else min(own, relayed)
+        return replace(found, losses_survived=own, links_losses_survived=await self._losses_with_catalog(own))
 
     async def import_car(
         self,

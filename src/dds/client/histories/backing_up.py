@@ -35,7 +35,7 @@ from dds.ledger_client.spending import Priced
 from dds.placement.policy import FALLBACK_CLASS
 from dds.placement.sizing import default_geometry
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError
+from dds.primitives.errors import DDSError, InputError, InsufficientBalance, NotFoundError, UnavailableError
 from dds.primitives.text import counted, valid_name
 from dds.protocol.claims import is_answered
 from dds.protocol.histories import DEFAULT_RETENTION, History, Version
@@ -106,6 +106,7 @@ async def back_up(
     Raises:
         As `ClientSession.put`. Nothing has been removed then, and running it again is safe.
         InputError: also if it would be the first backup, and its only key is on this disk.
+        UnavailableError: also if the version is stored, but the catalog on the network does not list it.
     """
     async with reporting(client, request.source, is_unattended=request.is_unattended):
         await confirm_clock(client.network)
@@ -141,6 +142,7 @@ async def back_up(
             except DDSError as error:
                 problems.append(f"the earlier versions were not extended: {_with_hint(error)}")
         problems += _unpaid(history, renewals)
+        await _send_catalog(client)
         alerts = await asyncio.to_thread(backup_findings, client.catalog, client.network.now_ms())
     notes = [NO_KEY_BACKUP] * (not client.home.is_backed_up()) + [NO_CATALOG] * (not catalog_mode(client.home).is_on)
     notes += [*_weaker_than_default(client, request, options), *on_patterns]
@@ -190,6 +192,21 @@ async def find_backup(client: ClientSession, text: str) -> History:
     if len(found) > 1:
         raise InputError(f"several backups are called {text}", hint=f"choose one: {', '.join(each.label for each in found)}")
     return found[0]
+
+
+async def _send_catalog(client: ClientSession) -> None:
+    """Only the catalog leads to a backup, whose link nobody has seen."""
+    from dds.client.stores.catalog.sync import report
+
+    await client.batching.flush()
+    if catalog_mode(client.home).is_on and await client.catalog_sync.pending():  # or another process has changed it since
+        try:
+            report(await client.catalog_sync.sync())
+        except DDSError as error:
+            raise UnavailableError(
+                f"the version is stored, but no other home can find it yet: {error.message}",
+                hint="; ".join(filter(None, [error.hint, "to send the catalog, run: dds catalog sync"])),
+            ) from None
 
 
 async def _share_catalog(client: ClientSession) -> None:

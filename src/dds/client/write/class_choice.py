@@ -40,7 +40,7 @@ from dds.primitives.errors import InputError, LedgerRefused
 from dds.primitives.units import GIB
 from dds.protocol.nines import stated_nines
 from dds.protocol.quote import packed_bytes_max, segments_of, sizes_by_index
-from dds.protocol.space import Disk, Layout, layout
+from dds.protocol.space import Disk, Layout, layout, spare_nodes
 from dds.runtime.logs import TOLD
 from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.homes.policy_file import is_built_in
@@ -155,6 +155,7 @@ class Explanation:
     notes: tuple[str, ...] = ()  # parts of the source that would not be stored
     warning: str = ""  # that the put's quote would have about its geometry or the room for repair
     private: bool = False
+    links_losses_survived: int | None = None  # with the catalog that leads to it, as in `status`
 
 
 async def check_exclusions(source: Path | BinaryIO, options: PutOptions) -> None:
@@ -284,7 +285,9 @@ def narrow(choice: Choice, nodes: int, geometries: Sequence[Geometry], width_max
 
 
 def _narrowed(choice: Choice, geometry: Geometry, usual: Geometry, nodes: int) -> Choice:
-    nines, usual_nines = (stated_nines([(each, each.n)], None, nodes) for each in (geometry, usual))
+    spares = partial(spare_nodes, choice.layout.disks if choice.layout else (), nodes)
+    nines = stated_nines([(geometry, geometry.n)], None, nodes, spare_nodes=spares)
+    usual_nines = stated_nines([(usual, usual.n)], None, nodes)
     sized = (
         f"{NARROWED_NOTE}: at {geometry} instead of {usual} fragments it survives the loss of any {geometry.m} "
         f"nodes, and a full segment has {nines} nines a year instead of {usual_nines}"

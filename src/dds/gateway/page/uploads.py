@@ -144,7 +144,7 @@ class Upload:
             self.told["state"] = "quoted"
         paid = None if result.payment is None else cost_text(result.payment, about_tokens) or about_tokens(0)
         self.told |= {"state": "stored", "link": result.link, "nodes": result.nodes, "paid": paid}
-        self.told["losses_survived"] = result.parity if result.losses_survived is None else result.losses_survived
+        self.told["losses_survived"] = result.stated_losses
         await asyncio.to_thread(shutil.rmtree, self._directory, ignore_errors=True)
 
     async def _store(self) -> PutResult:

@@ -157,8 +157,9 @@ def restore(
     home = session.open_home(create=True)
     identity = opened.identity
     former = None if root else working_key_of(home)
+    unfinished = None
     if not root:
-        opened = _with_working_key(session, home, opened, name, replace)
+        opened, unfinished = _with_working_key(session, home, opened, name, replace)
     keys = write_keys(home.root, opened, replace=replace)
     if former is not None and (present := working_key_of(home)) is not None and present.account != former.account:
         keys = [dataclasses.replace(key, state="replaced") if key.public == present.account else key for key in keys]
@@ -175,16 +176,21 @@ def restore(
         if identity is not None and working_key_of(home) is not None:
             _restore_addresses(session, home, identity)
         sync_further_keys(session, identity)
+    if unfinished is not None:
+        raise unfinished
 
 
-def _with_working_key(session: Session, home: Home, opened: Backup, name: str, replaces: bool) -> Backup:
+def _with_working_key(
+    session: Session, home: Home, opened: Backup, name: str, replaces: bool
+) -> tuple[Backup, DDSError | None]:
+    """The keys to write, and the error if the identity is not among them."""
     from dds.client.keys.switching import with_working_key
     from dds.storage.homes.key_backup import IDENTITY
 
     if not home.config_file.exists() and all(path == IDENTITY or path.startswith("wallets/") for path in opened.seeds):
         home.expect_identity()  # not with a node's key: that node must be able to start without the identity
     try:
-        return run_async(with_working_key(home, opened, name, replaces=replaces), verbose=session.verbose)
+        return run_async(with_working_key(home, opened, name, replaces=replaces), verbose=session.verbose), None
     except UnavailableError as error:
         if not home.node.config_file.exists():  # a node that is set up must be able to start without the identity
             home.note_unfinished_restore()
@@ -192,9 +198,8 @@ def _with_working_key(session: Session, home: Home, opened: Backup, name: str, r
         if name or all(path.startswith("wallets/") for path in others):
             raise
         # They may be the keys of the very ledger and nodes that do not answer.
-        _warn(session, f"the restore is unfinished, because {IDENTITY} is not restored: {error.message}")
-        dataclasses.replace(session, json=False).say(f"hint: {error.hint}")
-        return dataclasses.replace(opened, seeds=others)
+        error.message = f"the restore is unfinished, because {IDENTITY} is not restored: {error.message}"
+        return dataclasses.replace(opened, seeds=others), error
 
 
 def _restore_addresses(session: Session, home: Home, root: SigningKey) -> None:

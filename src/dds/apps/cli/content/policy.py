@@ -110,13 +110,15 @@ def describe(found: Explanation) -> list[str]:
         by = f"rule {found.rule}{_label(found.label)} of {found.rules}: {found.why}" if found.rule else found.why
     else:
         by = found.why
+    losses = found.losses_survived if found.links_losses_survived is None else found.links_losses_survived
+    by_catalog = f"; with its ContentID, any {found.losses_survived}" if losses < found.losses_survived else ""
     lines = [
         *_fact_lines(found.facts),
         *_passed_lines(found.passed_over),
         f"class        {found.class_name}, {'by' if found.rules and found.rule else 'because'} {by}",
         f"readers      {readers_text(found.private)}",
         f"geometry     {counted(found.segments, 'segment')} on {found.nodes_per_segment} nodes each; class {found.k}+{found.m}",
-        f"may lose     any {counted(found.losses_survived, 'node')} of each segment",
+        f"may lose     any {counted(losses, 'node')}{by_catalog}",
         f"loss of data if {found.assumption}:",
         *chances,
         f"on nodes     at most {human_bytes(found.stored_bytes)} for {human_bytes(found.block_bytes)} of "

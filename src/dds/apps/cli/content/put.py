@@ -529,7 +529,7 @@ def _durability(result: PutResult) -> str:
     from dds.protocol.safety import exception_text
 
     where = f"on {counted(result.nodes, 'node')} in {counted(result.regions, 'region')}"
-    losses = result.parity if result.losses_survived is None else result.losses_survived
+    losses = result.stated_losses
     if losses is None:
         return where
     if losses < 1:
