@@ -20,7 +20,7 @@ from dds.apps.cli.common import exits
 from dds.apps.cli.common.asking import ask_text
 from dds.apps.cli.common.ledger_session import with_ledger
 from dds.apps.cli.common.linux_only import require_linux
-from dds.apps.cli.common.node_home import check_place, service_hint
+from dds.apps.cli.common.node_home import check_place, service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.apps.cli.nodes.capacity import note_proposal, propose_capacity, prospects_json
 from dds.apps.cli.nodes.node_init import dialled_host, local_address
@@ -153,6 +153,7 @@ def plan_node(session: Session, home: Home, network: str, options: NodeOptions) 
         require_free_port(config.host, config.port, "--port", ("TCP", "UDP"))
     if is_new:
         check_place(session, home.root)
+        warn_of_hazard(session, home.root)
     if is_new and (free := FileOps().free_bytes(home.root)) < config.capacity_bytes:
         session.say(
             f"warning: the node offers {human_bytes(config.capacity_bytes)}, but its disk has only {human_bytes(free)} free"

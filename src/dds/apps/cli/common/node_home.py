@@ -78,7 +78,6 @@ def check_place(session: Session, root: Path) -> None:
     if session.home is None and not os.environ.get(HOME_VARIABLE) and (hazard := file_system(root).hazard):
         hint = f"choose a home on a local disk with --home or {HOME_VARIABLE}; naming this one accepts the risk"
         raise InputError(f"{root} is {hazard}; a node there could lose its shares and its stake", hint=hint)
-    warn_of_hazard(session, root)
 
 
 def warn_of_hazard(session: Session, place: Path) -> None:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final, Literal, cast
 import typer
 
 from dds.apps.cli.common.further_keys import sync_further_keys
-from dds.apps.cli.common.node_home import check_place, service_hint
+from dds.apps.cli.common.node_home import check_place, service_hint, warn_of_hazard
 from dds.apps.cli.common.session import Session, command_hint
 from dds.apps.cli.nodes.capacity import note_proposal, propose_capacity
 from dds.apps.cli.nodes.node_name import initial_names
@@ -151,6 +151,7 @@ def init(
     address = f"{id_text(key.public)}@{dialled}"
     data = {"id": key.public, "home": str(node.root), "config": str(node.config_file), "address": address}
     session.result(data, id_text(key.public))
+    warn_of_hazard(session, node.root)
     sync_further_keys(session)
     if is_connected:
         session.say(f"{home.root} is now connected to network {config.network} through this node")
