@@ -127,6 +127,22 @@ async def an_endowed_site_is_published_while_its_manifest_is_refused(world):
     assert live["stored"]["payment"]["until_ms"] > world.now_ms() + 3650 * DAY_S * 1000
 
 
+async def a_cap_ends_while_its_node_is_down(world):
+    it = await village(world, 3, with_content=False)
+    await put(it, 1, size=300_000)
+    await cap(it, [node := world.nodes[-1]], USED_UP)
+    assert not (await world.dds(it.home, "put", it.users.write({"": PHOTO}, "photo"), "--yes")).ok
+    world.power_off(node)
+    await it.dds(node, "node set", "--traffic", "none")
+    assert await world.start(node).started()
+    await asyncio.sleep(1)
+    await put(it, 2, size=300_000)
+
+
+def test_a_restarted_node_takes_data_at_once(tmp_path):
+    play(a_cap_ends_while_its_node_is_down, tmp_path)
+
+
 @pytest.mark.parametrize(
     "story",
     [

@@ -48,7 +48,7 @@ class Mishaps:
                 if not (await world.dds(host, "node set", "--traffic", size)).ok and size != SPENT_CAP:
                     await self._faults.end()
                     require(await world.dds(host, "node set", "--traffic", size))
-            await (world.leap(NOTICED_S) if size == SPENT_CAP else self._let_resume(nodes))
+            await world.leap(NOTICED_S)
 
         self._faults.disturb(f"{len(nodes)} nodes have used up their traffic", lambda: cap("none"))
         await cap(SPENT_CAP)
@@ -62,18 +62,12 @@ class Mishaps:
         async def make_room() -> None:
             await self._world.drain()
             self._device_bytes.clear()
-            await self._let_resume(nodes)
+            await self._world.leap(NOTICED_S)
 
         patch(FragmentStore, device_free_bytes=lambda store: self._room(store))
         patch(verdict, FULL_BYTES=LARGE_BYTES[0])  # runs store megabytes
         self._device_bytes |= {host.home.root: _file_bytes(host.home.root) + room_bytes for host in nodes}
         self._faults.disturb(f"{len(nodes)} nodes have only {room_bytes} bytes free", make_room)
-        await self._world.leap(NOTICED_S)
-
-    async def _let_resume(self, nodes: list[Host]) -> None:
-        """A node that is down tells the ledger only a minute after its start that it takes data again."""
-        if not self._faults.out.isdisjoint(nodes):
-            await self._faults.end()
         await self._world.leap(NOTICED_S)
 
     def _room(self, store: FragmentStore) -> int:

@@ -24,6 +24,7 @@ from dds.client.alerts.channels import channels_of, ping
 from dds.client.alerts.delivery import PROCESS, Alerts
 from dds.client.alerts.trial import TRIAL_PATH, send_trial
 from dds.client.own_node import DISKS_PATH, HISTORY_FILE, catch_up, load_history
+from dds.ledger.records import NUMBERS, STANDINGS, number_key
 from dds.ledger_client.node_standing import NodeStanding, read_standing
 from dds.node.context import NodeContext
 from dds.node.monitor.outside import Outside
@@ -122,7 +123,7 @@ class Monitor(Part):
         ]
 
     def jobs(self) -> Mapping[str, Worker]:
-        return {"monitor": Worker(self._step, first=self._wait(CHECK_S))}
+        return {"monitor": Worker(self._step)}
 
     async def start(self) -> None:
         await self._check_local()
@@ -175,6 +176,9 @@ class Monitor(Part):
         return any(each.is_problem for source in sources for each in found.get(source, ()))
 
     async def _step(self) -> Wait:
+        if "check" not in self._due_s:
+            await self._correct_pause()
+            return self._wait(CHECK_S)
         is_late = asyncio.get_running_loop().time() > self._due_s["check"] + LATE_S
         await self._check_local()
         if is_late and not self._must_tell_pause():
@@ -263,6 +267,18 @@ class Monitor(Part):
         except DDSError, TimeoutError:
             todo = "check this machine's connection; 'dds doctor' shows which ledger hosts answer"
             self._found["ledger"] = [Finding("no-ledger", "the node cannot reach the ledger, so it is not paid", todo, EARN)]
+
+    async def _correct_pause(self) -> None:
+        """At the start. The reason for a pause may have ended while the node was down, and a small network needs every node."""
+        if self._ledger is None or not self._node.stores:
+            return
+        with suppress(DDSError, TimeoutError):  # the first check tries again
+            async with asyncio.timeout(LEDGER_TIMEOUT_S):
+                if (entry := await self._ledger.find(NUMBERS, self._node.key.public)) is not None:
+                    standing = await self._ledger.find(STANDINGS, number_key(entry.number))
+                    self._told_pause = standing is not None and standing.is_paused
+        if self._must_tell_pause():
+            await self._check_ledger()
 
     @property
     def _is_shrinking(self) -> bool:
