@@ -247,3 +247,17 @@ async def a_stronger_copy_replaces_the_first(world):
 )
 def test_one_name_does_not_weaken_another(story, tmp_path):
     play(story, tmp_path)
+
+
+async def a_sealed_put_reuses_what_is_paid_for_longer(world):
+    it, me = await begin(world, renews=False)
+    await me.put("wedding", PHOTO, "--term", "5y")
+    album = it.users.write({"wedding": PHOTO, "new": Random(2).randbytes(70_000)}, "album")
+    text = await say(it, "put", album, "--sealed", "--term", "30d", "--yes", "--verbose")
+    assert "quote to seal what is stored for 5" in text, text
+    assert (await it.dds(it.home, "stat", album.name))["sealed"] == "all"
+    await it.dds(it.home, "catalog check")
+
+
+def test_seals_that_outlast_a_puts_term_get_a_second_quote(tmp_path):
+    play(a_sealed_put_reuses_what_is_paid_for_longer, tmp_path)

@@ -23,7 +23,7 @@ REFUSALS: Final = {
     "contract open": "already exists",
     "site key": "has a build key already",  # that an interrupted command left
     "rm": "stays stored as a part of",  # with --erase, after its own removal
-    "put": "was private when|a sealed copy would weaken|sealing it for that long costs more than the quote",
+    "put": "was private when|a sealed copy would weaken",
 }
 
 

@@ -115,10 +115,10 @@ async def test_sealed_copies_are_handed_over_repaired_and_moved_and_sealed_anew_
 async def test_what_is_stored_already_is_sealed_where_it_lies_once_and_within_the_quote(tmp_path: Path) -> None:
     async with creator(tmp_path, 3) as (paid, client, source):
         await client.put(source, replace(PLAIN, term="8000"))
-        with pytest.raises(InputError, match="more than the quote"):
-            await client.put(source, SEALED)
+        with pytest.raises(InputError, match="the quote was not accepted"):
+            await client.put(source, SEALED, confirm=lambda offer: not offer.is_extension)
         assert not paid.segment(only_segment(paid)).seals
-        again = await client.put(source, replace(SEALED, term="8000"))
+        again = await client.put(source, SEALED, confirm=lambda offer: True)
         assert again.payment.total and not again.encoded_bytes
         assert [(await client.put(source, each)).payment.total for each in (SEALED, PLAIN)] == [0, 0]
         assert len(await sealed_at(paid)) == 3

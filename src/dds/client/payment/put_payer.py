@@ -10,12 +10,12 @@ import asyncio
 from collections.abc import Collection, Coroutine, Sequence
 from typing import Any, Final, TypeVar
 
-from dds.client.payment.executor import FEES, Executor
+from dds.client.payment.executor import FEES, Executor, Sealing
 from dds.client.payment.headroom import Purpose
 from dds.client.payment.offers import Spent
 from dds.client.payment.put_terms import NO_TERMS, PutTerms
 from dds.client.payment.reusing import Reused, plan_reuse, unpaid
-from dds.client.payment.sealing import seal_due
+from dds.client.payment.sealing import SEALED_ALREADY
 from dds.erasure.geometry import (
     SIZED_CLASSES,
     WIDE_CLASS,
@@ -82,9 +82,12 @@ class Payer:
             return await self.executor.register(self.terms, entry, cost, is_draft=entry.segment_id in self.drafts)
         return await self.executor.reencode(self.terms, entry, cost, keeps_end=keeps_end)
 
-    async def seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
-        if due := await seal_due(self.ledger, self.terms, segment_id, stripes):
+    async def seal(self, due: Sealing) -> None:
+        try:
             self.charge(await self.shielded(self.executor.seal(self.terms, due)), due.price)
+        except LedgerRefused as refusal:
+            if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
+                raise
 
     async def pay_shares(self, reused: Sequence[Reused]) -> int:
         """Keep these stripes for the term, and return how many segments needed a payment."""

@@ -28,7 +28,7 @@ from dds.client.payment.put_plan import extension_offer
 from dds.client.payment.put_quoting import PutQuoting, SharedByPuts
 from dds.client.payment.put_terms import PutTerms
 from dds.client.payment.reusing import Reused, reuse_cost
-from dds.client.payment.sealing import SEALED_ALREADY
+from dds.client.payment.sealing import seal_due
 from dds.client.payment.unused_reservations import Holders
 from dds.client.results import Payment, PutOptions
 from dds.erasure.geometry import (
@@ -273,7 +273,7 @@ class PutPayment(PutQuoting):
         """Record a new encoding's end, and pay for its seals."""
         self._payer.ends.add(self.terms.end_epoch + 1)  # a term starts with the epoch after the registration
         self.paid[record.segment_id] = (1 << len(record.stripes)) - 1
-        await self._seal(record.segment_id, set(range(len(record.stripes))))
+        await self._seal([(record, set(range(len(record.stripes))))])
 
     def payment(self) -> Payment:
         spent = self.spent
@@ -316,7 +316,7 @@ class PutPayment(PutQuoting):
                 await self._payer.pay_shares(reused)  # nothing, unless a release came before the pin
         for record, stripes in reused:
             self.paid[record.segment_id] = self.paid.get(record.segment_id, 0) | sum(1 << each for each in stripes)
-            await self._seal(record.segment_id, stripes)
+        await self._seal(reused)
 
     def reuse_cost(self, chain: Chain, segment: Segment, reused: Reused, more_epochs: int = 0) -> int:
         """Return what `reuse` would pay; more than any copy costs if it cannot pay."""
@@ -328,13 +328,16 @@ class PutPayment(PutQuoting):
         except UnavailableError:
             return AMOUNT_MAX
 
-    async def _seal(self, segment_id: SegmentID, stripes: set[int]) -> None:
-        try:
-            if self.sealed:
-                await self._payer.seal(segment_id, stripes)
-        except LedgerRefused as refusal:
-            if refusal.refusal != SEALED_ALREADY:  # a concurrent put sealed it
-                raise
+    async def _seal(self, paid: Sequence[Reused]) -> None:
+        """Seals last as long as the stripes are prepaid, so those of an earlier put may need another quote."""
+        if not self.sealed:
+            return
+        found = [await seal_due(self.ledger, self.terms, record.segment_id, stripes) for record, stripes in paid]
+        dues = [*filter(None, found)]
+        if cost := sum(due.payment.cost for due in dues if due.unquoted_epochs):
+            await self.agree_to_extend(cost, cost, sealed_epochs=max(due.unquoted_epochs for due in dues))
+        for due in dues:
+            await self._payer.seal(due.payment)
 
     # -- a new term during the put (write/term_keeper.py) -------------------------------------------------------------------
 
@@ -348,10 +351,12 @@ class PutPayment(PutQuoting):
         terms = replace(self.terms, epochs=self.terms.epochs + more_epochs, fixed_end=0)
         return AMOUNT_MAX if segment is None else self._cost(terms, chain, segment, paid)
 
-    async def agree_to_extend(self, cost: int, cost_max: int) -> None:
-        """Ask for another quote. Raises as `agree_until`."""
+    async def agree_to_extend(self, cost: int, cost_max: int, *, sealed_epochs: int = 0) -> None:
+        """Ask for another quote: for a new term, or else for seals that last `sealed_epochs`. Raises as `agree_until`."""
         unspent = quote_left()
-        if not self.confirm(extension_offer(self.terms, cost, cost_max, unspent, await self._balance())):
+        terms = replace(self.terms, epochs=sealed_epochs or self.terms.epochs)
+        offer = extension_offer(terms, cost, cost_max, unspent, await self._balance())
+        if not self.confirm(replace(offer, sealed=bool(sealed_epochs))):
             raise InputError("the quote was not accepted")
         require_within(unspent + cost)  # the rest of the upload must still fit
 

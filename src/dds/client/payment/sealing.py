@@ -6,7 +6,7 @@ Source: docs/spec/ledger.md, "Sealed stripes".
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from dds.client.payment.executor import Sealing
 from dds.client.payment.put_terms import PutTerms
@@ -15,19 +15,23 @@ from dds.ledger.records import CHAIN, SEGMENTS
 from dds.ledger.seals import first_term_price, seal_cost
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import ASN
-from dds.primitives.amounts import duration_text
-from dds.primitives.errors import InputError, UnavailableError
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 
 SEALED_ALREADY: Final = "sealed-already"
 ROUNDED_UNITS: Final = 2  # base units: both the rent and a sponsor's fractional debt are rounded up
 
 
-async def seal_due(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, stripes: set[int]) -> Sealing | None:
+class SealDue(NamedTuple):
+    payment: Sealing
+    unquoted_epochs: int  # for which the stripes are prepaid, if sealing them for so long exceeds the put's quote; else 0
+
+
+async def seal_due(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID, stripes: set[int]) -> SealDue | None:
     """Return the payment that seals these stripes, or None if they are already sealed.
 
     Raises:
-        InputError: it would cost more than was quoted. UnavailableError: the contract does not sponsor the segment.
+        UnavailableError: the contract does not sponsor the segment.
     """
     segment, chain = await ledger.find_many([(SEGMENTS, segment_id), (CHAIN, b"")])
     bits = sum(1 << stripe for stripe in stripes)
@@ -42,10 +46,5 @@ async def seal_due(ledger: LedgerClient, terms: PutTerms, segment_id: SegmentID,
     left = max(0, ours.end_epoch - max(ours.start_epoch, chain.epoch))
     most = sum(cost.work) + rent.rent(rent.sponsored_bytes(segment.stripes, ours.stripes), cost.price - ours.price, left)
     quoted = rent.rent(rent.sponsored_bytes(segment.stripes, wanted), first_term_price(terms.price, terms.epochs), terms.epochs)
-    if left > terms.epochs and most > quoted:
-        span = duration_text(left * terms.params.epoch_ms)
-        raise InputError(
-            f"part of it is paid for another {span}; sealing it for that long costs more than the quote",
-            hint=f"get a quote that covers it with --term {left}",
-        )
-    return Sealing(ours.contract, segment_id, wanted, cost.price, rent.quote_rent(terms.params, most + ROUNDED_UNITS).total)
+    payment = Sealing(ours.contract, segment_id, wanted, cost.price, rent.quote_rent(terms.params, most + ROUNDED_UNITS).total)
+    return SealDue(payment, left if left > terms.epochs and most > quoted else 0)
