@@ -73,6 +73,8 @@ def run(seeds: range, options: Options, workers: int, *, stop_early: bool) -> bo
         words += ["--no-python"] * (not options.uses_python)
         words += ["--dates"] * options.watches_dates
         words += {None: [], True: ["--protect"], False: ["--no-protect"]}[options.protects]
+        words += ["--status"] * options.asks_status
+        words += {None: [], True: ["--renew"], False: ["--no-renew"]}[options.renews]
         print(f"to replay the first one: make sim SEED={min(failed)}" + (f' ARGS="{" ".join(words)}"' if words else ""))
     return not (failed or rare)
 
@@ -113,6 +115,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("--protect", action=argparse.BooleanOptionalAction, help="whether the owner gets a working key early")
     parser.add_argument("--no-python", action="store_true", help="users run only commands, which show their quotes")
     parser.add_argument("--dates", action="store_true", help="begin every run with a round in which all dates are watched")
+    parser.add_argument("--status", action="store_true", help="ask for the status after faults, and check each safe verdict")
+    parser.add_argument("--renew", action=argparse.BooleanOptionalAction, help="whether users leave automatic renewal on")
     parser.add_argument("--sampled", action="store_true", help="clients know only a few nodes, as on a large network")
     parser.add_argument("--log", choices=("debug", "info", "warning"), help="add the product's log to the history")
     arguments = parser.parse_args(argv)
@@ -135,6 +139,8 @@ def main(argv: Sequence[str] | None = None) -> int:
         not arguments.no_python,
         arguments.dates,
         arguments.protect,
+        arguments.status,
+        arguments.renew,
     )
     end_like_ctrl_c()
     try:

@@ -102,6 +102,14 @@ def test_what_has_expired_is_revived_when_its_owner_returns():
     assert done.returncode == exits.OK and "revivals" in done.stdout, done.stdout + done.stderr
 
 
+def test_a_new_home_checks_what_status_calls_safe():
+    words = "--seed 5 --nodes 4 --steps 4 --feature objects --fault outages --status --backup --no-renew"
+    done = sim(*words.split())
+    assert done.returncode == exits.OK, done.stdout + done.stderr
+    for count in ("held during faults", "held after the stated losses", "users without automatic renewal"):
+        assert f"{count}: " in done.stdout, done.stdout
+
+
 def test_a_download_beyond_the_allowance_stays_within_its_quote():
     done = sim("--seed", "17", "--story", "paid_read", "--steps", "1")
     assert done.returncode == exits.OK and "exceeds today's free allowance" in done.stdout, done.stdout + done.stderr

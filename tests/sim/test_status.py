@@ -5,7 +5,6 @@ import re
 from random import Random
 
 from dds.apps.cli import main as cli
-from dds.client.checks import machine
 from dds.ledger_client.client import open_ledger
 from dds.ledger_client.node_standing import read_standing
 from dds.primitives.ids import id_text
@@ -23,7 +22,6 @@ SECONDS_MAX = 12  # with machines that do not answer
 
 class Member:
     async def begin(self, world, *, is_backed_up=True, nodes=4, **params):
-        machine.RELEASED_UNIX_S = 0  # virtual time begins in 2023
         self.world = world
         self.users = Users(world)
         world.network.distance_s = 0.001

@@ -18,7 +18,7 @@ from dds.primitives.ids import id_text
 from dds.primitives.units import MIB
 from dds.storage.homes.home import load_node_config, write_node_config
 from harness.sim.tester.buckets import Buckets
-from harness.sim.tester.users import KEY_NAME, User, Users
+from harness.sim.tester.users import KEY_NAME, Users
 from harness.sim.tester.world import CAPACITY_BYTES, DAY_S, HOUR_S, REGIONS, Host
 
 STEPS_MAX: Final = 5  # the longest that a fault lasts
@@ -360,9 +360,7 @@ class Faults:
         self.later(self._restoring(home, then=self._world.start))
 
     async def home_lost(self) -> None:
-        await self.lose_home(*self._users.pick())
-
-    async def lose_home(self, user: User, home: Host) -> None:
+        user, home = self._users.pick()
         self._note(f"{home.name} is lost with its disk")
         user.lose_records()
         self._world.power_off(home)

@@ -193,10 +193,7 @@ class Filling(Objects):
         )
 
     def _too_many_bytes(self) -> int:
-        """While a node takes no data, a put that needs a weaker geometry anyway may fit although a smaller one does not."""
-        found = layout([each._replace(is_online=True) for each in self._shown().disks])
-        assert found is not None
-        return int(found.free_bytes / WELL_WITHIN_PART) + 2 * SEGMENT_BYTES
+        return int(self._shown().free_bytes / WELL_WITHIN_PART) + 2 * SEGMENT_BYTES
 
     async def _oversized_put(self) -> None:
         expect(not await self._store(self._too_many_bytes()), "a put is stored that is far larger than the free space")

@@ -23,6 +23,7 @@ class History(logging.Handler):
         self.lines: list[str] = []
         self.counts = Counter[str]()
         self.payers: dict[bytes, str] = {}  # who last paid for each segment, and when
+        self.released: set[bytes] = set()  # the segments that a payer has ever given up
         self.violation = ""
         self.on_violation: Callable[[], object] = lambda: None
         self._now_s, self._who, self._detail = now_s, who, detail

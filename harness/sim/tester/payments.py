@@ -201,12 +201,12 @@ class Payments:
         for copies in undecided:
             needed |= max(copies, key=lambda copy: len(copy - needed))
         self._needed[user] |= needed
-        return sorted(paid - needed)
+        return sorted(paid - needed - user.taken_back)
 
     async def _audit(self, user: User) -> None:
         self._world.history.note(f"the payments of {user.name} are audited")
         for pause_s in (*PAUSES_S, None):
-            is_repaired = pause_s is None and (user.has_leftovers or not user.is_tidy)
+            is_repaired = pause_s is None and not user.is_tidy
             if is_repaired and not await self._repair(user):
                 return
             if not (problem := await self._surplus(user, is_repaired)):
@@ -260,7 +260,7 @@ class Payments:
                 return False
         for home in user.homes:
             await self._world.dds(home, "catalog check", "--repair", "--yes")
-        if user.has_lost_records or user.has_leftovers:
+        if user.has_lost_records:
             user.give_up_unlisted()
             await self._world.dds(user.homes[0], "catalog check", "--repair", "--only-home", "--yes")
         return True

@@ -176,10 +176,11 @@ class Quotes:
     def _billing(self, submit_many: Callable[..., Awaitable[Any]]) -> Callable[..., Awaitable[Any]]:
         async def billed(ledger: LedgerClient, key: SigningKey, *args: Any, **named: Any) -> Any:
             outcomes, process = await submit_many(ledger, key, *args, **named), self._world.scheduler.current
-            paid = (
-                event.segment for each in outcomes if isinstance(each, TxDone) for event in each.events if event.name == "rent"
-            )
-            self._world.history.payers |= dict.fromkeys(paid, f"{process.name}, {self._world.history.time()}")
+            events = [event for each in outcomes if isinstance(each, TxDone) for event in each.events]
+            history = self._world.history
+            paid = (event.segment for event in events if event.name == "rent")
+            history.payers |= dict.fromkeys(paid, f"{process.name}, {history.time()}")
+            history.released.update(event.segment for event in events if event.name == "unsponsored")
             if _payer.get() == "command" and process in self._world.words:
                 self._commands[process].add(outcomes)
             elif _payer.get() == "catalog":

@@ -7,7 +7,7 @@ retries fail too.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from dds.api.client import Client
@@ -20,7 +20,6 @@ from harness.sim.tester.uploads import Uploads
 from harness.sim.tester.users import User, Users
 from harness.sim.tester.world import Host
 
-READ_COST_MAX: Final = "0.01"  # tokens for one file
 PAUSES_S: Final = (8.0, 40.0, 120.0)  # before further attempts: nodes that have just returned need a moment
 HOMES_MAX: Final = 4  # of a user, so that they meet
 
@@ -72,18 +71,6 @@ class Reading:
         problem = problem or await self._listed(user, home, listed)
         return problem or (await self._private_keys(home, listed) if user.root_options else "")
 
-    async def problem_with(self, user: User, home: Host, contents: Collection[str]) -> str:
-        """Read those of the promised objects, and pay for it where the nodes have lowered their free allowance."""
-        began = instant()
-        objects = [each for each in user.promises.due(self._world.now_ms(), began) if each.content in contents]
-        reader = self._world.embed(home, f"{home.name}: reader")
-        try:
-            return await reader.call(self._read(home, objects, [], began, READ_COST_MAX))
-        except DDSError as error:
-            return f"nothing of {user.name} can be read: {error.message}"
-        finally:
-            reader.process.end()
-
     async def _private_keys(self, home: Host, due: Sequence[Object]) -> str:
         """The tester has kept the links, but their owner may have only the backup."""
         for each in due:
@@ -94,13 +81,11 @@ class Reading:
                 self._world.history.counts["private keys read back"] += 1
         return ""
 
-    async def _read(
-        self, home: Host, objects: Sequence[Object], sites: Sequence[Site], began: float, max_cost: str | None = None
-    ) -> str:
+    async def _read(self, home: Host, objects: Sequence[Object], sites: Sequence[Site], began: float) -> str:
         async with Client(home.home.root) as client:
             for each in objects:
                 try:
-                    if not await _has(client, each.link, each.files, max_cost):
+                    if not await _has(client, each.link, each.files):
                         raise Violation(f"{each.name} reads back with other bytes")
                 except DDSError as error:
                     return f"{each.name} ({each.content}) cannot be read: {error.message}"
@@ -149,11 +134,11 @@ class Reading:
         return await self._buckets.check(server)
 
 
-async def _has(client: Client, link: str, files: Files, max_cost: str | None = None) -> bool:
+async def _has(client: Client, link: str, files: Files) -> bool:
     content, mark, key = link.partition("#")
     for path, data in files.items():
         try:
-            if await client.read(f"{content}{'/' if path else ''}{path}{mark}{key}", max_cost=max_cost) != data:
+            if await client.read(f"{content}{'/' if path else ''}{path}{mark}{key}") != data:
                 return False
         except NoEntryError:
             return False

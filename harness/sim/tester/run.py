@@ -69,8 +69,8 @@ from harness.sim.tester.stories import STORIES
 from harness.sim.tester.theft.story import THEFT, THEFT_CHANCE, Theft
 from harness.sim.tester.unattended import Unattended
 from harness.sim.tester.uploads import Uploads
-from harness.sim.tester.users import Users, require
-from harness.sim.tester.verdicts import check_verdict
+from harness.sim.tester.users import User, Users, require
+from harness.sim.tester.verdicts import Verdicts
 from harness.sim.tester.volunteers import CHORES, Volunteers
 from harness.sim.tester.watching import Watching
 from harness.sim.tester.world import World
@@ -100,6 +100,7 @@ ROUND_STEPS: Final = 40  # after so many, all faults end and the payments are au
 LAST_ABSENCE_CHANCE: Final = 0.4  # on a small network, so that nodes have deleted all that is unpaid before the last reading
 LAST_ABSENCE_DAYS: Final = (16, 28, 43, 360)  # long enough to delete; most end just before a term does
 NO_BACKUP_CHANCE: Final = 0.25
+NO_RENEWAL_CHANCE: Final = 0.5  # of a user who needs no budget; renewals would hide a shortened term
 PYTHON_CHANCES: Final = (0, 0.2, 0.7)
 POOL_CHANCES: Final = (0.1, 0.4, 0.7)
 FAULT_CHANCE: Final = 0.35  # per step
@@ -156,6 +157,7 @@ class Run:
         self._is_protected = is_protected(seed, options)
         self._has_backups = has_backups(seed, options)
         self._backup_story = backup_story_of(seed)
+        self._asks_status = self._plan.is_unguided or options.asks_status
         self._protection: Protection | None = None  # during the random steps
 
     async def play(self) -> None:
@@ -181,6 +183,7 @@ class Run:
         invariants, self._changes = Invariants(world, self._faults), Changes(users, self._faults)
         self._erasures = Erasures(users, self._faults, uploads)
         self._mishaps = Mishaps(users, self._faults)
+        self._verdicts = Verdicts(users, self._faults)
         Quotes(users)
         await self._fund()
         self._repertoire = Repertoire(
@@ -269,6 +272,8 @@ class Run:
             elif story == THEFT or self._draws_theft():
                 if (lacking := NODES_MIN - len({*world.nodes} - self._faults.leaving)) > 0:  # the story begins with puts
                     await self._changes.grow(lacking)
+                if not users.all[0].renews:  # and with a gateway
+                    require(await world.dds(users.all[0].homes[0], "renew", "--auto", "on"))
                 theft = Theft(users, self._faults, invariants, self._reading, buckets, uploads)
                 await theft.play(users.all[0], partial(self._round, THEME_STEPS, operations, []))
             elif story == PAID_READ or (self._plan.is_unguided and users.stream(PAID_READ).random() < PAID_READ_CHANCE):
@@ -284,8 +289,8 @@ class Run:
             elif story in LONG_WORK or (self._plan.is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX):
                 await self._long_work(story or users.stream("long work").choice(LONG_WORK), invariants)
         invariants.check_sums()
-        if self._plan.is_unguided and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
-            await check_verdict(users, self._faults, self._reading)
+        if self._asks_status and len(world.nodes) <= AUDITED_DAY_NODES_MAX:
+            await self._verdicts.at_end()
 
     def _draws_theft(self) -> bool:
         is_plain = self._plan.prelude is None and len(self._world.nodes) <= WATCHED_NODES_MAX
@@ -369,8 +374,12 @@ class Run:
                 step = random.choice(due)
             if step in self._repertoire.once:
                 events[:] = [each for each in events if each != step]
+            self._verdicts.is_due |= self._asks_status and step not in operations
             await self._begin(step)
+            if not world.steps_running:
+                await self._verdicts.after_fault()
         await world.drain()
+        await self._verdicts.after_fault()
         if self._protection is not None:
             await self._protection.step()
         await self._faults.end()
@@ -445,6 +454,10 @@ class Run:
         await asyncio.sleep(WARM_UP_S)
         for user in users.all:
             require(await world.pay(user.account))
+            user.renews = self._draws_renewal(user)
+            if not user.renews:
+                require(await world.dds(user.homes[0], "renew", "--auto", "off"))
+                world.history.counts["users without automatic renewal"] += 1
         told = require(
             await world.dds(users.all[0].homes[0], "put", users.write({"": bytes(SAMPLE_BYTES)}, "sample"), "--explain")
         )
@@ -458,6 +471,15 @@ class Run:
             users.all[0].homes.append(await users.restore(users.all[0]))
         if self._random.random() < 1 / 3:
             users.terms = users.terms[-1:]
+
+    def _draws_renewal(self, user: User) -> bool:
+        """A gateway takes no uploads while the budget is off. Preludes and expiries set it as they need it."""
+        runs_gateway = user is self._users.all[0] and "uploads" in self._features
+        if runs_gateway or self._plan.prelude is not None or "expiry" in self._kinds:
+            return True
+        if self._options.renews is not None:
+            return self._options.renews
+        return not (self._plan.is_unguided and self._users.stream(f"renewal of {user.name}").random() < NO_RENEWAL_CHANCE)
 
     async def _begin(self, step: Step) -> None:
         async def counted() -> None:

@@ -57,6 +57,8 @@ class Options:
     uses_python: bool = True
     watches_dates: bool = False  # in every run
     protects: bool | None = None  # whether the owner gets a working key; by default in half of the unguided runs
+    asks_status: bool = False  # in every run; see verdicts.py
+    renews: bool | None = None  # whether users leave automatic renewal on; by default some in unguided runs do not
 
 
 @dataclass(frozen=True, slots=True)

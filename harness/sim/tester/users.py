@@ -35,7 +35,6 @@ UNKNOWN_SEGMENTS: Final = "that this home does not know"
 UNSYNCHRONIZED: Final = "the catalog on the network may lack this change"
 ALLOW_DEGRADED: Final = "--allow-degraded"
 UNFINISHED: Final = (UNSYNCHRONIZED, "the catalog may expire", "the ledger may not match")  # each says what to run
-OVER_QUOTE: Final = ('"over-limit"', "costs more than the quote")  # such a put stops halfway, with the status of bad input
 
 
 @dataclass(eq=False)
@@ -46,11 +45,12 @@ class User:
     backup: Path
     account: str = ""
     is_backed_up: bool = True  # otherwise its homes keep no catalog on the network, and get the key as a copied file
+    renews: bool = True  # otherwise it has turned automatic renewal off before its first put
     is_split: bool = False  # it has had several such homes
     is_tidy: bool = True  # nothing of it was interrupted, so nothing may be left paid for
     has_lost_records: bool = False  # a home or the ledger was lost or restored
     root_options: tuple[object, ...] = ()  # once its homes have a working key: those that open the backup
-    has_leftovers: bool = False  # a revocation has said that it may have kept data that nothing lists
+    taken_back: frozenset[bytes] = frozenset()  # released segments that a revocation has said it may keep, listed or not
     root_account: str = ""
     is_changing_key: bool = False  # `account` may have an heir already
     new_homes: list[Host] = field(default_factory=list)  # that are getting a key
@@ -111,9 +111,9 @@ class Users:
     def backup_options(self, user: User) -> tuple[object, ...]:
         return "--backup", user.backup, "--passphrase-file", self._passphrase
 
-    async def restore(self, user: User) -> Host:
+    async def restore(self, user: User, random: Random | None = None) -> Host:
         """Restore a user on a new machine that has only the key."""
-        home = self.world.new_host(f"{user.name}-{next(self._numbers)}", self.random.choice((0, 0, 1)))
+        home = self.world.new_host(f"{user.name}-{next(self._numbers)}", (random or self.random).choice((0, 0, 1)))
         if user.is_backed_up:
             await self._restore_key(user, home)
         else:
@@ -183,7 +183,7 @@ class Users:
         if (
             (answer.status not in (exits.OK, exits.BAD_INPUT) and not _is_only_degraded(answer))
             or any(each in answer.stderr + str(answer.results) for each in UNFINISHED)
-            or any(each in answer.stderr for each in OVER_QUOTE)
+            or '"over-limit"' in answer.stderr
         ):
             self.interrupted(home)
         if (

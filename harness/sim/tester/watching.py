@@ -86,7 +86,7 @@ class Watching(Objects):
 
     async def _stop_default_renewal(self) -> bool:
         """An unlimited budget puts every date beyond the horizon, which would hide what a command does to an escrow's."""
-        if (await self._list(self._home))["contents"]:  # their promises may count on it
+        if not self._owner.renews or (await self._list(self._home))["contents"]:  # their promises may count on it
             return False
         require(await self._world.dds(self._home, "renew", "--auto", "off"))
         return True

@@ -26,6 +26,7 @@ from typing import Any, Final, NoReturn, Self, TypeVar
 
 import dds
 from dds.apps.cli import main as cli
+from dds.client.checks import machine
 from dds.engines import replay
 from dds.ledger import tree
 from dds.ledger.machine import Context
@@ -169,6 +170,7 @@ def _clocks(scheduler: Scheduler) -> None:
 
     patch(time, time=wall_s, time_ns=lambda: int(wall_s() * 1e9), sleep=sleep)
     patch(time, monotonic=steady_s, perf_counter=steady_s, clock_gettime=steady_s)
+    patch(machine, RELEASED_UNIX_S=0)  # or `status` and `doctor` would fail for a clock that is older than the product
 
 
 def _randomness(scheduler: Scheduler, seed: int) -> None:

@@ -8,14 +8,16 @@ from collections import defaultdict
 from typing import Final
 
 from dds.placement.sizing import NODES_MIN
+from harness.sim.tester.changes import Changes
 from harness.sim.tester.faults import SETTLING_S, Faults
 from harness.sim.tester.history import Violation
 from harness.sim.tester.objects import Objects
 from harness.sim.tester.users import KEY_NAME, LARGE_BYTES, User, Users
-from harness.sim.tester.world import Answer, Host
+from harness.sim.tester.world import HOUR_S, Answer, Host
 
 GIVE_UP: Final = "--give-up-unreachable"
 GIVING_UP: Final = ("key protect", "key revoke", "publish", "s3 repair", "gateway repair")  # the commands that take it
+NO_STORAGE: Final = re.compile(r"nodes are needed|needs \d+ storage nodes")
 TRIES_MAX: Final = 3  # of a succession, each after the hint of the one before
 
 
@@ -94,28 +96,36 @@ class Hints(Objects):
             if "run" in self._world.words.get(process, ()):
                 process.end()
 
-    async def lacks_nodes(self) -> bool:
-        """Whether too few are left, or the ledger has suspended them."""
-        world = self._world
-        if sum(each.is_up or each in self._faults.out for each in {*world.nodes} - self._faults.leaving) < NODES_MIN:
-            return True
-        if not self._faults.ever_struck or not world.skipped_epochs:
-            return False
-        answer = await world.dds(world.founder, "put", self._users.write({"": bytes(LARGE_BYTES[0])}, "probe"), "--yes")
-        return all(each in str(answer) for each in ("nodes are needed", "suspended for downtime"))
+    async def can_store(self) -> bool:
+        """False while too few nodes are left, suspended or within the price ceiling. Call it when all faults are over."""
+        probe = self._users.write({"": self._random.randbytes(LARGE_BYTES[0])}, "probe")
+        return not NO_STORAGE.search((await self._world.dds(self._world.founder, "put", probe, "--yes")).error)
+
+    async def restore_storage(self) -> None:
+        """The price follows the asks, and the members invite as many nodes as it takes."""
+        await self._faults.wait_for_market()
+        for _ in range(NODES_MIN):
+            if await self.can_store():
+                return
+            await Changes(self._users, self._faults).grow(1)
+            await self._world.leap(HOUR_S)
 
     async def update_homes(self) -> None:
         """Try a put in each home that has a former key. Call it when all faults are over."""
         user = self._user
-        for pause_s in (0, SETTLING_S):
-            if pause_s and user.outdated_homes():
-                await self._world.leap(pause_s)
-                await self._faults.wait_for_market()
-            for home in user.outdated_homes():
-                async with self._locks[home]:  # an overlapping step may be following a hint
-                    pass
-                await self._put(user, home, {"": self._random.randbytes(LARGE_BYTES[0])}, "--private")
+        await self._put_in_outdated_homes()
+        if user.outdated_homes():
+            await self._world.leap(SETTLING_S)
+            await self._put_in_outdated_homes()
+        if user.outdated_homes() and not await self.can_store():  # `key protect` stores a catalog
+            self._world.history.counts["homes that waited for storage to get their key"] += 1
+            await self.restore_storage()
+            await self._put_in_outdated_homes()
         for home in user.outdated_homes():
-            if not await self.lacks_nodes():
-                raise Violation(f"{home.name} still has a former key, although its user has followed every hint")
-            await self._faults.lose_home(user, home)  # `key protect` stores a catalog, so the user takes a new machine
+            raise Violation(f"{home.name} still has a former key, although its user has followed every hint")
+
+    async def _put_in_outdated_homes(self) -> None:
+        for home in self._user.outdated_homes():
+            async with self._locks[home]:  # an overlapping step may be following a hint
+                pass
+            await self._put(self._user, home, {"": self._random.randbytes(LARGE_BYTES[0])}, "--private")

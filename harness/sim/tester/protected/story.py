@@ -28,12 +28,11 @@ class Protection:
     def __init__(self, users: Users, faults: Faults, buckets: Buckets) -> None:
         self._world = users.world
         self._random = users.stream("protection")
-        self._users = users
         self._faults = faults
         self._user = users.all[0]
-        self._hints = Hints(users, faults, self._user)
-        self._images = Images(users, self._hints, self._user)
-        self._successions = Successions(users, faults, buckets, self._hints)
+        hints = Hints(users, faults, self._user)
+        self._images = Images(users, hints, self._user)
+        self._successions = Successions(users, faults, buckets, hints)
         self._due: list[tuple[int, Callable[[], Awaitable[None]]]] = []  # each with the step before which it happens
         self._step = 0
         self._events: list[Step] = []
@@ -77,10 +76,6 @@ class Protection:
             await self._succeed(self._successions.revoke)
 
     async def _succeed(self, succession: Callable[[], Awaitable[None]]) -> None:
-        """A new key needs new heads and logs, which a network that has lost nodes for good may be unable to store."""
-        if await self._hints.lacks_nodes():
-            self._world.history.counts["changes of keys left out on too few nodes"] += 1
-            return
         if self._random.random() < IMAGE_CHANCE:
             await self._images.take()
         if self._faults.ledger_restored in self._events and self._random.random() < FORGOTTEN_CHANCE:

@@ -16,9 +16,9 @@ from harness.sim.tester.dates import listing_of
 from harness.sim.tester.faults import SETTLING_S, Faults
 from harness.sim.tester.history import Violation
 from harness.sim.tester.oracle import SLACK_MS
-from harness.sim.tester.protected.hints import TRIES_MAX, Hints
+from harness.sim.tester.protected.hints import NO_STORAGE, TRIES_MAX, Hints
 from harness.sim.tester.undoing import moment_of
-from harness.sim.tester.users import KEY_NAME, Users
+from harness.sim.tester.users import KEY_NAME, Users, require
 from harness.sim.tester.world import DAY_S, Answer, Host
 
 KILL_CHANCE: Final = 0.3
@@ -28,6 +28,7 @@ TIMES: Final = {"before the key existed": 3, "between two steps": 4, "just now":
 EARLIER_DAYS: Final = (1, 30, 400)  # before the run began
 ERASED: Final = (None, True, False, False)
 ROLLBACK: Final = re.compile(r"dds site rollback ([\w-]+(?: --to \w+)?)")
+UNLISTED: Final = "paid data that no catalog has listed"
 Attempt = Callable[[float | None], Awaitable[Answer]]  # is given when to kill it
 
 
@@ -52,6 +53,7 @@ class Successions:
         self._buckets = buckets
         self._hints = hints
         self._user = users.all[0]
+        self._revoked = ""  # the account, while its revocation is under way
         self._moments_ms = [self._world.now_ms()]
 
     def note_moment(self) -> None:
@@ -72,9 +74,11 @@ class Successions:
         since = await self._draw_time()
         revocation = Revocation(since, self._random.choice(ERASED) if since else None)
         before = await self._calm_listing(self._random.choice(user.homes))
+        released = frozenset(self._world.history.released)
         told = await self._revoke(revocation)
+        if since and UNLISTED in told:
+            user.taken_back = released
         self._counts["revocations with --no-erased"] += revocation.with_erased is False
-        user.has_leftovers |= "dds catalog check" in told
         for site in user.promises.sites.values():  # their build keys are revoked too
             self._users.builders.pop(site, None)
         home = await self._current_home()
@@ -111,7 +115,9 @@ class Successions:
             told.append(json.dumps(answer.results) + answer.stderr)
             return answer
 
+        self._revoked = self._user.account
         await self._complete("key revoke", attempt)
+        self._revoked = ""
         return "".join(told)
 
     async def _revoke_once(self, revocation: Revocation, kill_after_s: float | None) -> Answer:
@@ -164,19 +170,36 @@ class Successions:
         user.is_changing_key = False
 
     async def _until_done(self, run: Callable[[], Awaitable[Answer]]) -> Answer:
-        """A command may fail during a fault, but not when it is repeated afterwards."""
+        """A command may fail during a fault or while nothing can be stored, but not when it is repeated afterwards."""
         is_quiet = self._faults.is_quiet
         answer = await run()
         if not answer.ok and not is_quiet:
             self._user.lose_records()
             await self._end_faults()
-            await self._faults.wait_for_market()
-            self._hints.has_waited = True
-            answer = await run()
-            self._hints.has_waited = False
+            answer = await self._after_waiting(run)
+        if not answer.ok and not await self._hints.can_store():
+            await self._check_without_storage(answer)
+            await self._hints.restore_storage()
+            answer = await self._after_waiting(run)
         if not answer.ok:
             raise Violation(f"a change of keys fails although all faults are over: {answer.error or answer.stderr}")
         return answer
+
+    async def _after_waiting(self, run: Callable[[], Awaitable[Answer]]) -> Answer:
+        self._hints.has_waited = True
+        answer = await run()
+        self._hints.has_waited = False
+        return answer
+
+    async def _check_without_storage(self, answer: Answer) -> None:
+        """The command must name the cause, and a revocation must have frozen the key all the same."""
+        self._counts["changes of keys while nothing can be stored"] += 1
+        if not NO_STORAGE.search(answer.error):
+            raise Violation(f"nothing can be stored, and a change of keys gives another reason: {answer.error}")
+        if self._revoked:
+            shown = require(await self._world.dds(self._user.homes[0], "key status")).results[0]
+            if not any(each["is_revoked"] for each in shown["keys"] if each["account"] == self._revoked):
+                raise Violation("nothing can be stored, and a revocation has left the key working")
 
     async def _end_faults(self) -> None:
         await self._faults.end()
