@@ -81,7 +81,7 @@ async def the_hint_of_each_bad_night_repairs_the_folder_from_inside_it(world):
             path.write_bytes(it.random.randbytes(900))
         alerts = (await it.backup())["alerts"]
     (get, _), (same, accept) = (commands(each["todo"]) for each in alerts)
-    shown = [line.strip() for line in (await say(it.village, "status", status=1)).splitlines()]
+    shown = [line.strip() for line in (await say(it.village, "status")).splitlines()]
     assert get == same and sum(line.endswith(f"dds {shlex.join(get)}") for line in shown) == 2
     other, _ = await it.laptop()
     await it.dds(other, "catalog sync")
