@@ -241,3 +241,17 @@ async def reads_beyond_the_allowance_are_quoted_once(world):
 
 def test_reads_beyond_the_allowance_are_quoted_once(tmp_path):
     play(reads_beyond_the_allowance_are_quoted_once, tmp_path)
+
+
+async def half_of_the_nodes_are_lost(world):
+    it, me = await begin(world, 6)
+    await me.put("photo", data(1))
+    for host in world.nodes[3:]:
+        world.power_off(host)
+    result, _, files = await get_all(it, home=await it.users.restore(it.owner))
+    assert files == {"objects/photo": data(1)}
+    assert "the log of the buckets" in [each["what"] for each in result["uncertain"]]
+
+
+def test_logs_that_never_existed_are_not_missing_after_the_stated_losses(tmp_path):
+    play(half_of_the_nodes_are_lost, tmp_path)
