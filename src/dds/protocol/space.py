@@ -153,17 +153,35 @@ def layout(
     overloaded = [each.geometry for row in rows for each in reversed(row) if each.held_bytes_max < held_bytes]
     permitted = _distinct((*ladder, best.geometry))
     defaults = _distinct((*permitted, *overloaded))
-    free = [each.free_bytes for each in disks]
-    fitting = [each for each in defaults if holds(each, disks, max(1, data_bytes))]
-    chosen = _strongest(disks, permitted, fitting, data_bytes, best) if fitting else defaults[0]
-    is_past_safety = bool(fitting) and safe_space(fitting[0], disks) == 0  # what is stored needs its room for repair too
-    below = [each for each in ladder if each.n < chosen.n and each.m <= chosen.m]
-    with_room = sum(map(bool, free))
-    sized = [class_of(each, object_bytes).geometry for each in (chosen, *below)]
-    narrower = outage_geometries(max(with_room, chosen.n), _distinct(sized))
     online = [each for each in disks if each.is_online]
+    with_room = sum(each.free_bytes > 0 for each in disks)
+
+    def choose(size_bytes: int) -> tuple[list[Geometry], Geometry]:
+        fitting = [each for each in defaults if holds(each, disks, max(1, size_bytes))]
+        return fitting, _strongest(disks, permitted, fitting, size_bytes, best) if fitting else defaults[0]
+
+    def steps_down(chosen: Geometry) -> list[Geometry]:
+        below = [each for each in ladder if each.n < chosen.n and each.m <= chosen.m]
+        return _distinct(class_of(each, object_bytes).geometry for each in (chosen, *below))
+
+    def narrow(chosen: Geometry) -> list[Geometry]:
+        return outage_geometries(max(with_room, chosen.n), steps_down(chosen))
+
+    def holds_now(chosen: Geometry, size_bytes: int) -> bool:
+        return any(holds(each, online, max(1, size_bytes)) for each in narrow(chosen))
+
+    fitting, chosen = choose(data_bytes)
+    possible = defaults
+    if sum(each.free_bytes > 0 for each in online) < with_room:  # in an outage too, a put fits only if every smaller one does
+        _, for_little = choose(0)
+        if not holds_now(for_little, 0):
+            chosen, possible = for_little, []
+        elif not holds_now(chosen, data_bytes):
+            chosen = next((each for each in fitting if holds(each, online, data_bytes)), chosen)
+        possible = _distinct((*narrow(chosen), *possible)) if fitting else []
+    is_past_safety = bool(fitting) and safe_space(fitting[0], disks) == 0  # what is stored needs its room for repair too
+    narrower = narrow(chosen)
     name, geometry = _online(narrower, online, data_bytes if fitting else 0, width_max, held_bytes)
-    is_complete = sum(each.free_bytes > 0 for each in disks if each.is_online) == with_room
     return Layout(
         disks=tuple(disks),
         data_bytes=data_bytes,
@@ -171,9 +189,9 @@ def layout(
         geometry=geometry,
         fitting=narrower[0],
         usual=class_of(ladder[0], object_bytes).geometry,
-        ladder=tuple(_distinct(sized)),
+        ladder=tuple(steps_down(chosen)),
         narrower=tuple(narrower),
-        possible=tuple(defaults if is_complete else narrower),
+        possible=tuple(possible),
         usable_bytes=best.usable_bytes,
         safe_bytes=0 if is_past_safety else safe_space(geometry, disks),
         filled=_filled(disks, ladder[0], best),

@@ -156,6 +156,16 @@ def test_an_outage_narrows_a_put_only_as_far_as_a_fifth_of_the_nodes_requires():
     assert [geometry(20, each, 4 * TB) for each in (2, 3, 10)] == ["9+8", "4+8", "4+8"]
 
 
+@pytest.mark.parametrize(
+    ("sizes", "offline"), [((3, 282, 2, 2, 8, 2, 283, 9), {5}), ((3, 1, 7, 12, 9), {2}), ((2, 2, 2, 2, 90, 90, 90), {0, 1, 2})]
+)
+def test_in_an_outage_the_free_space_is_still_the_largest_put_that_fits(sizes, offline):
+    disks = [Disk(number, size * TB, is_online=number not in offline) for number, size in enumerate(sizes)]
+    free_bytes = layout(disks).free_bytes
+    for size in (int(TB * 1.3**step) // 4 for step in range(26)):
+        assert layout(disks, size).fits == (size <= free_bytes), size
+
+
 def test_a_seventh_node_does_not_make_the_network_smaller_by_its_dearer_geometry():
     assert layout(disks_of([TB] * 7)).usable_bytes == layout(disks_of([TB] * 6)).usable_bytes
     taken = puts_until_full(disks_of([TB] * 7))

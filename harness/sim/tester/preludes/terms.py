@@ -38,7 +38,9 @@ class Terms(Stage):
         contracts = (await self.dds(home, "contract list"))["contracts"]
         (contract,) = (each["contract"] for each in contracts if each["class_name"].startswith("custom"))
         await self.dds(world.founder, "endow", contract, 1, "--yes")
+        await self.dds(home, "contract cancel", contract, "--yes")
         await world.leap(DAY_S)
+        expect((await self.dds(home, "contract restore", contract))["segments"] > 0, "a cancellation is not undone")
         await self.dds(home, "contract cancel", contract, "--yes")
         await world.leap(28 * DAY_S)
         expect((await self.dds(world.founder, "stat", stored.content))["term"] == "paid", "an endowed object has ended")

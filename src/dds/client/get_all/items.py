@@ -16,13 +16,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from dds.client.buckets.reader import Index, read_store
+from dds.client.buckets.reader import LOG, Index, read_store
 from dds.client.discovery.former_keys import formers_among
 from dds.client.get_all.selection import Choice, Rank, choose_versions
 from dds.client.links import link_text
 from dds.client.objects.shares import origin_of
 from dds.client.read.fetch_once import FetchOnce
-from dds.client.replicated.heads.holders import Poll
+from dds.client.replicated.heads.holders import Poll, ledger_group
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import LeftOut, Progress
 from dds.client.session import ClientSession
@@ -36,7 +36,7 @@ from dds.client.uploads.reader import read_uploads
 from dds.content.anchors import ANCHOR_ROOMS, ROOT_DATA_BYTES
 from dds.content.private import Keys
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, FormatError, NotFoundError, UnavailableError
+from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.keys import SigningKey
@@ -53,6 +53,7 @@ from dds.storage.client_state.term_records import unpack_needs
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import Home
 from dds.storage.trees.portable_names import split_ending
+from dds.wire.buckets import LABEL_ENDING
 from dds.wire.catalog import CONTENT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry, decode_entry
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.histories import VersionNote
@@ -148,10 +149,14 @@ class Holdings:
         }
         for name, room_bytes in sorted(rooms):
             store = await stack.enter_async_context(read_store(self.client, name, room_bytes, salvage=True))
+            title = "the buckets" if name == DEFAULT_STORE else f"the store {name}"
+            store = await self._doubting_unregistered(store, store.value.key, title)
             if (store.value.root.store or store.gaps) and not await self._is_removed(store.value.key):
-                title = "the buckets" if name == DEFAULT_STORE else f"the store {name}"
                 self.stores[name if name not in self.stores else f"{name}-{room_bytes}"] = self._noting(store, title)
         uploads = await stack.enter_async_context(read_uploads(self.client, salvage=True))
+        uploads = await self._doubting_unregistered(
+            uploads, self.client.logs.key(STORE_NAME + LABEL_ENDING, ROOM_BYTES), "the uploads"
+        )
         self.uploads = self._noting(uploads, "the uploads")
         self.has_uploads = bool(uploads.needs or uploads.gaps or next(self.uploads.users(), None))
         self._expect_logs(has_posts_log=has_posts_log)
@@ -162,6 +167,19 @@ class Holdings:
             if each.kind in TREE_KINDS and each.content_bytes != ANCHOR_BYTES and not is_anchor_size(each.content_bytes):
                 references = (stated(Role.PUT, cid_text(each.content)),)
                 self.objects[each.content] = _Stored(references, each.kind, each.content_bytes, each.created_ms, 0, None)
+
+    async def _doubting_unregistered(self, state: State[T], log: LogKey, store: str = "") -> State[T]:
+        """A log that neither the ledger, the catalog nor a reachable node knows is not missing; others may still have it."""
+        ledger = self.client.network.configured_ledger()
+        if ledger is None or [each.what for each in state.gaps] not in ([LOG], [POSTS_LOG]):
+            return state
+        anchor = await asyncio.to_thread(lambda: log.anchor)
+        if not isinstance(state.gaps[0].error, NotEnoughNodes) or state.doubts or anchor.content in self.objects:
+            return state
+        with suppress(DDSError):
+            if await ledger_group(ledger, anchor.segment) is None and not await self.client.logs.has_lapsed(log):
+                return State(self._noting(State(state.value, doubts=state.gaps), store))
+        return state
 
     async def _is_removed(self, log: LogKey) -> bool:
         """Its holders keep a removed log for weeks."""
@@ -202,6 +220,7 @@ class Holdings:
     async def _read_posts(self) -> bool:
         """Returns whether anything is known of the log."""
         state = await read_posts(self.client.logs, self.client.posts.log.key, or_claimed=True)
+        state = await self._doubting_unregistered(state, self.client.posts.log.key)
         for each in self._noting(state).posts:
             entry = each.entry
             size_bytes = entry.tree.content_bytes

@@ -238,7 +238,7 @@ async def inherit_unlisted(succession: Succession) -> None:
 
 def _expired(succession: Succession, entries: Mapping[CID, Entry]) -> list[CID]:
     """What has expired since the theft may have lacked only the money that the thief took."""
-    ended = succession.estate.since["refund"] | succession.estate.since["returned"]
+    ended = {at for name in ("refund", "refund-held", "returned") for at in succession.estate.since[name]}
     return [cid for cid, each in entries.items() if not ended.isdisjoint(unpack_needs(each.needs or b""))]
 
 

@@ -108,9 +108,12 @@ async def _require_means(network: Network, ledger: LedgerClient) -> None:
     """The move stops the root from storing before it stores anything itself, so it must not begin unless it can."""
     if not await balance_of(ledger, network.key.public):
         raise InputError("this account has no tokens, and the move needs a few", hint="see: dds wallet show")
-    nodes = (await read_offered(ledger, SSN, enough=SAMPLE_NODES)).ids.values()
+    offered = await read_offered(ledger, SSN, enough=SAMPLE_NODES)
+    nodes = [offered.ids[each.number] for each in offered.disks if each.is_online]
     if (answering := await Pings().count_among(network, nodes, NODES_MIN)) < NODES_MIN:
-        found = f"the network has {len(nodes)}" if len(nodes) < NODES_MIN else f"only {answering} of {len(nodes)} answer"
+        count = len(offered.disks)
+        found = f"only {answering} of {count} answer" + " and take new data at today's price" * (len(nodes) < count)
+        found = f"the network has {count}" if count < NODES_MIN else found
         raise UnavailableError(
             f"a working key needs {NODES_MIN} storage nodes, and {found}",
             hint="nothing has changed; try again when more nodes are running",

@@ -420,7 +420,8 @@ def quote_lines(offer: Offer) -> list[str]:
     if offer.keeps_ms:
         label, otherwise = "quote to keep all that the earlier copy has", "; the copy that is dropped is refunded"
     if offer.is_extension:
-        return [f"quote to keep what is stored for {length} from now, and go on: at most {short_tokens(quote.total, up=True)}"]
+        purpose = f"{'seal' if offer.sealed else 'keep'} what is stored for {length} from now"
+        return [f"quote to {purpose}, and go on: at most {short_tokens(quote.total, up=True)}"]
     readers = _readers(offer.private)
     if offer.per_gib:
         price = short_tokens(offer.per_gib, up=True)
