@@ -124,6 +124,7 @@ async def an_empty_source_follows_data_only_on_request(world):
         await world.embed(it.home, "refused").call(put())
     assert counts(it.home, "disk") == [1]
     await world.embed(it.home, "allowed").call(put(allow_empty=True))
+    (folder / ".mounted").unlink()  # a put that would leave out all its files is always refused
     await it.dds(it.home, "put", folder, "--yes")
     assert counts(it.home, "disk") == [2]
 

@@ -96,7 +96,7 @@ class Money(Stage):
     async def vouchers(self) -> None:
         """An S3 server pays for its reads without a quote, and the nodes redeem its vouchers."""
         owner = self._users.all[0]
-        await self._buckets.put((2 * MIB,))
+        await self._buckets.put((4 * MIB,))  # debts below 1 MiB wait for more, and three nodes may share the read
         await self._buckets.maintain()
         await self._buckets.stop()
         async with self._small_allowance():
@@ -105,7 +105,7 @@ class Money(Stage):
             problem = "the S3 server does not start" if server is None else await self._buckets.check(server)
             expect(not problem, problem)
             await self._buckets.stop()
-        self._earned("retrieval", 2 * MIB)
+        self._earned("retrieval", 4 * MIB)
 
     def _earned(self, event: str, read_bytes: int) -> int:
         """Hedged requests may fetch some fragments twice."""
