@@ -33,7 +33,7 @@ from dds.runtime.logs import TOLD
 from dds.runtime.proxies import LOOPBACK, Proxies
 from dds.runtime.relay import Relay, receiving
 from dds.runtime.tasks import within
-from dds.runtime.workers import NOW, Wait, Worker
+from dds.runtime.workers import NOW, Wait, Worker, in_background
 from dds.s3.core.rights import AccessKey
 from dds.s3.keys import Keys
 from dds.s3.server import REQUESTS_MAX, S3Server
@@ -137,6 +137,9 @@ class Hosted:
     stores: Stores
     obstacle: DDSError | None = None  # why it is not the writer
     gate: Gate = field(default_factory=Gate)
+    _seen: int = 0  # while it is not the writer: the log's newest position
+    _loaded: int = 0  # `_seen` before the snapshot was read; one holder may show a record that never counted
+    _is_quiet: bool = False  # `_seen` has not grown since the look before
 
     @property
     def store(self) -> Store:
@@ -159,7 +162,10 @@ class Hosted:
 
     async def _write(self, warn: Callable[[str], None]) -> None:
         if self.obstacle is not None:
-            await self._become_writer(warn)
+            self._seen = self._loaded = 0
+            looking = Worker(self.look_for_changes, Wait(FOLLOW_EVERY_S), tolerate=logging.DEBUG)
+            async with in_background({"s3-changes": looking}):  # an attempt hangs if the ledger does
+                await self._become_writer(warn)
         try:
             await self._watcher(warn)()
         except Outdated as error:
@@ -237,6 +243,16 @@ class Hosted:
         elif self.store.position != end:
             self.keys.restore(self.store)
 
+    async def look_for_changes(self) -> None:
+        """For a server that waits to take over: stop answering once another one has written. Raises NotEnoughNodes."""
+        position = await self.store.newest_position()
+        self._is_quiet = position <= self._seen
+        self._seen = max(self._seen, position)
+        self._judge()
+
+    def _judge(self) -> None:
+        self.server.is_outdated = not self.store.is_writer and self._seen > max(self._loaded, self.store.position)
+
     async def _become_writer(self, warn: Callable[[str], None]) -> None:
         reported = ""
         while (obstacle := self.obstacle) is not None:
@@ -255,13 +271,17 @@ class Hosted:
             self.obstacle = None
         except TRANSIENT as error:
             self.obstacle = error
-            if self.store.missing or self.store.failure is not None:
+            if self.store.missing or self.store.failure is not None or (self.server.is_outdated and self._is_quiet):
                 with suppress(*TRANSIENT):
-                    await self._serve(await self.stores.snapshot(error))
+                    seen = self._seen
+                    newer = await self.stores.snapshot(error)
+                    self._loaded = seen
+                    await self._serve(newer)
 
     async def _serve(self, store: Store) -> None:
         self.keys.restore(store)
         self.server.store = store
+        self._judge()
         await self.stores.close(but=store)
 
     async def close_store(self) -> Reopen | None:

@@ -87,6 +87,7 @@ class S3Server:
 
     Attributes:
         is_behind: a replica cannot follow the writer now.
+        is_outdated: another server has changed the store since this one's snapshot.
     """
 
     def __init__(
@@ -103,7 +104,7 @@ class S3Server:
     ) -> None:
         self.store, self._keys, self._owner, self._domains = store, keys, owner, tuple(domains)
         self._requests_max, self._stalled_s, self._proxies = requests_max, stalled_s, proxies or Proxies()
-        self._is_replica, self.is_behind = is_replica, False
+        self._is_replica, self.is_behind, self.is_outdated = is_replica, False, False
         self._active: set[_Exchange] = set()
         self._files = FileStreams()
         self.port = 0  # that it listens on; a relayed request does not show it
@@ -144,6 +145,8 @@ class S3Server:
             return await self._health(request.key)
         if len(self._active) > self._requests_max:
             raise S3Error("SlowDown", "Please reduce your request rate.")
+        if self.is_outdated:
+            raise S3Error("ServiceUnavailable", "Another server is writing to the buckets, and this one cannot take over yet.")
         granted = self._cors(request, headers)
         if request.method == "OPTIONS":
             return self._preflight(request, is_granted=granted)
@@ -192,7 +195,8 @@ class S3Server:
             raise S3Error("NoSuchKey", f"The health checks are /{HEALTH} and /{HEALTH}/writes.")
         health = self.store.health
         await probe(*health.of_reading, *(health.of_writing if check else ()), unawaited=health.of_writing)
-        reads = self.store.failure is None and not self.store.missing and not self.is_behind and health.can_read
+        is_current = not (self.is_behind or self.is_outdated)
+        reads = self.store.failure is None and not self.store.missing and is_current and health.can_read
         state = {"reads": reads, "writes": reads and self.store.is_writer and health.can_write}
         headers = {"Content-Type": "application/json", "Cache-Control": "no-store"}
         return Reply(200 if state[check or "reads"] else 503, headers, json.dumps(state).encode() + b"\n")

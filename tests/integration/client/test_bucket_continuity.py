@@ -8,13 +8,17 @@ from pathlib import Path
 import pytest
 
 from dds.client.buckets import journal
+from dds.client.buckets.finding import Finder
 from dds.client.buckets.upkeep import Upkeep
+from dds.client.replicated.log.holders import Holders
+from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.logs import Logs
 from dds.primitives.errors import NotEnoughNodes, NotFoundError, UnavailableError
 from dds.protocol.buckets.errors import Damaged
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.transport.routes import Request, Response
+from dds.wire.heads import HEADS_PATH
 from dds.wire.log import LOG_PATH
 from tests.support.network.bucket_kit import (
     ROOM_BYTES,
@@ -153,6 +157,34 @@ async def test_a_new_home_does_not_create_a_store_whose_log_only_the_ledger_has_
             await machine(paid, "new").__aenter__()
         async with machine(paid, "new", read_only=True, partial=True) as (_, snapshot):
             assert await everything(snapshot) == {"post": b"post"}
+
+
+async def test_a_new_home_asks_the_catalog_before_it_creates_a_store(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def find(logs: Logs, key: LogKey) -> Holders | None:
+        """As after a rollback that no node has reported yet."""
+        return None if key.label.endswith(".buckets") else await real(logs, key)
+
+    async def nobody(_: object) -> None:
+        """Its holders are silent."""
+
+    real = Logs._find
+    async with paid_network(tmp_path, 3) as paid:
+        async with machine(paid, "writer") as (client, store):
+            await store.create_bucket("media")
+            set_catalog_mode(client.home, CatalogMode.ON)
+            await client.catalog_sync.sync()
+        monkeypatch.setattr(Logs, "_find", find)
+        monkeypatch.setattr(Finder, "_is_still_held", nobody)
+        with pytest.raises(NotFoundError, match="which the catalog lists"):
+            await machine(paid, "new").__aenter__()
+
+
+async def test_a_first_start_does_not_wait_for_silent_nodes(tmp_path: Path) -> None:
+    async with paid_network(tmp_path, 9) as paid:
+        for node in paid.nodes[:3]:
+            node.lies["POST", HEADS_PATH] = down
+        async with machine(paid, "writer") as (_, store):
+            await store.create_bucket("media")
 
 
 async def test_a_pack_that_another_home_has_released_is_no_failure(tmp_path: Path) -> None:

@@ -11,22 +11,27 @@ from dataclasses import dataclass
 
 from dds.client.buckets.packs import BucketPacks, paying
 from dds.client.objects.expiry import RECOVER
-from dds.client.replicated.log.holders import Holders
+from dds.client.replicated.heads.holders import Poll
+from dds.client.replicated.log.holders import SHORT_HINT, Holders
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.replay import Fetched, Logged, Salvage, read_chain, salvage_from
 from dds.client.session import ClientSession
+from dds.ledger.records import CHAIN, ROLLBACKS, is_recovery_open
+from dds.placement.sizing import NODES_MIN
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import (
     FormatError,
     InputError,
     LedgerRefused,
+    NotEnoughNodes,
     NotFoundError,
     UnavailableError,
     UnsupportedVersion,
 )
 from dds.primitives.text import counted
 from dds.protocol.buckets.continuity import Stretch, records_lost
-from dds.protocol.log import marks_of
+from dds.protocol.log import marks_of, tail_of
+from dds.protocol.lookup import Presence, after_poll
 from dds.storage.client_state.bucket_progress import ProgressFile
 from dds.wire.buckets import Commit, Progress, Root, commit_of, from_records, root_of
 from dds.wire.log import Report
@@ -113,31 +118,66 @@ class Finder:
         """Store the anchor of a new store, after `look` has found none.
 
         Raises:
-            NotFoundError: a store exists, but its log was not found. OutOfMoney. As `ClientSession.put`.
+            NotFoundError: a store exists, but its log was not found. NotEnoughNodes: one may exist.
+            OutOfMoney. As `ClientSession.put`.
         """
+        await self._client.refresh_catalog()  # another home may have listed it
         if await asyncio.to_thread(self._client.catalog.content, anchor := self._key.anchor.content) is not None:
             hint = (
                 f"{RECOVER}; if its term ended over 60 days ago, 'dds s3 repair' saves what is left, "
                 f"and 'dds rm --force {cid_text(anchor)}' starts with empty buckets"
             )
-            raise NotFoundError("the log of the buckets, which this home has used, cannot be found", hint=hint)
+            raise NotFoundError("the log of the buckets, which the catalog lists, cannot be found", hint=hint)
         if await self._is_still_held():
             hint = f"in the home of the last server: {RECOVER}; otherwise run 'dds s3 repair'"
             raise NotFoundError("nodes hold the log of the buckets, but the ledger does not list it", hint=hint)
+        await self._require_answers_after_rollback()
         self.reached, self._has_packs = Progress(), False
         await asyncio.to_thread(self.progress.write, self.reached)
         with paying():
             await self._client.logs.keep(self._key, self._packs.options, None)
 
+    async def _require_answers_after_rollback(self) -> None:
+        """A restored ledger proves no absence, so only the nodes can."""
+        if (ledger := self._client.network.configured_ledger()) is None:
+            return
+        chain, until = await ledger.find_many([(CHAIN, b""), (ROLLBACKS, b"")])
+        if not is_recovery_open(until, chain.epoch):
+            return
+        poll = Poll(self._client.network, self._key.anchor.segment, b"")
+        await poll.search(lambda: poll.claimed is not None)
+        if poll.claimed is None:
+            options = self._packs.options
+            width = min(NODES_MIN, options.k + options.m) if options.k and options.m else NODES_MIN
+            if after_poll(len(poll.asked), poll.silent, width) is Presence.ABSENT:
+                return
+        elif (holders := await self._claimants()) is not None:
+            answers = await holders.survey(Report.TAIL, thorough=True)
+            if holders.has_quorum(answers) and not marks_of(answers.values()).truncation.value.note:
+                return
+        message = "the ledger was restored and may have forgotten the buckets, and nodes that may hold them do not answer"
+        raise NotEnoughNodes(message, hint=SHORT_HINT)
+
     async def _is_still_held(self) -> bool:
-        if self._client.network.configured_ledger() is None or (holders := await self._claimants()) is None:
-            return False
-        return bool(marks_of((await holders.survey(Report.TAIL)).values()).truncation.value.note)
+        return self._client.network.configured_ledger() is not None and bool((await tip_of(self._client, self._key))[0])
 
     async def _claimants(self) -> Holders | None:
-        key = self._key
-        holders = Holders(self._client.network, None, key.anchor.segment, key.signer.public, key.room_bytes)
-        return holders if await holders.find() else None
+        return await _claimants(self._client, self._key)
+
+
+async def _claimants(client: ClientSession, key: LogKey) -> Holders | None:
+    holders = Holders(client.network, None, key.anchor.segment, key.signer.public, key.room_bytes)
+    return holders if await holders.find() else None
+
+
+async def tip_of(client: ClientSession, key: LogKey) -> tuple[bytes, int]:
+    """The newest note and end that any holder shows, without the ledger or a quorum. Writers have signed both, so they prove
+    that the log has got this far, but not that it ends there. Raises NotEnoughNodes if most nodes do not answer.
+    """
+    if (holders := await _claimants(client, key)) is None:
+        return b"", 0
+    replicas = (await holders.survey(Report.TAIL)).values()
+    return marks_of(replicas).truncation.value.note, tail_of(replicas).end.position
 
 
 def read_commits(secret: bytes, records: Iterable[Logged], *, distrusts: bool = False) -> tuple[list[Commit], int]:

@@ -16,11 +16,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple, TypeVar
 
-from dds.client.buckets.finding import read_commits
+from dds.client.buckets.finding import read_commits, tip_of
 from dds.client.replicated.log.keys import LogKey
 from dds.client.replicated.log.writer import Log
 from dds.client.session import ClientSession
-from dds.primitives.errors import DDSError, LimitError, LogFenced, StorageError, UnavailableError
+from dds.primitives.errors import DDSError, LimitError, LogFenced, NotEnoughNodes, RemoteError, StorageError, UnavailableError
 from dds.primitives.units import KIB
 from dds.protocol.buckets.changes import Overlay, Transaction
 from dds.protocol.buckets.continuity import InDoubt, Stretch, Verdict, compare, is_taken_over
@@ -300,7 +300,13 @@ class Journal:
 
     async def _check_turn(self) -> None:
         """Raise Fenced if another writer has taken over. Does not open the log, which would fence that writer."""
-        seen = await self._client.logs.read_what_is_left(self.key)
+        try:
+            seen = await self._client.logs.read_what_is_left(self.key)
+        except RemoteError:  # another machine may still reach the ledger
+            with suppress(NotEnoughNodes):
+                if is_taken_over(self.root, root_of(self._secret, (await tip_of(self._client, self.key))[0])):
+                    raise Fenced from None
+            raise
         if seen is not None and is_taken_over(self.root, root_of(self._secret, seen.note)):
             raise Fenced
 

@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from dds.client.buckets.bodies import Bodies, Body
 from dds.client.buckets.checkpoints import Checkpoints
-from dds.client.buckets.finding import Found
+from dds.client.buckets.finding import Found, tip_of
 from dds.client.buckets.health import StoreHealth
 from dds.client.buckets.journal import MOVE_BYTES, Journal
 from dds.client.buckets.layers import described
@@ -219,6 +219,10 @@ class Store(View):
             return False
         self.missing += await self._follow(found)  # applying a commit twice changes nothing
         return not self.missing
+
+    async def newest_position(self) -> int:
+        """How far any writer has got, as `position`. Needs no ledger. Raises as `tip_of`."""
+        return (await tip_of(self._client, self._key))[1]
 
     async def take_over(self, *, upkeep: bool = True, preload: Sequence[KeyRange] | None = None) -> None:
         """Become the writer, for `open_store`. A running writer is fenced only if the whole store is readable."""
