@@ -15,6 +15,7 @@ from dds.client.catalog_check import check_catalog
 from dds.client.keys.build_keys import create_build_key
 from dds.client.payment.executor import Executor
 from dds.client.payment.put_payment import PutPayment
+from dds.client.replicated.log.writer import Log
 from dds.client.results import PutOptions
 from dds.client.session import open_client
 from dds.client.sites import sites
@@ -224,6 +225,40 @@ async def test_a_sweep_keeps_a_newer_record_whose_publication_failed_until_the_n
         assert await uploads.sweep() == 0
         await uploads.publish(key, record(3))
         assert await uploads.sweep() == 2
+
+
+@pytest.mark.parametrize("is_packed", [False, True])
+@pytest.mark.parametrize("step", ["remove", "append", "erase"])
+async def test_the_sweep_of_a_replaced_gateway_spares_a_small_blob_that_its_successor_has_taken_again(
+    tmp_path, monkeypatch, step, is_packed
+):
+    data = Random(1).randbytes(5000)
+    received = Received(sha256(data).hex(), len(data), "a/b", data)
+    taken = []
+
+    async def take_over():
+        async with open_uploads(b, Policy(is_open=True)) as successor:
+            taken.append((await successor.add("a" * 64, received))[0].blob.content)
+
+    async with two_homes(tmp_path, CatalogMode.UNSET) as (paid, a, b):
+        with suppress(Fenced):
+            async with open_uploads(a, Policy(is_open=True)) as uploads:
+                await uploads.add("a" * 64, received)
+                if is_packed:
+                    await a.posts.pack()
+                await uploads.delete("a" * 64, received.digest)
+                appending = (Executor, "release") if is_packed else (Log, "append")
+                places = {"remove": (a, "remove"), "append": appending, "erase": (uploads, "_withdraw")}
+                before(monkeypatch, *places[step], take_over)
+                await uploads.sweep()
+        (content,) = taken
+        async with open_uploads(b, Policy(is_open=True)) as successor:
+            await successor.sweep()
+            await b.posts.pack()
+        assert b.catalog.references(content) and is_paid(paid, segment_of(b, content))
+        async with open_client(home_on(paid, "c")) as stranger:
+            await stranger.get(content, tmp_path / "out")
+        assert (tmp_path / "out").read_bytes() == data
 
 
 async def test_the_sweep_of_a_replaced_gateway_spares_a_blob_that_its_successor_has_taken_again(tmp_path, monkeypatch):

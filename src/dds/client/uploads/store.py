@@ -31,6 +31,7 @@ from dds.client.objects.paid import paid_ends
 from dds.client.recent_work import PROBE_BYTES, RecentWork
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
+from dds.client.stores.posts.post_log import only_while
 from dds.client.write.earlier_copy import refer_to
 from dds.client.write.storing import BytesSource
 from dds.content.block import Block, Built
@@ -416,7 +417,7 @@ class Uploads:
 
     async def _remove(self, contents: list[CID], put_ms: Mapping[CID, int]) -> None:
         """A removal merges the network's catalog. It may find some already gone, or put again since `put_ms` by a gateway
-        that has just taken over.
+        that has just taken over. A record in the log of posts removes all before it, so it needs a proof that none has.
         """
 
         def which(content: CID, reference: Reference) -> bool:
@@ -425,7 +426,8 @@ class Uploads:
             return not is_put_again and reference.role == Role.UPLOAD
 
         try:
-            await self._client.remove(contents, which=which)
+            with only_while(lambda: self.commit(lambda rows: None)):
+                await self._client.remove(contents, which=which)
         except InputError:
             if await asyncio.to_thread(all, map(self._listed, contents)):
                 raise

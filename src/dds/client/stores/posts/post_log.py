@@ -7,7 +7,10 @@ from __future__ import annotations
 import asyncio
 import os
 import random
-from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -101,6 +104,36 @@ def last_puts(key: LogKey, records: Collection[Logged]) -> dict[CID, tuple[int, 
     notes = ((open_note(key.signer.seed, each.data), each.position) for each in records)
     last = {CID(note.content): (position, note.entry) for note, position in notes}
     return {content: (position, entry.name) for content, (position, entry) in last.items() if entry is not None}
+
+
+@dataclass(slots=True)
+class _Condition:
+    check: Callable[[], Awaitable[object]] | None  # None: it is over, but a task has inherited it
+    checked: Log | None = None
+    checking: asyncio.Lock = field(default_factory=asyncio.Lock)
+
+    async def require(self, opened: Log) -> None:
+        async with self.checking:
+            if self.check is not None and opened is not self.checked:
+                await self.check()
+                self.checked = opened
+
+
+_condition: Final = ContextVar[_Condition | None]("condition of the log of posts", default=None)
+
+
+@contextmanager
+def only_while(check: Callable[[], Awaitable[object]]) -> Iterator[None]:
+    """Make this task's uses of the log conditional: `check` runs between opening the log and using it, and may raise.
+
+    Whoever writes to the log after the check fences this writer, which then opens it and checks again.
+    """
+    token = _condition.set(condition := _Condition(check))
+    try:
+        yield
+    finally:
+        condition.check = None
+        _condition.reset(token)
 
 
 class PostLog:
@@ -203,7 +236,10 @@ class PostLog:
         attempt = 0
         while True:
             try:
-                return await action(await self.open())
+                opened = await self.open()
+                if (condition := _condition.get()) is not None:
+                    await condition.require(opened)
+                return await action(opened)
             except LogFenced, LogBehind:
                 if (attempt := attempt + 1) == ATTEMPTS_MAX:
                     raise
