@@ -5,16 +5,23 @@ from random import Random
 
 import pytest
 
+from dds.api.client import Client
 from dds.apps.cli.common.ledger_session import LedgerSession
+from dds.client.alerts.notices import read_notices
+from dds.client.buckets.store import open_store
 from dds.client.objects.renewal import Renewal
+from dds.client.results import PutOptions
+from dds.client.session import open_client
 from dds.client.stores.posts.posts import Posts
-from dds.primitives.errors import UnavailableError
+from dds.primitives.errors import NotEnoughNodes, NotFoundError, UnavailableError
+from dds.primitives.ids import id_text
 from harness.sim.tester.faults import ROLLBACK_NOTICED_S, ROLLBACK_REPORTED_S
 from harness.sim.tester.objects import Objects
 from harness.sim.tester.users import require
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_setup import Laptop, saying
-from tests.sim.test_small_networks import village
+from tests.sim.test_small_networks import node_id, village
+from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
 
 
@@ -33,30 +40,116 @@ async def ledger_forgets_a_put(world):
     await put(it, "earlier")
     snapshot = world.snapshot(world.ledger)
     photo = await put(it, "photo")
+    await roll_back(world, snapshot)
+    return it, photo
+
+
+async def roll_back(world, snapshot):
     await world.pass_epochs(1)
     world.restore_ledger(world.ledger, snapshot)
     await world.leap(3600)
     await world.start(world.ledger).started()
     await world.leap(ROLLBACK_NOTICED_S)
     await asyncio.sleep(ROLLBACK_REPORTED_S)
-    return it, photo
 
 
-async def the_daily_check_registers_it_again(world, has_daemon):
+async def the_daily_check_registers_it_again(world, user):
+    async def program():
+        async with Client(it.home.home.root):
+            pass
+
     it, photo = await ledger_forgets_a_put(world)
     await world.leap(2 * DAY_S)
-    if has_daemon:
+    if user == "daemon":
         assert await Objects(it.users).start_daemon(it.home)
         await asyncio.sleep(200)
+    elif user == "python":
+        await world.embed(it.home, "program").call(program())
     else:
         await it.dds(it.home, "stat", "earlier")
     found = await it.dds(world.founder, "stat", photo["content"])
     assert found["term"] == "paid" and found["paid_until_ms"] >= photo["payment"]["until_ms"] - 2 * 3_600_000
 
 
-@pytest.mark.parametrize("has_daemon", [True, False])
-def test_what_a_restored_ledger_forgot_is_registered_again_unasked(tmp_path, has_daemon):
-    play(the_daily_check_registers_it_again, tmp_path, has_daemon)
+@pytest.mark.parametrize("user", ["daemon", "command", "python"])
+def test_what_a_restored_ledger_forgot_is_registered_again_unasked(tmp_path, user):
+    play(the_daily_check_registers_it_again, tmp_path, user)
+
+
+async def ledger_forgets_a_built_version(world):
+    it, builder = await village(world, 4, with_content=False), world.new_host("builder")
+    await it.dds(it.home, "publish", it.users.write({"a": b"one"}, "v1"), "--name", "blog", "--yes")
+    await it.dds(it.home, "site key", "blog", "--out", builder.home.root, "--budget", 5)
+    snapshot = world.snapshot(world.ledger)
+    live = await it.dds(builder, "publish", it.users.write({"a": Random(1).randbytes(200_000)}, "v2"), "--name", "blog")
+    await roll_back(world, snapshot)
+    await world.leap(2 * DAY_S)
+    await it.dds(it.home, "list")
+    assert (await it.dds(world.founder, "stat", live["content"]))["term"] == "paid"
+
+
+def test_the_live_version_of_a_build_key_is_registered_again_unasked(tmp_path):
+    play(ledger_forgets_a_built_version, tmp_path)
+
+
+async def ledger_forgets_a_working_key(world, has_put):
+    it = await village(world, 4, with_content=False)
+    await put(it, "earlier")
+    snapshot = world.snapshot(world.ledger)
+    backup = await protect(it)
+    stored = await put(it, "photo") if has_put else None
+    await it.dds(it.home, "stat", "earlier")  # the first check is due a day after the first command
+    await roll_back(world, snapshot)
+    await world.leap(2 * DAY_S)
+    await world.dds(it.home, "stat", "earlier")
+    (notice,) = [each for each in read_notices(it.home.home, world.now_ms()) if each.code == "key-forgotten"]
+    assert "forgotten this key" in notice.found and "dds key protect --backup FILE" in notice.todo
+    await it.dds(it.home, "key protect", *backup, "--yes")
+    await world.leap(2 * DAY_S)
+    await it.dds(it.home, "stat", "earlier")
+    assert "key-forgotten" not in [each.code for each in read_notices(it.home.home, world.now_ms())]
+    assert stored is None or (await it.dds(world.founder, "stat", stored["content"]))["term"] == "paid"
+
+
+@pytest.mark.parametrize("has_put", [False, True])
+def test_a_forgotten_working_key_raises_an_alert_that_names_the_one_step_for_its_owner(tmp_path, has_put):
+    play(ledger_forgets_a_working_key, tmp_path, has_put)
+
+
+async def ledger_forgets_the_buckets(world):
+    async def start(home, name):
+        async with open_client(home.home) as client, open_store(client, name, PutOptions("custom", 2, 1)) as store:
+            if not store.buckets():
+                await store.create_bucket(home.name)
+            return [*store.buckets()], store._journal._log.holders.group.nodes
+
+    async def switch_off(nodes):
+        for host in world.nodes:
+            if node_id(host) in map(id_text, nodes):
+                await host.daemon.stop()
+
+    it = await village(world, 10, with_content=False)
+    await it.dds(it.home, "catalog off")
+    await put(it, "earlier", 200_000)
+    snapshot = world.snapshot(world.ledger)
+    _, holders = await world.embed(it.home, "server").call(start(it.home, "default"))
+    await put(it, "photo")
+    await roll_back(world, snapshot)
+    new = await it.users.restore(it.owner)
+    await switch_off(holders)
+    with pytest.raises(NotEnoughNodes, match="the ledger was restored"):
+        await world.embed(new, "server").call(start(new, "default"))
+    for host in world.nodes:
+        if node_id(host) in map(id_text, holders):
+            await world.start(host).started()
+    await world.leap(600)
+    with pytest.raises(NotFoundError, match="the ledger does not list it"):
+        await world.embed(new, "server").call(start(new, "default"))
+    assert (await world.embed(new, "server").call(start(new, "other")))[0] == [new.name]
+
+
+def test_after_a_rollback_silent_holders_do_not_make_a_store_new(tmp_path):
+    play(ledger_forgets_the_buckets, tmp_path)
 
 
 async def the_limit_leaves_it_to_the_owner(world):

@@ -9,28 +9,40 @@ import asyncio
 from typing import Final
 
 from dds.client.alerts.notices import leave_notice, withdraw_notice
+from dds.client.reupload import with_built_versions
+from dds.client.revoked import FORGOTTEN
 from dds.client.session import ClientSession
-from dds.ledger.records import CHAIN, ROLLBACKS, is_recovery_open
+from dds.ledger.records import CHAIN, ROLLBACKS, WORKING_KEYS, is_recovery_open
 from dds.ledger_client.spending import separately
 from dds.ledger_client.unattended import unattended
 from dds.primitives.errors import DDSError, RemoteError
 from dds.primitives.text import and_more
+from dds.storage.homes.working_key import working_key_of
 
 NOT_RECOVERED: Final = "not-recovered"  # the code of its notice
+KEY_FORGOTTEN: Final = "key-forgotten"  # likewise; nodes report no rollback if the ledger has lost none of their data
 RECOVERED: Final = "rollback-recovered"  # in the catalog: the last epoch of the recovery period that this home has dealt with
 
 
 async def recover_after_rollback(client: ClientSession) -> None:
-    """Does nothing unless nodes have reported a rollback. Raises DDSError if the ledger is unreachable."""
+    """Registers nothing unless nodes have reported a rollback. Raises DDSError if the ledger is unreachable."""
     if (ledger := client.network.configured_ledger()) is None:
         return
-    chain, until = await ledger.find_many([(CHAIN, b""), (ROLLBACKS, b"")])
+    chain, until, key = await ledger.find_many([(CHAIN, b""), (ROLLBACKS, b""), (WORKING_KEYS, client.network.key.public)])
+    if key is None and working_key_of(client.home) is not None:
+        # Only the root can register it and give it its money back, and the root is not on this machine.
+        found, _, todo = FORGOTTEN.partition("; ")
+        found += ", so it cannot pay for your data"
+        await asyncio.to_thread(leave_notice, client.home, KEY_FORGOTTEN, found, todo, client.network.now_ms())
+        return
+    await asyncio.to_thread(withdraw_notice, client.home, KEY_FORGOTTEN)
     care = client.catalog.care
     if not is_recovery_open(until, chain.epoch) or await asyncio.to_thread(care.due_ms, RECOVERED) == until.number:
         return
     try:
         with separately(), unattended(client.catalog.path, "registering it again"):
-            problems = [f"{row.name}: {row.problem}" for row in (await client.recover()).contents if row.problem]
+            result = await with_built_versions(client, await client.recover(), "", lambda offer: True)
+        problems = [f"{row.name}: {row.problem}" for row in result.contents if row.problem]
     except RemoteError:
         raise
     except DDSError as error:
