@@ -1,6 +1,7 @@
 """A revocation without a thief loses nothing of the buckets and uploads, whatever time its owner names."""
 
 import asyncio
+from contextlib import aclosing
 
 import pytest
 
@@ -8,9 +9,14 @@ from dds.client.buckets.reader import read_store, whole
 from dds.client.buckets.store import open_store
 from dds.client.keys.store_index import UNVERIFIED_MARK
 from dds.client.session import open_client
+from dds.client.uploads.store import Received
+from dds.gateway.blobs import Blobs
+from dds.gateway.errors import Refusal
+from dds.gateway.interfaces import nothing_refused
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
 from dds.primitives.hashing import sha256
-from dds.protocol.uploads import Access
+from dds.primitives.units import CHUNK_BYTES
+from dds.protocol.uploads import Access, charged_bytes
 from dds.runtime.dates import iso_text
 from harness.sim.tester.uploads import KEYS
 from harness.sim.tester.world import HOUR_S
@@ -225,6 +231,51 @@ async def users_go_on(world, with_erased):
 @pytest.mark.parametrize("with_erased", [True, False])
 def test_later_uploads_keep_their_owners_and_erased_ones_return_only_by_choice(tmp_path, with_erased):
     play(users_go_on, tmp_path, with_erased)
+
+
+async def a_thief_lists_other_bytes(world):
+    async def served(data):
+        async def read():
+            async with (
+                open_client(it.home.home) as client,
+                aclosing(Blobs(client.network, client, nothing_refused, uploads.owners.blob)) as blobs,
+            ):
+                answer = await blobs.answer(sha256(data).hex(), "", {}, is_head=False)
+                return sha256(b"".join([piece async for piece in answer.body]))
+
+        return await started.program.call(read())
+
+    it, _ = await begin(world)
+    gateway = it.reading._uploads
+    backup = await protect(it)
+    await gateway.upload_blob(KEYS[0], KEPT)
+    await gateway.maintain()
+    await gateway.stop()
+    since = await moment(world)
+    honest, wanted, false = (noise(name, CHUNK_BYTES + size) for name, size in [("honest", 1), ("wanted", 1), ("false", 9000)])
+    await gateway.upload_blob(KEYS[0], honest)
+    (body := world.root / "false").write_bytes(false)
+    forged = Received(sha256(wanted).hex(), len(false), "a/b", body)
+    assert await gateway._request("forgery", lambda uploads: uploads.add(KEYS[0], forged))
+    await asyncio.sleep(2)
+    it.home = world.new_host("new-server")
+    await revoke(it, since, backup)
+    await gateway.stop()
+
+    started = gateway._gateway = await gateway._start(it.home)
+    uploads = await started.program.call(started.hosted.keeper.writer())
+    assert await served(honest) == sha256(honest)
+    with pytest.raises(Refusal, match="no node has a blob"):
+        await served(wanted)
+    await gateway.upload_blob(KEYS[1], wanted)
+    assert await served(wanted) == sha256(wanted)
+    gateway._promised.owners.clear()
+    gateway._check_owners(uploads.owners, 0)
+    assert uploads.owners.total().used_bytes == sum(charged_bytes(len(each)) for each in (KEPT, honest, wanted))
+
+
+def test_a_later_upload_is_served_only_under_its_own_sha256(tmp_path):
+    play(a_thief_lists_other_bytes, tmp_path)
 
 
 async def a_replica_outlives_its_key(world):

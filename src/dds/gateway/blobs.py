@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Coroutine
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import Any, Final
 
 from cachetools import FIFOCache
 
@@ -28,6 +28,7 @@ from dds.gateway.interfaces import Contents, Refused
 from dds.gateway.reply import Answer, GatewayRequest, part_of
 from dds.gateway.types import TEXT, UNKNOWN, type_by_name
 from dds.gateway.walk import Reading, Step
+from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID, RAW, cid_from_bytes, cid_from_digest, cid_text
 from dds.primitives.errors import FormatError, InputError, IntegrityError, NotFoundError
 from dds.protocol.uploads import Blob
@@ -66,6 +67,7 @@ class Blobs:
             raise Refusal(*no)
         if blob is not None and not blob.owners:
             raise Refusal(404, "this blob was deleted")
+        blob = await self._checked(blob, digest)
         content = await self._find(single, bytes.fromhex(digest), is_head=is_head) if blob is None else CID(blob.content)
         is_sure = blob is not None or content in (single, self._verified.get(bytes.fromhex(digest)))
         asked = GatewayRequest(Place(content, content, (), False), "", wanted, is_head)
@@ -90,10 +92,25 @@ class Blobs:
     async def open(self, digest: str) -> OpenedContent:
         """Open a blob, also one that was deleted here while the network has it. Raises as `answer`."""
         single, blob = cid_from_digest(bytes.fromhex(digest), RAW), await with_rows(self.keeper, lambda: self._own(digest))
+        blob = await self._checked(blob, digest)
         async with self._opened(
             await self._find(single, bytes.fromhex(digest)) if blob is None else CID(blob.content)
         ) as opened:
             return opened
+
+    async def _checked(self, blob: Blob | None, digest: str) -> Blob | None:
+        """None if the row names a file with another SHA-256."""
+        if blob is None or not blob.is_unchecked:
+            return blob
+        content = CID(blob.content)
+
+        async def check() -> CID | None:
+            if content not in self._digests:
+                self._digests[content] = await self._hash(content)
+            return content if self._digests[content].hex() == digest else None
+
+        key = content + digest.encode(), False
+        return blob if await shielded(self._searches.get(key) or self._start(key, check)) else None
 
     def digest_of(self, content: CID) -> bytes | None:
         """The SHA-256 of a file that this gateway has hashed."""
@@ -126,9 +143,6 @@ class Blobs:
             raise Refusal(404, "no node has a blob with this SHA-256") from None
 
     def _search(self, digest: bytes, is_head: bool) -> asyncio.Task[CID | None]:
-        if len(self._searches) >= SEARCHES_MAX:
-            raise Refusal(503, "too many blobs are being looked up at once", "try again in a moment")
-
         withheld: list[NotFoundError] = []
 
         async def search() -> CID | None:
@@ -155,8 +169,15 @@ class Blobs:
             self._verified[digest] = content
             return content
 
-        task = self._searches[digest, is_head] = asyncio.create_task(search())
-        task.add_done_callback(lambda done: (self._searches.pop((digest, is_head)), done.cancelled() or done.exception()))
+        return self._start((digest, is_head), search)
+
+    def _start(
+        self, key: tuple[bytes, bool], search: Callable[[], Coroutine[Any, Any, CID | None]]
+    ) -> asyncio.Task[CID | None]:
+        if len(self._searches) >= SEARCHES_MAX:
+            raise Refusal(503, "too many blobs are being looked up at once", "try again in a moment")
+        task = self._searches[key] = asyncio.create_task(search())
+        task.add_done_callback(lambda done: (self._searches.pop(key), done.cancelled() or done.exception()))
         return task
 
     async def _hash(self, content: CID) -> bytes:

@@ -153,10 +153,9 @@ def _uploads(state: Owners, then: Owners) -> Iterator[tuple[tuple[str, str], Upl
             continue
         if is_cid(blob.content) and then.digest_of(blob.content) in (None, digest):
             is_type = len(blob.type) <= TYPE_CHARACTERS_MAX and blob.type.isascii() and blob.type.isprintable()
-            yield (
-                (key, upload.digest),
-                Upload(upload.digest, blob if is_type else replace(blob, type=UNKNOWN_TYPE), upload.uploaded_s),
-            )
+            is_unchecked = blob.size > CHUNK_BYTES and (trusted is None or trusted.is_unchecked)
+            blob = replace(blob, type=blob.type if is_type else UNKNOWN_TYPE, is_unchecked=is_unchecked)
+            yield (key, upload.digest), Upload(upload.digest, blob, upload.uploaded_s)
 
 
 def _valid(rows: Callable[[], Iterable[T]]) -> Iterator[T]:

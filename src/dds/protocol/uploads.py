@@ -121,6 +121,7 @@ class Blob(msgspec.Struct, frozen=True, array_like=True):
     deleted_ms: int = 0  # when its last owner left
     is_erased: bool = False  # it has been withdrawn since
     segments: bytes = b""  # that held it then, concatenated
+    is_unchecked: bool = False  # a thief may have written the row, so the content may have another SHA-256
 
 
 class Owned(msgspec.Struct, frozen=True, array_like=True):
@@ -311,12 +312,30 @@ class Changes(Owners):
         self.check_access(policy, key)
         if self.is_refused(new.content, digest):
             raise NotAdmitted("this blob is on this gateway's denylist")
+        if (listed := self.blob(digest)) is not None and listed.is_unchecked:
+            self._correct(digest, listed, new)
         if (found := self.upload(key, digest)) is not None:
             return found, False
         blob = before if (before := self.blob(digest)) is not None and before.owners else replace(new, owners=0, deleted_ms=0)
         size = charged_bytes(blob.size)
         self.check_room(policy, key, size, 0 if blob.owners else size)
         return self._add_owner(key, digest, blob, self._now_ms // 1000), True
+
+    def _correct(self, digest: str, listed: Blob, hashed: Blob) -> None:
+        """Give the owners of an unchecked row the bytes that have its SHA-256."""
+        if (listed.content, listed.size) == (hashed.content, hashed.size):
+            self._set(_BLOB + digest, replace(listed, is_unchecked=False))
+            return
+        self._set(_DIGEST + listed.content.hex(), None)
+        for key, _ in self.owners_of(digest):
+            self._count(key, charged_bytes(hashed.size) - charged_bytes(listed.size), 0, in_total=False)
+        if listed.owners:
+            total = self.total()
+            grown = charged_bytes(hashed.size) - charged_bytes(listed.size)
+            self._set(_TOTAL, replace(total, used_bytes=total.used_bytes + grown))
+            self._set(_BLOB + digest, replace(hashed, owners=listed.owners))
+            if hashed.size > CHUNK_BYTES:
+                self._transaction.set_setting(_DIGEST + hashed.content.hex(), bytes.fromhex(digest))
 
     def restore(self, owners: list[tuple[str, Upload]]) -> None:
         """Give one blob whose rows were lost back to its keys, whatever their quotas. A blocked key gets nothing."""
@@ -333,7 +352,7 @@ class Changes(Owners):
         """
         blob = self.blob(upload.digest)
         if blob is None or not blob.owners:
-            blob = Blob(upload.blob.content, upload.blob.size, upload.blob.type)
+            blob = Blob(upload.blob.content, upload.blob.size, upload.blob.type, is_unchecked=upload.blob.is_unchecked)
         if not self.is_refused(blob.content, upload.digest):
             self._add_owner(key, upload.digest, blob, min(max(0, upload.uploaded_s), self._now_ms // 1000))
         elif not blob.owners:
@@ -341,7 +360,8 @@ class Changes(Owners):
 
     def note_deleted(self, digest: str, blob: Blob) -> None:
         """For a blob that another state of the store has deleted."""
-        self._set(_BLOB + digest, Blob(blob.content, min(max(0, blob.size), BLOB_BYTES_MAX), "", deleted_ms=self._now_ms))
+        size = min(max(0, blob.size), BLOB_BYTES_MAX)
+        self._set(_BLOB + digest, Blob(blob.content, size, "", deleted_ms=self._now_ms, is_unchecked=True))
 
     def set_record(self, name: str, record: KeptRecord | None) -> None:
         """Counts nothing: call `recount` afterwards."""
