@@ -12,17 +12,20 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, TypeVar
 
+from dds.client.buckets.checkpoint_cost import checkpoints_cost_max
 from dds.client.buckets.reader import Index, read_points, read_store, unreadable_point, whole
 from dds.client.buckets.sponsoring import Sponsoring
 from dds.client.buckets.store import Store, open_store
 from dds.client.objects.restore_points import undo_period
+from dds.client.payment.put_terms import TERM
 from dds.client.results import PutOptions
 from dds.client.session import ClientSession
 from dds.erasure.geometry import ARCHIVE_CLASS, CUSTOM_CLASS, HOT_CLASS
+from dds.ledger_client.spending import spending_limit
 from dds.primitives.errors import InputError, LimitError
 from dds.primitives.text import counted
 from dds.primitives.time_span import Span
@@ -118,6 +121,7 @@ class Restore:
         self._since_ms = 0
         self._options = PutOptions()
         self.planned = BucketRestore()
+        self._checkpoints_cost = 0  # its part of the quote
 
     async def prepare(self, stack: AsyncExitStack) -> None:
         async with read_store(self._client, room_bytes=self._room_bytes) as state:
@@ -130,8 +134,9 @@ class Restore:
             offer = self._sponsoring.offer
             if offer is not None and offer.shortens_others:
                 self._notes.append(offer.shortens_others)
-            self._options = options_like(plan.packs.values())
-            self.planned = self._summary(index, plan, offer.total if offer else 0)
+            self._options = replace(options_like(plan.packs.values()), term=TERM)  # as quoted, whatever term the contract has
+            self._checkpoints_cost = await checkpoints_cost_max(self._client, index, plan, self._options)
+            self.planned = self._summary(index, plan, (offer.total if offer else 0) + self._checkpoints_cost)
 
     def require_no_server(self) -> None:
         """Raises InputError if `run` would stop a server of this home."""
@@ -154,11 +159,14 @@ class Restore:
             plan = self._plan(store.history)  # again, because a server may have written until now
             plan.packs = {content: store.own_pack(pack) for content, pack in plan.packs.items()}
             # Record the packs before paying, so that any later writer releases them if this one is killed.
-            await _commit(store, [*plan.packs.items()], lambda change, each: change.restore_pack(*each))
+            with spending_limit(self._checkpoints_cost) as before:
+                await _commit(store, [*plan.packs.items()], lambda change, each: change.restore_pack(*each))
             plan.give_up(await self._sponsoring.pay(plan.packs))
-            await _commit(store, [*plan.buckets.items()], lambda change, each: change.restore_bucket(*each))
-            await _commit(store, plan.versions, lambda change, it: change.restore(it.bucket, it.key, it.found, it.pieces))
-            return self._summary(store, plan, self._sponsoring.spent, started_ms)
+            with spending_limit(before.left) as after:
+                await _commit(store, [*plan.buckets.items()], lambda change, each: change.restore_bucket(*each))
+                await _commit(store, plan.versions, lambda change, it: change.restore(it.bucket, it.key, it.found, it.pieces))
+            cost = self._sponsoring.spent + before.reported.total() + after.reported.total()
+            return self._summary(store, plan, cost, started_ms)
 
     async def _open_points(self, index: Index, at_ms: int, stack: AsyncExitStack) -> None:
         """Load the points on either side of the moment. One from before a forgotten deletion would undo that too."""
