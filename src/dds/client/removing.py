@@ -40,7 +40,6 @@ from dds.protocol.histories import Version
 from dds.protocol.references import SHARED_PREFIX, Reference, Role, puts, united, version_of
 from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
-from dds.storage.homes.working_key import working_key_of
 from dds.storage.node_state.erased_copies import drop_copies
 
 HOW_TO_FINISH: Final = "a running daemon goes on with it, and so does the next removal; or run: {}"
@@ -121,7 +120,6 @@ async def remove(
         for _, note in repeats
     ]
 
-    refunds_root = working_key_of(client.home) is not None
     stored = await asyncio.to_thread(lambda: {cid for cid in gone if cid not in queued or catalog.references(cid)})
     # Heads, logs and packs are not read through their manifests.
     online = [cid for cid in gone if not (going[cid] and all(each.role.is_exclusive for each in going[cid]))]
@@ -129,7 +127,7 @@ async def remove(
 
     def explained(plan: RemovalPlan) -> RemovalPlan:
         taken = {cid: [one.name for one in each] for cid, each in going.items()}
-        return replace(plan, names=taken, warnings=warnings, refunds_root=refunds_root, readable=readable)
+        return replace(plan, names=taken, warnings=warnings, readable=readable)
 
     listed, plan = (
         [cid for cid in contents if not erase or references[cid]],
@@ -156,13 +154,13 @@ async def remove(
             await asyncio.to_thread(catalog.deleted.add, lost)  # only a restore point knew their segments
     plan = explained(plan)
     if erase:
-        plan = await _erase(client, [*contents, *unlisted], earlier.notes, plan, confirm_repack, progress)
+        plan = await _erase(client, [*contents, *unlisted], earlier, plan, confirm_repack, progress)
     elif online:
         found, offline = await _take_offline(client, online, stored)
         if problems := _problems(found, [cid for cid in online if cid in stored]):
             message = f"it is removed, but not offline yet: {'; '.join(problems)}"
             raise UnavailableError(message, hint=HOW_TO_FINISH.format("dds catalog sync"))
-        plan = replace(plan, in_log=0, readable=offline if stored or offline.notes else None)
+        plan = replace(plan, readable=offline if stored or offline.notes else None)
     return await _with_undo(client, plan)
 
 
@@ -246,7 +244,7 @@ async def _with_undo(client: ClientSession, plan: RemovalPlan) -> RemovalPlan:
 async def _erase(
     client: ClientSession,
     contents: Sequence[CID],
-    notes: Sequence[str],
+    earlier: Earlier,
     plan: RemovalPlan,
     confirm: Callable[[CompactionResult], bool],
     progress: Callable[[Progress], None],
@@ -268,9 +266,9 @@ async def _erase(
             if len(contents) == 1 and not plan.contents:
                 raise InputError(whys[cid], hint="store a version without it, and then erase each version that has it")
     staying = [f"{cid_text(cid)}: {whys[cid]}" for cid in contents if cid in whys] + ([] if purged.problems else purged.notes)
-    problems = _problems(found, contents)
+    problems = [*earlier.doubts, *_problems(found, contents)]
     problems += [f"a shared segment is not repacked yet: {each}" for each in purged.problems]
-    staying += [*notes, *unaware, *_missed(found)]
+    staying += [*earlier.notes, *unaware, *_missed(found)]
     date_ms = None
     if (
         ledger is not None
@@ -280,7 +278,7 @@ async def _erase(
     ):
         now_ms = client.network.now_ms()
         date_ms = gone_by_ms(now_ms, params.grace_ms, await _binding_notice_ms(client, params))
-    return replace(plan, in_log=0, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
+    return replace(plan, compaction=purged, erasure=Erasure(withdrawn, date_ms, staying, problems))
 
 
 async def _binding_notice_ms(client: ClientSession, params: Params) -> int:
@@ -296,7 +294,7 @@ async def _stop_serving(client: ClientSession, contents: Sequence[CID]) -> list[
     try:
         await asyncio.to_thread(drop_copies, client.home, (cid for cid in contents if not client.catalog.references(cid)))
     except DDSError as error:
-        return [f"this home's gateway may serve it for a day, unless you restart it: {error.message}"]
+        return [f"this home's gateway may serve it for 10 minutes, unless you restart it: {error.message}"]
     return []
 
 

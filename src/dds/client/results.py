@@ -136,6 +136,7 @@ class PutResult:
     link: str = field(default="", repr=False)  # the ContentID, followed by "#KEY" for private content
     origin_reachable: bool | None = None  # with ack "local": whether other machines are known to reach the daemon
     parity: int | None = None  # with ack "all": every segment survives the loss of this many nodes
+    links_losses_survived: int | None = field(default=None, kw_only=True)  # with the catalog that leads to it, as in `status`
     nines: float | None = None  # with ack "all": durability over a year (protocol/nines.py)
     unread_files: int = 0  # taken as unchanged since an earlier put, and not read in full
     changed: list[str] = field(default_factory=list)  # files that changed while they were read: their copies may be torn
@@ -148,6 +149,13 @@ class PutResult:
     degraded: list[str] = field(default_factory=list)  # the notes that `allow_degraded` would have accepted
 
     @property
+    def stated_losses(self) -> int | None:
+        """The figure for people: the most complete one that is known."""
+        return next(
+            (each for each in (self.links_losses_survived, self.losses_survived, self.parity) if each is not None), None
+        )
+
+    @property
     def warnings(self) -> list[str]:
         """One line for each entry that is not stored as it was, and for each lasting loss of safety."""
         return [
@@ -156,6 +164,10 @@ class PutResult:
             *(f"{printable(path)} is not stored: {why}; make it readable, or exclude it" for path, why in self.reasons.items()),
             *self.degraded,
         ]
+
+    def degraded_by(self, note: str, options: PutOptions) -> PutResult:
+        """Make a note on a lasting loss of safety a warning, unless the user has accepted that or no data is new."""
+        return self if options.allow_degraded or not self.encoded_bytes else replace(self, degraded=[*self.degraded, note])
 
 
 @dataclass(frozen=True, slots=True)

@@ -262,7 +262,7 @@ class ContentWriter(Reader):
             NotEnoughNodes: too few nodes accepted their fragments. Running it again resumes.
         """
         from dds.client.write.class_choice import check_exclusions
-        from dds.client.write.consent import concluded, informed
+        from dds.client.write.consent import informed
         from dds.client.write.slow_paths import warn_if_chunking_is_slow
         from dds.content.chunking import FASTCDC
 
@@ -281,9 +281,12 @@ class ContentWriter(Reader):
             elif options.keep_key:
                 raise InputError("only a file or directory can keep its key", hint="use --key-of (in Python: key_of)")
             else:
-                attempt, is_grouped = await self._route(opened, options, progress, total_bytes, salt)
+                from dds.client.write.public_streams import checked_stream
+
+                checked = await checked_stream(self._catalog, self.network.key, opened, options)
+                attempt, is_grouped = await self._route(checked, options, progress, total_bytes, salt)
                 result = await attempt(confirm)
-        return await self._after_put(concluded(result, options), is_grouped=is_grouped)
+        return await self._after_put(replace(result, private=options.is_private), is_grouped=is_grouped)
 
     async def _route(
         self,
@@ -380,10 +383,17 @@ class ContentWriter(Reader):
 
         if not result.on_network:
             return result
+        if (own := result.stated_losses) is not None:
+            result = replace(result, links_losses_survived=await self._losses_with_catalog(own))
         if result.class_name != LOGGED_CLASS:
             result = self._changed(await self._log.keep_date(result))
         async with self._group_consent if is_grouped else nullcontext():
             return await self._tiered(result)
+
+    async def _losses_with_catalog(self, own: int) -> int:
+        from dds.client.objects.put_losses import losses_with_catalog
+
+        return await asyncio.to_thread(losses_with_catalog, self.network, self._catalog, self._home, own)
 
     async def _tiered(self, result: PutResult) -> PutResult:
         return replace(result, notes=[*result.notes, *await self.allow_moves(result.content)])
@@ -410,9 +420,9 @@ class ContentWriter(Reader):
         Otherwise returns None, and the caller uses `put`.
         """
         from dds.client.write.consent import informed
-        from dds.storage.homes.key_texts import has_key
+        from dds.client.write.public_streams import reveals_key
 
-        if "posting" not in vars(self) or has_key(name, data):
+        if "posting" not in vars(self) or reveals_key(name, data, self.network.key):
             return None
         posted = await self.posting.put_bytes(name, data, options, informed(confirm, options))
         return posted and replace(posted, private=False)
@@ -476,18 +486,27 @@ class ContentWriter(Reader):
             InputError, SourceChangedError: the source or the options are invalid.
             ConfigError: the home's class policy file is invalid.
         """
+        from dds.client.discovery.ways import part_of
         from dds.client.write.class_choice import check_exclusions
         from dds.client.write.continuing import begin_version
+        from dds.protocol.safety import assess
 
         options = _with_defaults(options)
         await check_exclusions(source, options)
         if isinstance(source, Path) and self._has_history(source, options):
-            found = await self.history_for(source, options.name, is_backup=options.retention is not None)
-            options = await in_stoppable_thread(begin_version, self._catalog, found, source, options)
+            history = await self.history_for(source, options.name, is_backup=options.retention is not None)
+            options = await in_stoppable_thread(begin_version, self._catalog, history, source, options)
         may_post, may_pay = await self._log.may_post(options)
         if may_post:
-            return await self.posting.explain(source, options, may_pay=may_pay)
-        return await self.storing.explain(source, options)
+            found = await self.posting.explain(source, options, may_pay=may_pay)
+        else:
+            found = await self.storing.explain(source, options)
+        own = found.losses_survived
+        if self.network.is_small:  # whichever nodes are selected
+            nodes = self.network.storing_nodes()
+            relayed = assess([part_of(self.network, found.nodes_per_segment - own, len(nodes), nodes)]).relay_losses
+            own = own if relayed is None else min(own, relayed)
+        return replace(found, losses_survived=own, links_losses_survived=await self._losses_with_catalog(own))
 
     async def import_car(
         self,
