@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
 from dds.client.objects.home_terms import all_contents, load_terms
 from dds.client.objects.recovery import RecoveryResult
-from dds.client.objects.renewal import RenewalOffer, Renewed
+from dds.client.objects.renewal import Renewed
 from dds.client.payment.offers import Confirm, accept
 from dds.client.replicated.heads.anchors import is_anchor
 from dds.client.replicated.heads.keys import HeadKey, PublicHead
@@ -29,12 +29,11 @@ from dds.client.sites.site_head import (
     recall_head,
     write_head,
 )
-from dds.client.sites.site_parts import site_parts
 from dds.erasure.geometry import CUSTOM_CLASS, SIZED_CLASSES
 from dds.ledger_client.spending import counting
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
-from dds.protocol.references import ADDRESS_PREFIX, SITE_PREFIX, Role, foremost
+from dds.protocol.references import ADDRESS_PREFIX, Role, foremost
 from dds.storage.client_state.catalog import ContentNote
 from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import private_directory
@@ -128,21 +127,3 @@ async def _store_address(
     assert head.record is not None
     await write_head(client, now, head.history, head.ttl_s, head.record.path)  # its new holders lack the record
     return stored
-
-
-async def with_built_versions(
-    client: ClientSession, result: RecoveryResult, term: str, confirm: Callable[[RenewalOffer], bool]
-) -> RecoveryResult:
-    """Also recover the live versions that build keys have stored. Their money may be lost too, so this home pays."""
-    live = [each for each in await site_parts(client) if each.role == "live"]
-    for part in await asyncio.to_thread(lambda: [each for each in live if client.catalog.content(each.content) is None]):
-        try:
-            more = await client.recover([part.content], term, confirm=confirm)
-        except UnavailableError as error:
-            hint = f"try again later; if it stays so, publish the site {part.site} again"
-            failed = Renewed(part.content, SITE_PREFIX + part.site, None, None, error.message, hint)
-            result = replace(result, contents=[*result.contents, failed])
-        else:
-            costs = {name: getattr(result, name) + getattr(more, name) for name in ("rent", "fee", "reserve")}
-            result = replace(result, contents=[*result.contents, *more.contents], **costs)
-    return result

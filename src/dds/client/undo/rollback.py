@@ -6,17 +6,22 @@ Nodes keep such data only for a while, and nobody repairs it meanwhile. Source: 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from dds.client.alerts.notices import leave_notice, withdraw_notice
-from dds.client.reupload import with_built_versions
+from dds.client.objects.recovery import RecoveryResult
+from dds.client.objects.renewal import RenewalOffer, Renewed
 from dds.client.revoked import FORGOTTEN
 from dds.client.session import ClientSession
+from dds.client.sites.site_parts import site_parts
 from dds.ledger.records import CHAIN, ROLLBACKS, WORKING_KEYS, is_recovery_open
 from dds.ledger_client.spending import separately
 from dds.ledger_client.unattended import unattended
-from dds.primitives.errors import DDSError, RemoteError
+from dds.primitives.errors import DDSError, RemoteError, UnavailableError
 from dds.primitives.text import and_more
+from dds.protocol.references import SITE_PREFIX
 from dds.storage.homes.working_key import working_key_of
 
 NOT_RECOVERED: Final = "not-recovered"  # the code of its notice
@@ -53,3 +58,21 @@ async def recover_after_rollback(client: ClientSession) -> None:
     else:
         await asyncio.to_thread(withdraw_notice, client.home, NOT_RECOVERED)
         await asyncio.to_thread(care.set_due, RECOVERED, until.number)
+
+
+async def with_built_versions(
+    client: ClientSession, result: RecoveryResult, term: str, confirm: Callable[[RenewalOffer], bool]
+) -> RecoveryResult:
+    """Also recover the live versions that build keys have stored. Their money may be lost too, so this home pays."""
+    live = [each for each in await site_parts(client) if each.role == "live"]
+    for part in await asyncio.to_thread(lambda: [each for each in live if client.catalog.content(each.content) is None]):
+        try:
+            more = await client.recover([part.content], term, confirm=confirm)
+        except UnavailableError as error:
+            hint = f"try again later; if it stays so, publish the site {part.site} again"
+            failed = Renewed(part.content, SITE_PREFIX + part.site, None, None, error.message, hint)
+            result = replace(result, contents=[*result.contents, failed])
+        else:
+            costs = {name: getattr(result, name) + getattr(more, name) for name in ("rent", "fee", "reserve")}
+            result = replace(result, contents=[*result.contents, *more.contents], **costs)
+    return result

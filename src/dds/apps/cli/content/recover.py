@@ -60,7 +60,7 @@ def recover(
 
             is_allowed, for_put = put.with_consent(session, yes=yes, allow_degraded=allow_degraded)
             return await upload_again(client, own, PutOptions(term=term, allow_degraded=is_allowed), for_put)
-        from dds.client.reupload import with_built_versions
+        from dds.client.undo.rollback import with_built_versions
 
         result = await client.recover([*own, *others], term, confirm=confirm)
         return result if contents else await with_built_versions(client, result, term, confirm)
