@@ -251,13 +251,13 @@ async def money_comes_back(world):
     await protect(it)
     await me.put("photo", data(1), "--term", "1y")
     began_ms = world.now_ms()
-    assert "returns to your root" in await say(it, "rm photo --erase -y")
+    assert "returns to your account" in await say(it, "rm photo --erase -y")
     assert world.now_ms() - began_ms < 2000
     for command in "stake unbond 1", "stake release", "stake drain 0 1", "wallet withdraw", "contract withdraw hot all":
         await say(it, command, "-y", "--help")
 
 
-def test_an_erasure_is_prompt_and_refunds_the_root_and_withdrawals_accept_yes(tmp_path):
+def test_an_erasure_is_prompt_and_refunds_the_key_and_withdrawals_accept_yes(tmp_path):
     play(money_comes_back, tmp_path)
 
 
