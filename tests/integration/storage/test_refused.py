@@ -79,6 +79,13 @@ def test_nothing_in_the_list_is_dropped_silently(tmp_path: Path) -> None:
     assert refused.look().contents and "cannot read" in refused.look().problems[0]
 
 
+def test_a_list_of_any_length_applies_and_can_be_edited(tmp_path: Path) -> None:
+    refused = DenylistFile(tmp_path)
+    refused.path.write_text(f"# {'x' * 1022}\n" * 17_000 + f"{V1}\n")
+    assert refused.look() == Refused(frozenset({parse_cid(V1)}))
+    assert refused.add([cid_text(CONTENT)]) and refused.look().contents == {parse_cid(V1), CONTENT}
+
+
 def test_where_a_refused_content_lies_is_known_after_a_restart(tmp_path: Path) -> None:
     DenylistFile(tmp_path).add([cid_text(CONTENT)])
     refused = DenylistFile(tmp_path)

@@ -34,7 +34,6 @@ from dds.wire.codec import Message, decode, encode
 LIST_NAME: Final = "refused"
 SEGMENTS_NAME: Final = "refused-segments"
 ERASURES_NAME: Final = "erasures"  # only its size counts
-LIST_BYTES_MAX: Final = 16 * MIB  # some 200,000 lines
 SEGMENTS_BYTES_MAX: Final = 256 * MIB
 SEGMENTS_VERSION: Final = 1
 PROBLEMS_MAX: Final = 20  # lines reported individually
@@ -161,7 +160,7 @@ class DenylistFile:
             try:
                 stamp = self._current_stamp()
                 if stamp != self._stamp:
-                    self._list = self._read() if stamp != (0, 0, 0) else Refused()
+                    self._list = parse_refused(self._text()) if stamp != (0, 0, 0) else Refused()
                     self._known = self._load()
                     self._gather()
                     self._stamp, self._revision = stamp, self._revision + 1
@@ -258,7 +257,7 @@ class DenylistFile:
         """The comment of each entry that has one. Empty if the file cannot be read, which `look` reports."""
         found = {}
         with suppress(OSError):
-            for line in self._text()[0].split("\n"):
+            for line in self._text().split("\n"):
                 comment = _COMMENT.search(line)
                 if comment and (words := _words(line)) and (item := _item_or_none(words[0])):
                     found[item_text(item)] = _MARK.sub("", comment[1].strip()).strip()
@@ -266,14 +265,11 @@ class DenylistFile:
 
     def _own_text(self) -> str:
         try:
-            text, is_cut = self._text()
+            return self._text()
         except FileNotFoundError:
             return ""
         except OSError as error:
             raise ConfigError(f"cannot read {self.path}: {error.strerror}") from None
-        if is_cut:
-            raise ConfigError(f"{self.path} is larger than {LIST_BYTES_MAX >> 20} MiB", hint="shorten it in an editor")
-        return text
 
     def _write(self, text: str) -> None:
         if not self.root.exists():
@@ -287,26 +283,15 @@ class DenylistFile:
             return 0, 0, 0
         return info.st_mtime_ns, info.st_size, info.st_ino
 
-    def _text(self) -> tuple[str, bool]:
-        """The text, and whether it was cut at the size limit."""
-        with self.path.open("rb") as file:
-            return decode_list(file.read(LIST_BYTES_MAX)), bool(file.read(1))
+    def _text(self) -> str:
+        """All of it, however long: the operator has written it, and every line must apply."""
+        return decode_list(self.path.read_bytes())
 
     def _gather(self) -> None:
         found = set(self._list.segments)
         for content in self._list.contents:
             found |= self._known.get(content, frozenset())
         self._segments = frozenset(found)
-
-    def _read(self) -> Refused:
-        """
-        Raises:
-            OSError
-        """
-        text, is_cut = self._text()
-        found = parse_refused(text)
-        cut = (f"everything after the first {LIST_BYTES_MAX >> 20} MiB is ignored",) if is_cut else ()
-        return replace(found, problems=found.problems + cut)
 
     def _load(self) -> dict[CID, frozenset[SegmentID]]:
         try:
