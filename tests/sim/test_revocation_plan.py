@@ -362,3 +362,24 @@ async def the_owner_removes_before_the_theft(world):
 
 def test_what_was_removed_before_the_given_time_stays_offline(tmp_path):
     play(the_owner_removes_before_the_theft, tmp_path)
+
+
+async def the_owner_removes_a_version_before_the_theft(world, is_site):
+    it, me = await begin(world, 3)
+    backup = await protect(it)
+    folder = it.users.write({"letter": data(1)}, "desk")
+    old = await (publish(it, "withdrawn") if is_site else it.dds(it.home, "backup", folder, "--yes"))
+    (folder / "letter").write_bytes(data(2))
+    new = await (publish(it, "live") if is_site else it.dds(it.home, "backup", folder, "--yes"))
+    await wait_days(world, 2)
+    await me.put("diary", data(3))  # it writes the day's restore point
+    await (publish(it, "live", "--keep", 1) if is_site else it.dds(it.home, "rm", old["content"], "--yes"))
+    assert not await is_readable(world, it, old.get("link") or old["content"])
+    await world.leap(2 * HOUR_S)
+    await revoke(it, me, await now(world), backup)
+    assert [await is_readable(world, it, each.get("link") or each["content"]) for each in (old, new)] == [False, True]
+
+
+@pytest.mark.parametrize("is_site", [True, False])
+def test_a_version_that_was_removed_before_the_given_time_stays_offline(tmp_path, is_site):
+    play(the_owner_removes_a_version_before_the_theft, tmp_path, is_site)

@@ -415,9 +415,10 @@ def _erases(changes: Changes) -> bool:
 
 
 def _removes(changes: Changes) -> bool:
-    """Whether a user has removed an object or a site. Their old versions do not count: retention drops some at every run."""
+    """Whether a user has removed an object, a site or a version. Retention, which does so at every backup, is no user."""
     return any(
-        reference_of(each).role in (Role.PUT, Role.ADDRESS) and not any(note.is_retained for note in each.entry.versions)
+        reference_of(each).role in (Role.PUT, Role.ADDRESS, Role.VERSION)
+        and not any(note.is_dropped for note in each.entry.versions)
         for each in _tombstones(changes)
     )
 
