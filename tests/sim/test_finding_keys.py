@@ -4,7 +4,8 @@ from unittest.mock import patch
 
 import pytest
 
-from dds.client.keys import registration
+from dds.client.keys import registration, switching
+from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import id_text
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_protected_sites import publish, shown
@@ -166,3 +167,34 @@ async def the_list_of_keys_is_paid_again(world, command):
 @pytest.mark.parametrize("command", ["key protect --yes", "key add laptop"])
 def test_a_command_that_pays_for_the_list_of_keys_reports_that(tmp_path, command):
     play(the_list_of_keys_is_paid_again, tmp_path, command)
+
+
+async def the_backup_is_older_than_the_network(world):
+    it, me = await begin(world, 3)
+    (config := it.home.home.config_file).rename(aside := config.with_name("aside"))
+    backup = await back_up(it)
+    aside.rename(config)
+    await me.put("letter", data(2))
+    await it.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")
+    await me.put("diary", data(1))
+    invitation = (await it.dds(world.founder, "network invite"))["invitation"]
+    it.home = me.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key restore", *backup[1:])
+    root = it.home.home.identity()
+    with patch.object(switching, "key_to_restore", side_effect=UnavailableError("too few nodes answer")):
+        assert "--root" in await say(it, "network join", invitation, status=4)
+    assert not it.home.home.config_file.exists()
+    said = await say(it, "network join", invitation)
+    assert sorted(await me.names()) == ["diary", "letter"] and await me.get("diary") == data(1)
+    assert "working key laptop" in said and not files_with(root.seed, it.home.home.root)
+    await me.put("photo", data(3))
+
+    it.home = world.new_host("chosen")
+    await it.dds(it.home, "key restore", *backup[1:])
+    await it.dds(it.home, "key restore --root", *backup[1:])
+    await it.dds(it.home, "network join", invitation)
+    assert account(it.home) == root.public
+
+
+def test_a_root_that_was_restored_before_joining_is_not_used(tmp_path):
+    play(the_backup_is_older_than_the_network, tmp_path)

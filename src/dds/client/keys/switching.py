@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from typing import Final
 
-from dds.client.keys.restoring import key_to_restore
+from dds.client.keys.restoring import key_to_restore, restore_addresses
 from dds.client.keys.ring import key_name, secret_of
 from dds.client.objects.segment_lock import changing_segments, only_sync
 from dds.client.stores.catalog.sync import LOCK_WAIT_S
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk.fileops import disk_errors, write_atomic
@@ -18,7 +20,9 @@ from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
 from dds.storage.homes.key_backup import IDENTITY, Backup
 from dds.storage.homes.server_lock import KEYS_DIRECTORY, PAGE_KEY_FILE
-from dds.storage.homes.working_key import KeyInfo, read_key_info, write_key_info
+from dds.storage.homes.working_key import KeyInfo, read_key_info, working_key_of, write_key_info
+
+UNCHECKED_ROOT_FILE: Final = "unchecked-root"
 
 
 async def use_key(home: Home, secret: BuildSecret) -> None:
@@ -65,6 +69,28 @@ async def with_working_key(home: Home, backup: Backup, name: str, *, replaces: b
         await use_key(home, secret)
     await asyncio.to_thread(write_key_info, home, secret.info)
     return replace(backup, seeds={**backup.seeds, IDENTITY: secret.seed})
+
+
+def note_unchecked_root(home: Home, is_unchecked: bool) -> None:
+    """Whether the root was restored without a network that could have told where it has moved."""
+    if is_unchecked:
+        write_atomic(home.root / UNCHECKED_ROOT_FILE, b"")
+    else:
+        with disk_errors(f"cleaning {home.root}"):
+            (home.root / UNCHECKED_ROOT_FILE).unlink(missing_ok=True)
+
+
+async def finish_restore(home: Home) -> str:
+    """Replace an unchecked root by the key to which it has moved, and return that key's name. Raises as `key_to_restore`."""
+    if not (home.root / UNCHECKED_ROOT_FILE).exists():
+        return ""
+    root = home.identity()
+    if (key := None if working_key_of(home) else await key_to_restore(home, root, "")) is not None:
+        await switch_home(home, secret_of(root, key.name, key.salt, home.client_config()))
+        with suppress(DDSError):  # the ledger has them too
+            await restore_addresses(home, root)
+    await asyncio.to_thread(note_unchecked_root, home, False)
+    return "" if key is None else key.name
 
 
 def _succeeds(new: KeyInfo | None, old: KeyInfo | None) -> bool:

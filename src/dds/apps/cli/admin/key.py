@@ -149,6 +149,7 @@ def restore(
     'dds repair'. If the ledger was rolled back or replaced, use 'dds recover'.
     """
     from dds.client.keys.ring import key_name
+    from dds.client.keys.switching import note_unchecked_root
     from dds.storage.homes.key_backup import write_keys
     from dds.storage.homes.working_key import working_key_of
 
@@ -170,8 +171,8 @@ def restore(
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
         after_restore(session)
-        if not (root or home.config_file.exists()):
-            _warn(session, "this is the root key; if you have protected it, run 'dds key protect --backup FILE' after joining")
+        if root or not home.config_file.exists():
+            note_unchecked_root(home, not root)
         if identity is not None and working_key_of(home) is not None:
             _restore_addresses(session, home, identity)
         sync_further_keys(session, identity)

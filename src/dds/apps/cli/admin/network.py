@@ -196,8 +196,11 @@ def join(
     options = NodeOptions(advertise, port, capacity, region, operator, archive, node_name, is_guided)
     planned = plan_node(session, home, invitation.network, options) if node and not is_restoring else None
     found, own = run_async(survey(invitation), verbose=session.verbose), node_key(home).public if daemon else b""
+    is_first = not home.config_file.exists()
     write_client_config(home.config_file, merged(known, found, own))
     remember_hosts(home.client_config(), found)
+    if not is_restoring:
+        _finish_restore(session, home, is_first=is_first)
     if daemon is not None and planned is None:
         remember_hosts(merged(daemon, found, own), found)
         update_node(session, home, merged(daemon, found, own))
@@ -211,6 +214,22 @@ def join(
     session.result(data, f"joined {invitation.network}" + (f" with {kind} node" if node else ""))
     if is_guided:
         offer_safeguards(session)
+
+
+def _finish_restore(session: Session, home: Home, *, is_first: bool) -> None:
+    """A root that has moved would get the gift, and list only what it had before."""
+    from dds.client.keys.switching import finish_restore
+
+    try:
+        name = run_async(finish_restore(home), verbose=session.verbose)
+    except UnavailableError as error:
+        if is_first:
+            home.config_file.unlink()
+        keep = command_hint("key restore FILE --root", session)
+        hint = f"repeat this command later; if you have never run 'dds key protect', first run: {keep}"
+        raise UnavailableError(error.message, hint=hint) from None
+    if name:
+        session.say(f"this identity has moved to the working key {name}, which now replaces the root key in this home")
 
 
 def _lead_back_to_restore(session: Session, home: Home, invitation: Invitation, *, wants_node: bool) -> None:
