@@ -120,7 +120,7 @@ class Files(unittest.TestCase):
     def test_the_file_cache_skips_a_file_until_it_changes(self):
         def first_block():
             blocks = []
-            with FileCache(Path("cache")) as cache:
+            with FileCache(Path("cache"), backup_ms=1) as cache:
                 build_dag(Path("site"), SourceOptions(), lambda block, position: blocks.append(block), cache)
             return blocks[0]
 

@@ -19,6 +19,9 @@ _WITH_CHANGE_TIMES: Final = frozenset({
     "apfs", "bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "hfs", "jfs", "nilfs2", "ntfs", "overlay", "refs", "reiserfs",
     "tmpfs", "xfs", "zfs",
 })  # fmt: skip
+# These also stamp the first write through a memory map after each writeback. tmpfs has none, overlayfs passes none on, and
+# Windows, macOS and ZFS promise no time for such a write.
+_WITH_MAPPED_TIMES: Final = frozenset({"bcachefs", "btrfs", "ext2", "ext3", "ext4", "f2fs", "jfs", "nilfs2", "reiserfs", "xfs"})
 _REMOTE: Final = frozenset({
     "9p", "afpfs", "afs", "ceph", "cifs", "gcsfuse", "glusterfs", "gvfsd-fuse", "lustre", "nfs", "nfs4", "rclone", "s3fs",
     "smb", "smb3", "smbfs", "sshfs", "vboxsf", "webdav",
@@ -34,8 +37,12 @@ class FileSystem(NamedTuple):
 
     @property
     def shows_changes(self) -> bool:
-        """Whether a file with the same size, inode and times has the same bytes."""
+        """Whether a file with the same size, inode and times has the same bytes, unless a memory map has changed them."""
         return self.kind in _WITH_CHANGE_TIMES
+
+    def may_skip_files(self, *, is_backup: bool) -> bool:
+        """Whether the times may spare a reading. A backup finds a hidden change in a later run, but a put has none."""
+        return self.shows_changes and (is_backup or self.kind in _WITH_MAPPED_TIMES)
 
     @property
     def hazard(self) -> str:

@@ -3,10 +3,12 @@
 import mmap
 import os
 import random
+import shutil
 import sqlite3
 import time
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -14,14 +16,16 @@ import pytest
 from dds import platforms
 from dds.client.write.private import PrivateSource
 from dds.content.block import UnreadBlock
-from dds.platforms.mounts import file_system
+from dds.platforms.mounts import FileSystem, file_system
 from dds.primitives.errors import SourceChangedError
+from dds.primitives.hashing import tagged_hash
 from dds.primitives.units import MIB
 from dds.storage.trees import file_cache
 from dds.storage.trees.file_cache import SECOND_NS, UNUSED_DAYS_MAX, FileCache, Unread, is_settled
 from dds.storage.trees.source import build_dag, compute_cid, measure_dag
 from dds.storage.trees.source_types import SourceOptions
 from tests.integration.client.test_private import KEYS, OPTIONS, encrypt
+from tests.support.memory_disk import fast_directory
 
 DAY_NS = 86_400 * SECOND_NS
 
@@ -68,9 +72,17 @@ def test_the_same_blocks_come_without_reading(site, chunker, part, size):
         assert measure_dag(site / part, SourceOptions(chunker), cache=cache) == measure_dag(site / part, SourceOptions(chunker))
 
 
-def test_a_second_write_through_a_memory_map_is_seen(site, clock):
-    if file_system(site).kind not in ("ext4", "xfs", "btrfs"):
-        pytest.skip("this file system may not report such writes")
+@pytest.fixture
+def site_in_memory(tmp_path, site):
+    with fast_directory(tmp_path) as name:
+        if file_system(Path(name)).kind != "tmpfs":
+            pytest.skip("needs tmpfs")
+        yield shutil.copytree(site, Path(name) / "site")
+
+
+@pytest.mark.parametrize("where", ["site", "site_in_memory"])
+def test_a_second_write_through_a_memory_map_is_seen(request, where, clock):
+    site = request.getfixturevalue(where)
     with (site / "a/photo").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[:3] = b"one"
         clock.now_ns = time.time_ns() + 5 * SECOND_NS
@@ -79,6 +91,19 @@ def test_a_second_write_through_a_memory_map_is_seen(site, clock):
         overwrite(tick)
         mapped[:3] = b"two"
         assert first != build(site)[0] == compute_cid(site, SourceOptions("fixed"))
+
+
+@pytest.mark.parametrize("kind", ["apfs", "ntfs", "overlay", "tmpfs", "zfs"])
+def test_where_mapped_writes_may_not_show_only_a_backup_skips_files(site, monkeypatch, kind):
+    monkeypatch.setattr(file_cache, "file_system", lambda path: FileSystem(kind, "/", ""))
+    assert [build(site, backup_ms=1)[2], build(site, backup_ms=1)[2], build(site)[2]] == [0, 10 * MIB + 305, 0]
+
+
+def test_what_a_release_recorded_without_the_writeback_is_read_again(site, monkeypatch):
+    with monkeypatch.context() as earlier_release:
+        earlier_release.setattr(file_cache, "_digest", lambda *parts: tagged_hash(b"dds/file-cache-row/v1", b"".join(parts)))
+        build(site)
+    assert build(site)[2] == 0
 
 
 def test_a_directory_whose_rows_do_not_fit_into_memory_is_not_read_either(site, monkeypatch):

@@ -64,7 +64,7 @@ def test_files_on_sshfs_are_read_again_and_the_rest_of_the_tree_is_not(site, ssh
     nas = sshfs(site / "nas")
     write(b"old")
     with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(platform_mounts.FileSystem, "shows_changes", True)
+        earlier_release.setattr(platform_mounts.FileSystem, "may_skip_files", lambda self, is_backup: True)
         before = build(site)[0]
         write(b"new")
         assert build(site)[0] == before, "sshfs hides the change"

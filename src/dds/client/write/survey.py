@@ -67,7 +67,7 @@ def was_put(catalog: Catalog, name: str, path: Path) -> bool:
 def skips_unchanged(path: Path, options: PutOptions) -> bool:
     """Whether the file cache spares a survey the reading of unchanged files."""
     try:
-        return not options.reread and file_system(path.resolve()).shows_changes
+        return not options.reread and file_system(path.resolve()).may_skip_files(is_backup=bool(options.backup_ms))
     except OSError:
         return False
 

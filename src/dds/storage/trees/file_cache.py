@@ -222,9 +222,10 @@ class FileCache:
             return False
         if device not in self._is_sound:
             try:
-                self._is_sound[device] = file_system(Path(os.fsdecode(path))).shows_changes
+                found = file_system(Path(os.fsdecode(path)))
             except OSError:  # the open file cannot be reached by its whole path
                 return False
+            self._is_sound[device] = found.may_skip_files(is_backup=bool(self._backup_ms))
         return self._is_sound[device]
 
     def find(self, key: bytes, state: bytes) -> bytes:
@@ -336,4 +337,5 @@ def _run_key(label: bytes) -> bytes:
 
 
 def _digest(key: bytes, state: bytes, chunks: bytes) -> bytes:
-    return tagged_hash(b"dds/file-cache-row/v1", key + state + chunks)
+    """Rows of version 1 were recorded without a writeback, so they may have missed a write through a memory map."""
+    return tagged_hash(b"dds/file-cache-row/v2", key + state + chunks)
