@@ -1,10 +1,13 @@
 """A put relies on another publisher's segment only if its parity is right. The real programs, in virtual time."""
 
 import asyncio
-from unittest.mock import patch
+import sqlite3
+from contextlib import closing
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
+from dds.client.write import dedup
 from dds.erasure import stripes
 from dds.node.keep import folds
 from dds.primitives.cid import parse_cid
@@ -94,3 +97,22 @@ async def a_holder_is_absent(world, is_wrong):
 @pytest.mark.parametrize("is_wrong", [True, False])
 def test_the_fragment_of_an_absent_holder_is_checked_too(tmp_path, is_wrong):
     play(a_holder_is_absent, tmp_path, is_wrong)
+
+
+async def an_earlier_release_has_reused_it(world, is_wrong):
+    with patch.object(dedup, "check_parity", AsyncMock(return_value=set())):
+        it, _, first = await put_after_a_stranger(world, encoder_with_wrong(slice(None)) if is_wrong else stripes.encode)
+    assert first["sent_bytes"] < len(VIDEO) // 10
+    with closing(sqlite3.connect(it.home.home.catalog_file)) as database:
+        database.executescript("DROP TABLE checked_parity; PRAGMA user_version = 3")
+    folder = it.users.write({"video.mp4": VIDEO}, "desk")
+    put = await it.dds(it.home, "put", folder, "--yes")
+    assert put["content"] == first["content"] and (put["sent_bytes"] > len(VIDEO)) == is_wrong
+    await it.dds(it.home, "audit", put["content"])
+    with patch.object(dedup, "check_parity", side_effect=AssertionError("once is enough")):
+        assert (await it.dds(it.home, "put", folder, "--yes"))["sent_bytes"] < len(VIDEO) // 10
+
+
+@pytest.mark.parametrize("is_wrong", [True, False])
+def test_what_an_earlier_release_reused_is_checked_once(tmp_path, is_wrong):
+    play(an_earlier_release_has_reused_it, tmp_path, is_wrong)

@@ -3,6 +3,7 @@
 import shutil
 import sqlite3
 from contextlib import closing
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -10,6 +11,7 @@ from msgspec.structs import replace
 from dds.client.objects import home_terms
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import UnavailableError
+from dds.storage.client_state import sources
 from dds.storage.client_state.catalog import Catalog
 from dds.wire.histories import Run
 from harness.sim.tester.world import DAY_S
@@ -40,6 +42,22 @@ async def a_copied_home_continues_and_the_originals_last_version_stays_until_it_
     assert it.kept(clone) == [first["content"], last["content"]] and "stays until" not in str(last["notes"])
     await it.dds(clone, "rm", first["content"], "--yes")
     assert it.kept(clone) == [last["content"]]
+
+
+async def twins_that_nothing_tells_apart_do_not_thin_each_other(world):
+    it = await Owner().begin(world)
+    with patch.object(sources, "directory_identity", lambda directory: b"the same path and inode"):
+        await it.backup("--keep-last", 1)
+        world.connect(twin := world.new_host("twin"))
+        shutil.copytree(it.home.home.root, twin.home.root, dirs_exist_ok=True)
+        (it.folder / "taxes").write_text("only on the original")
+        ours = await it.night()
+        (it.folder / "taxes").unlink()
+        for _ in range(2):
+            theirs = await it.night(home=twin)
+        assert it.kept(twin) == [ours["content"], theirs["content"]]
+        ours = await it.night()  # each goes on thinning its own
+        assert it.kept() == [theirs["content"], ours["content"]]
 
 
 async def a_clones_versions_stay_apart_through_a_removal_and_a_restore(world):
@@ -144,6 +162,7 @@ async def a_version_that_may_be_endowed_stays_while_its_manifest_does_not_arrive
         a_version_that_may_be_endowed_stays_while_its_manifest_does_not_arrive,
         a_look_alike_under_another_name_is_another_history,
         a_copied_home_continues_and_the_originals_last_version_stays_until_it_is_removed,
+        twins_that_nothing_tells_apart_do_not_thin_each_other,
         a_clones_versions_stay_apart_through_a_removal_and_a_restore,
         an_unrelated_namesake_gets_neither_the_key_nor_the_options,
         a_pattern_that_the_backup_was_made_with_need_not_match_in_a_get,

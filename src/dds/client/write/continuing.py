@@ -80,6 +80,8 @@ def find_history(catalog: Catalog, path: Path, name: str = "", *, is_backup: boo
         )
     if found.history is not None:
         found.name = found.history.name
+        if (is_backup or found.history.last_backup) and histories.fork_if_overtaken(found.history, found.source):
+            found.machine, found.source = histories.machine(), histories.source_at(path)
     is_known = is_backup or bool(here or found.namesakes) or os.path.isdir(path)  # the first put of a post stays cheap
     named = catalog.called(found.name) if is_known else []
     notes = catalog.histories.notes(each.cid for each in named)

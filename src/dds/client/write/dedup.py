@@ -512,9 +512,13 @@ class Reuse:
         segment = known.segment
         index = encode_index(segment.entries or [])
         only = None if known.is_trusted else frozenset(known.verified)
-        await asyncio.to_thread(
-            self._catalog.add_segment, segment.segment_id, known.stored.holders, segment.encoding, index, only
-        )
+
+        def add() -> None:
+            if not known.is_ours and not self._catalog.holders([segment.segment_id]):
+                self._catalog.note_checked_parity(segment.segment_id)
+            self._catalog.add_segment(segment.segment_id, known.stored.holders, segment.encoding, index, only)
+
+        await asyncio.to_thread(self._catalog.database.batch, "recording a segment", add)
         known.changed = False
 
     # -- segments ---------------------------------------------------------------------------------------------------------
@@ -556,7 +560,15 @@ class Reuse:
             entries = await asyncio.to_thread(decode_index, cached.index_raw)
             sizes = array("I", (entry.stored_bytes for entry in entries))
             geometry = Geometry(segment.record.width - m, m)
-            return _Usable(segment_id, geometry, stored, is_own(self._network, self._catalog, segment.publisher), sizes)
+            is_ours = is_own(self._network, self._catalog, segment.publisher)
+            if is_ours or await asyncio.to_thread(self._catalog.has_checked_parity, segment_id):
+                return _Usable(segment_id, geometry, stored, is_ours, sizes)
+            segment.learn_holders(stored.holders)  # release 0.4 recorded it without this check
+            known = _Known(segment_id, geometry, stored, is_ours, sizes, segment, is_trusted=False)
+            await self._check_parity(known, set(range(len(segment.record.stripes))))
+            if not known.given_up:
+                await asyncio.to_thread(self._catalog.note_checked_parity, segment_id)
+                return _Usable(segment_id, geometry, known.stored, is_ours, sizes)
         payment = self._stored.desk
         if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")

@@ -64,6 +64,7 @@ def record_version(
             is_retained=options.retention is not None and result.content not in found.by_hand,
         )
         catalog.histories.write(result.content, next_note(before, result.content, note))
+        catalog.histories.note_own_run(note.runs[0])
         if before is not None and any(is_former(run) for _, each in before.versions for run in runs_of(each)):
             for version in (catalog.histories.get(history, with_held=True) or before).newly_assigned():
                 catalog.histories.write(*version)

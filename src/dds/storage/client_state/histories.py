@@ -2,6 +2,8 @@
 
     versions         per object, history and date: its note. A row stays while the object can be restored
     this_home        the id by which notes name this home
+    own_runs         per source: when this home last put it
+    forks            a random value for each time that it has found a twin's run
 
 Part of the catalog (catalog.py). Source: docs/spec/histories.md.
 """
@@ -20,16 +22,18 @@ from dds.primitives.cid import CID
 from dds.protocol.histories import LABEL_MARK, History, Machine, Version, histories_of, united_notes, with_runs
 from dds.protocol.references import decode_references, puts
 from dds.storage.client_state.post_index import PostIndex
-from dds.storage.client_state.sources import called_name, machine_of, source_of, typed_path
+from dds.storage.client_state.sources import called_name, machine_of, named_machine, source_of, typed_path
 from dds.storage.disk.database import Database
 from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_several, encode
-from dds.wire.histories import Source, VersionNote
+from dds.wire.histories import Run, Source, VersionNote
 
 HOME_ID_BYTES: Final = 8
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS versions(cid BLOB, history BLOB, put_ms INT, name TEXT, path BLOB, is_backup INT, note BLOB, "
     "PRIMARY KEY(cid, history, put_ms))",
     "CREATE TABLE IF NOT EXISTS this_home(id BLOB)",
+    "CREATE TABLE IF NOT EXISTS own_runs(source BLOB PRIMARY KEY, at_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS forks(id BLOB PRIMARY KEY) WITHOUT ROWID",
 )
 INDEXES: Final = (
     "CREATE INDEX IF NOT EXISTS versions_history ON versions(history)",
@@ -76,7 +80,26 @@ class Histories:
         return self._db.run("looking up this home's id", lambda: _home_id(self._db))
 
     def machine(self) -> Machine:
-        return machine_of(self.home_id(), self._db.path.parent)
+        forks = self._db.run(
+            "looking up this home's id", lambda: self._db.execute("SELECT id FROM forks ORDER BY id").fetchall()
+        )
+        return machine_of(self.home_id(), self._db.path.parent, *(each for (each,) in forks))
+
+    def note_own_run(self, run: Run) -> None:
+        statement = "INSERT INTO own_runs VALUES (?, ?) ON CONFLICT(source) DO UPDATE SET at_ms = max(at_ms, excluded.at_ms)"
+        self._db.write("recording a version", lambda: self._db.execute(statement, (run.source, run.at_ms)))
+
+    def fork_if_overtaken(self, history: History, source: Source) -> bool:
+        """Become another machine if the source has a later run than this home has made: a clone has the same id."""
+        query = "SELECT at_ms FROM own_runs WHERE source = ?"
+        (own_ms,) = self._db.run("looking up versions", lambda: self._db.execute(query, (source.id,)).fetchone()) or (0,)
+        runs = (run for _, note in history.versions for run in note.runs if run.source == source.id)
+        if named_machine() or all(run.at_ms <= own_ms for run in runs):
+            return False
+        self._db.write(
+            "recording a twin", lambda: self._db.execute("INSERT INTO forks VALUES (?)", (os.urandom(HOME_ID_BYTES),))
+        )
+        return True
 
     def source_at(self, path: str | Path) -> Source:
         """The source that a put of this path from this home has."""

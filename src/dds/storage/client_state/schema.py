@@ -21,7 +21,7 @@ from dds.storage.client_state.object_records import IS_ANCHOR
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 
-CATALOG_VERSION = 3
+CATALOG_VERSION = 4
 LOG_BYTES = 128 << 10  # size of the write-ahead log: a few puts
 CACHE_KIB = 4096
 
@@ -29,6 +29,7 @@ _CONTENTS = """
 CREATE TABLE IF NOT EXISTS segments(id INTEGER PRIMARY KEY, segment BLOB UNIQUE, holders BLOB, encoding BLOB, entries BLOB);
 CREATE TABLE IF NOT EXISTS chunks(cid BLOB PRIMARY KEY, segment INT, entry INT) WITHOUT ROWID;
 CREATE INDEX IF NOT EXISTS chunks_segment ON chunks(segment);
+CREATE TABLE IF NOT EXISTS checked_parity(segment BLOB PRIMARY KEY) WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS uploads(upload BLOB PRIMARY KEY, source BLOB, number INT, nodes BLOB, UNIQUE(source, number))
   WITHOUT ROWID;
 CREATE TABLE IF NOT EXISTS acks(upload BLOB, root BLOB, node BLOB, PRIMARY KEY(upload, root, node)) WITHOUT ROWID;

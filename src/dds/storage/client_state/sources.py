@@ -53,13 +53,17 @@ def directory_identity(directory: Path) -> bytes:
     return os.fsencode(f"{source_of(directory)} {inode}")
 
 
-def machine_of(home: bytes, directory: Path) -> Machine:
+def named_machine() -> str:
+    return os.environ.get(MACHINE_VARIABLE, "").strip()
+
+
+def machine_of(home: bytes, directory: Path, *forks: bytes) -> Machine:
     """The machine of the home with this id and directory, unless the user has named it. A copied home is another machine."""
-    if name := os.environ.get(MACHINE_VARIABLE, "").strip():
+    if name := named_machine():
         facts = [os.fsencode(name)]
     else:
         name, host = this_host()
-        facts = [home, directory_identity(directory), *host]
+        facts = [home, directory_identity(directory), *host, *forks]
     digest = tagged_hash(b"dds/machine/v1", repr(facts).encode())
     return Machine(digest[:MACHINE_ID_BYTES], printable(valid_name(name))[:MACHINE_CHARACTERS_MAX], home)
 

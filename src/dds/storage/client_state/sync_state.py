@@ -89,6 +89,7 @@ _FINDINGS: Final = ("aheads", "begun", "unregistered", "keeps", "manifests", "un
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
     | {"removed", "erasures", "withdrawals", "withdrawn", "erased", "folded", "preserved", "versions"}
+    | {"own_runs", "forks", "checked_parity"}
 )
 
 

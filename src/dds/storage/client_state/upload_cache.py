@@ -102,6 +102,14 @@ class UploadCache:
 
         return self._db.run("looking up a segment", look)
 
+    def note_checked_parity(self, segment_id: SegmentID) -> None:
+        """That of all stripes of another publisher's segment in which the catalog has chunks."""
+        self._db.write("recording a segment", lambda: self._db.execute("REPLACE INTO checked_parity VALUES (?)", (segment_id,)))
+
+    def has_checked_parity(self, segment_id: SegmentID) -> bool:
+        query = "SELECT 1 FROM checked_parity WHERE segment = ?"
+        return bool(self._db.run("looking up a segment", lambda: self._db.execute(query, (segment_id,)).fetchone()))
+
     def holders(self, segments: Sequence[SegmentID]) -> dict[SegmentID, tuple[NodeID, ...]]:
         """Return the holders of each known segment."""
 
@@ -127,6 +135,7 @@ class UploadCache:
         def forget() -> None:
             for (at,) in self._db.execute("DELETE FROM segments WHERE segment = ? RETURNING id", (segment_id,)).fetchall():
                 self._db.execute("DELETE FROM chunks WHERE segment = ?", (at,))
+            self._db.execute("DELETE FROM checked_parity WHERE segment = ?", (segment_id,))
             self._db.execute("DELETE FROM hooked WHERE segment = ?", (segment_id,))
             self._db.execute("DELETE FROM indexed_rows WHERE segment = ?", (segment_id,))
             self._db.execute("REPLACE INTO forgotten VALUES (?)", (segment_id,))
