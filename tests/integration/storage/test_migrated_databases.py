@@ -71,7 +71,7 @@ def test_a_migration_that_is_interrupted_at_any_statement_changes_nothing(old_ca
 
     def failing(path):
         db, statements = connect(path), count()
-        db.set_trace_callback(lambda text: next(statements) == last and db.interrupt())
+        db.set_trace_callback(lambda text: db.in_transaction and next(statements) == last and db.interrupt())
         return db
 
     monkeypatch.setattr(database, "connect", failing)
