@@ -33,6 +33,7 @@ from dds.ledger.machine import Context
 from dds.ledger.state import State
 from dds.node.home.lending import ConnectionLender
 from dds.node.peers import port_keeper
+from dds.platforms import mounts
 from dds.platforms.machines import Host, this_host
 from dds.primitives import keys
 from dds.runtime import http_server, loading, logs, ports, processes, signals
@@ -250,6 +251,7 @@ def _files(scheduler: Scheduler) -> None:
         return db
 
     patch(file_cache, is_settled=lambda times_ns, now_ns: True)  # files have real times, and a command outlasts their tick
+    patch(mounts, _WITH_MAPPED_TIMES=mounts._WITH_CHANGE_TIMES)
     patch(fcntl, flock=lock)
     patch(sqlite3, connect=open_database)
     patch(os, getpid=lambda: PID, chdir=lambda path: None, fsync=lambda file: None, fdatasync=lambda file: None)
