@@ -105,3 +105,11 @@ def pytest_collection_finish() -> None:
     gc.freeze()  # or every full collection walks all modules and thousands of collected tests
     gc.set_threshold(20_000)
     gc.enable()
+
+
+@pytest.fixture
+def rules_11(monkeypatch):
+    """New ledgers begin with the rules of release 0.4."""
+    from dds.ledger.genesis import new_genesis
+
+    monkeypatch.setitem(new_genesis.__kwdefaults__, "rules", 11)

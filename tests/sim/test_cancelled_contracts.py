@@ -29,18 +29,21 @@ async def cancel(it):
 
 async def undone(world):
     it, _ = await begin(world, renews=False)
-    kept, removed = [await put(it, seed, "--term", "1y", size=3_000_000) for seed in (1, 2)]
+    kept, removed, later = [await put(it, seed, "--term", "1y", size=3_000_000) for seed in (1, 2, 3)]
     await it.dds(it.home, "rm", removed, "--yes")
     before, money = await dates(it), await balance(it)
     cancelled = await cancel(it)
     assert 14 <= (cancelled["restorable_until_ms"] - world.now_ms()) / DAY_MS < 14.2
+    await it.dds(it.home, "rm", later, "--yes")
     await world.leap(13 * DAY_S)
     assert (await dates(it))[kept] < world.now_ms() + 2 * DAY_MS
     _, *undo = shlex.split(cancelled["undo"])
     assert (await it.dds(it.home, *undo[undo.index("contract") :]))["segments"]
     assert not (await it.dds(it.home, *undo[undo.index("contract") :]))["segments"]
-    assert await balance(it) == money
+    assert money - await balance(it) < money // 10**6, "only the catalog's change costs anything"
     assert (await dates(it)) == {kept: pytest.approx(before[kept], abs=DAY_MS / 8)}
+    (contract,) = (await it.dds(it.home, "contract list"))["contracts"]
+    assert sum(each["released"] for each in contract["paying"]) >= 2, "both removals stay"
     await world.leap(100 * DAY_S)
     assert await is_readable(world, it, kept)
     assert not await is_readable(world, it, removed)
@@ -72,6 +75,26 @@ async def put_during_the_notice(world):
 
 def test_a_later_put_keeps_its_own_content_and_the_catalog_and_nothing_else(tmp_path):
     play(put_during_the_notice, tmp_path)
+
+
+async def shorter_put(world, is_elsewhere):
+    it, _ = await begin(world)
+    await put(it, 1, "--term", "1y")
+    other = await it.users.restore(it.owner)
+    await it.dds(other, "list")
+    await cancel(it)
+    await world.leap(DAY_S)
+    it.home = other if is_elsewhere else it.home
+    new = await put(it, 2, "--term", "180d")
+    await world.leap(100 * DAY_S)
+    await world.pass_epochs(2)
+    it.home = await it.users.restore(it.owner)
+    assert new in await dates(it)
+
+
+@pytest.mark.parametrize("is_elsewhere", [False, True])
+def test_the_catalog_lasts_as_long_as_a_put_after_the_cancellation(tmp_path, is_elsewhere):
+    play(shorter_put, tmp_path, is_elsewhere)
 
 
 async def refunded(world):

@@ -19,7 +19,7 @@ ROOTS = "0f557fcf7f1109d0473a843ee2670ea8b0c5cb487fe32f0cbf6c8d6b569360ca"
 EVENTS = "2a9aa214c6cb1a7acde330ca7ed04630dd5959b50a38f653fed0ee8e33a34f01"
 
 
-def test_a_history_gives_the_roots_and_events_that_it_gave() -> None:
+def test_a_history_gives_the_roots_and_events_that_it_gave(rules_11) -> None:
     """Verdicts, misses, withheld secrets, losses, redraws, asks, demand and two pauses."""
     rng, roots, events = Random(5), hashlib.sha256(), hashlib.sha256()
     params = small_params(down_epochs=5, vetted_epochs=6, vetted_audits=5, reservation_epochs=60, gone_epochs=720)

@@ -39,7 +39,7 @@ def test_a_head_is_signed_as_it_was() -> None:
     assert open_head(signed, "test") == (head, SigningKey(b"h" * 32).public)
 
 
-def test_storing_losing_being_away_and_being_caught_give_the_root_that_they_gave() -> None:
+def test_storing_losing_being_away_and_being_caught_give_the_root_that_they_gave(rules_11) -> None:
     ledger = Storage(7, params=small_params(down_epochs=4, gone_epochs=9, reservation_epochs=60))
     ledger.to_epoch(1)
     ledger.open(term=30)

@@ -22,7 +22,7 @@ from dds.ledger.point_records import Pauses, PointSeries, RestorePoint
 from dds.ledger.read_records import ReadFund, ReadOffers
 from dds.ledger.replaced_records import Replaced
 from dds.ledger.segment_records import *  # noqa: F403 - one import path for all records
-from dds.ledger.segment_records import Ended, HolderAsk, Notice, Segment, segment_fields
+from dds.ledger.segment_records import Ended, HolderAsk, Notice, Segment, segment_fields, whole_fields
 from dds.placement.roles import ASN, SSN
 from dds.placement.selection import RULES, Bend
 from dds.primitives.hashing import tagged_hash
@@ -483,6 +483,8 @@ def encoded(record: Message) -> bytes:
         return _encoder.encode(segment_fields(record))
     if type(record) is Ended:  # it has no pins, and is no draft
         return _encoder.encode((astuple(record.segment)[: -1 if record.segment.lapses else -3], *astuple(record)[1:]))
+    if type(record) is Replaced:
+        return _encoder.encode([[(whole_fields(each.segment), *astuple(each)[1:]) for each in record.encodings]])
     if type(record) is Standing and not record.unreadable:
         return _encoder.encode(_earlier_fields(record))
     if type(record) is Reservation and not record.role:

@@ -30,6 +30,8 @@ def refund(state: State, account: bytes, amount: int, **fields: Any) -> None:
 
 def pay_due(state: State, ending: int, beginning: int) -> None:
     """Epoch step. A revoked key's refunds go to its heir."""
+    if rules_11.hold(state):  # an evidence file has only the entries that its rules have read
+        return
     for epoch, account in dated.take(state, dated.REFUNDS, ending, beginning):
         held = _held(state, account)
         money.credit(state, account, held.pop(epoch, 0), "refund", detail="after the working key's notice period")

@@ -279,6 +279,13 @@ def segment_fields(segment: Segment) -> list[Any]:
     return fields
 
 
+def whole_fields(segment: Segment) -> list[Any]:
+    """As a replaced encoding keeps it: only an unused `is_cancelled` is left out, which rules 11 do not have."""
+    fields = list(astuple(segment))
+    fields[_SPONSORS] = [astuple(entry)[: None if entry.is_cancelled else -1] for entry in segment.sponsors]
+    return fields
+
+
 def _tiering_fields(tiering: Tiering) -> list[Any]:
     fields = list(astuple(tiering))
     if tiering.lease is not None and not tiering.lease.asks:

@@ -283,3 +283,12 @@ def test_a_thief_cannot_end_expired_data_early_by_paying_for_it_as_a_share():
     ledger.ok(KEY, wire.Pay(wire.Prepay(shares, PARTS), PRICE_MAX, TOKEN, term_epochs=2 * NOTICE))
     wait(ledger, 2 * NOTICE + 3)
     assert ledger.state.find(SEGMENTS, ONE) is None and discarded(ledger) is None
+
+
+def test_the_heir_of_a_cancelled_contract_renews_what_it_stores_later_and_nothing_else():
+    ledger = stored()
+    ledger.ok(ledger.anna, wire.CancelContract(ledger.contract_id()))
+    succeed(ledger, ledger.anna, KEY)
+    assert ledger.contract(KEY).renews
+    wait(ledger, NOTICE + 3)
+    assert ledger.state.find(SEGMENTS, ONE) is None

@@ -2,10 +2,13 @@
 
 import pytest
 
-from dds.ledger.records import HELD_REFUNDS, REPLACED, SEGMENTS, Course, contract_id, recovery_id, reservation_id
+from dds.erasure.geometry import SHARES_CONTRACT
+from dds.ledger.records import ENDED, HELD_REFUNDS, REPLACED, SEGMENTS, Course, contract_id, recovery_id, reservation_id
 from dds.primitives.hashing import sha256
 from dds.wire import ledger as wire
-from tests.support.ledger.ledger_storage import RECORD, ROOT, SLOT
+from tests.support.ledger.ledger_committee import small_params
+from tests.support.ledger.ledger_storage import RECORD, ROOT, SLOT, STRIPES
+from tests.unit.ledger import test_ledger_rooms as rooms
 from tests.unit.ledger.test_ledger_keys import HEIR, KEY, PARTS, has, prepay, protected, succeed
 from tests.unit.ledger.test_ledger_notice import NOTICE, YEAR, wait
 from tests.unit.ledger.test_ledger_payments import ONE, PRICE_MAX, payment
@@ -122,3 +125,21 @@ def test_an_accomplice_cannot_reencode_what_the_key_has_let_expire():
     assert ledger.send(ledger.bert, payment(wire.Reencode(noise(ledger, ledger.bert)))).code == "may-be-restored"
     wait(ledger, NOTICE)
     ledger.ok(ledger.bert, payment(wire.Reencode(noise(ledger, ledger.bert))))
+
+
+def test_a_room_that_a_thief_moves_to_the_contract_of_shares_only_expires():
+    ledger, shares = rooms.opened(grace_ms=7 * small_params().epoch_ms), contract_id(KEY.public, SHARES_CONTRACT)
+    assert not rooms.register(ledger, rooms.BLANK, [rooms.ROOM] * 3)
+    succeed(ledger, ledger.anna, KEY)
+    ledger.ok(ledger.anna, wire.MoveSegments(ledger.anna.public, KEY.public, [rooms.ANCHOR], False))
+    ledger.pass_until(8)
+    ledger.ok(KEY, wire.OpenContract(SHARES_CONTRACT, 2, 1, 1, PRICE_MAX, 0))
+    ledger.ok(KEY, wire.SetRenewing(shares, False))
+    ledger.ok(KEY, payment(wire.Reserve(shares, 1, 3, 1, 2 * SLOT), term_epochs=1))
+    made = reservation_id(shares, 0)
+    holders = enumerate(ledger.reservation(made).chosen)
+    receipts = [rooms.receipt(ledger, index, node, made, rooms.BLANK, rooms.ROOM) for index, node in holders]
+    ledger.ok(KEY, payment(wire.Reencode(wire.SegmentEntry(made, rooms.ANCHOR, rooms.BLANK, RECORD, list(STRIPES), receipts))))
+    ledger.pass_until(15)
+    (lapse,) = ledger.state.find(ENDED, rooms.ANCHOR).segment.lapses
+    assert not lapse.is_final and lapse.until_epoch > 8 + NOTICE

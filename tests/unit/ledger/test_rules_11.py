@@ -1,21 +1,16 @@
 """A ledger keeps rules 11 until the vote, and loses nothing by the change. tests/vectors/blocks pins what those rules do."""
 
-import pytest
+from msgspec import msgpack
 
-from dds.ledger import genesis
-from dds.ledger.records import HELD_REFUNDS, UPGRADE, Upgrade
-from dds.ledger.rules.upgrade import NEWEST, OLDEST
+from dds.ledger.records import HELD_REFUNDS, REPLACED, UPGRADE, Segment, Upgrade, encoded
+from dds.ledger.rules.upgrade import NEWEST
 from dds.wire import ledger as wire
 from tests.support.ledger.ledger_storage import DEPOSIT, PRICE_MAX, TERM, Storage
 from tests.support.ledger.rated_ledger import is_stored
 from tests.unit.ledger.test_ledger_keys import HEIR, KEY, erase, has, protected, succeed
 from tests.unit.ledger.test_ledger_notice import NOTICE, stored, wait
 from tests.unit.ledger.test_ledger_payments import ONE
-
-
-@pytest.fixture
-def rules_11(monkeypatch):
-    monkeypatch.setitem(genesis.new_genesis.__kwdefaults__, "rules", OLDEST)
+from tests.unit.ledger.test_ledger_replaced import reencode
 
 
 def vote(ledger):
@@ -43,6 +38,13 @@ def test_a_revocation_takes_a_withdrawal_back_from_the_root(rules_11):
     ledger.ok(KEY, wire.WithdrawEscrow(ledger.contract_id(KEY), DEPOSIT))
     succeed(ledger, KEY, HEIR, 0)
     assert (has(ledger, ledger.anna), ledger.contract(HEIR).escrow) == (0, DEPOSIT)
+
+
+def test_a_replaced_encoding_has_the_fields_that_release_0_4_reads(rules_11):
+    ledger = protected()
+    reencode(ledger, NOTICE)
+    (((segment, *_),),) = msgpack.decode(encoded(ledger.state.find(REPLACED, ONE)))
+    assert (len(segment), *map(len, segment[Segment.__struct_fields__.index("sponsors")])) == (24, 22)
 
 
 def test_a_cancellation_has_no_notice_and_blocks_reopening(rules_11):

@@ -11,25 +11,26 @@ from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted
 from dds.protocol.keeping import own_sponsors
-from dds.wire.ledger import AnyBody, OpenContract, SetContract, SetRenewing
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_records import unpack_needs
 
 
-async def restore_contract(executor: Executor, identifier: bytes, contract: Contract, segments: Collection[bytes]) -> int:
-    """Open it with its former terms, and take back the notice of these segments. What was removed stays removed.
+def removed_segments(catalog: Catalog) -> set[SegmentID]:
+    """Those that only removed objects need. The ledger cannot tell: a removal after a cancellation releases nothing."""
+    segments = {at for each in catalog.deleted.since() for at in unpack_needs(each.entry.needs or b"")}
+    return segments - catalog.terms.needed(segments)
+
+
+async def restore_contract(executor: Executor, identifier: bytes, contract: Contract, segments: Collection[SegmentID]) -> int:
+    """Open it with its former terms, and take back the notice of these segments, unless they were released or erased.
 
     Returns how many were restored. Raises UnavailableError if one was not.
     """
-    ledger, key = executor.ledger, executor.key
     if contract.cancelled_epoch >= 0:
-        terms = contract.term_epochs, contract.price_max
-        opening = OpenContract(contract.class_name, contract.k, contract.m, *terms, 0)
-        bodies: list[AnyBody] = [opening, SetContract(identifier, *terms), SetRenewing(identifier, contract.renews)]
-        for outcome in await ledger.submit_many(key, bodies):
-            if isinstance(outcome, Exception):
-                raise outcome
-    books = await read_books(ledger, key.public, map(SegmentID, segments), executor.clock_ms)
-    own = ((at, each) for at in books.segments for each in own_sponsors(books, at))
-    cancelled = [(at, each) for at, each in own if each.contract == identifier and each.is_cancelled]
+        await executor.reopen(identifier, contract)
+    books = await read_books(executor.ledger, executor.key.public, segments, executor.clock_ms)
+    own = ((at, each) for at in books.segments for each in own_sponsors(books, at) if each.contract == identifier)
+    cancelled = [(at, each) for at, each in own if each.is_cancelled and not each.erased_by]
     await executor.take_back(books, cancelled)
     if problems := [each.message for each in executor.problems.values()]:
         message = f"{counted(len(problems), 'segment')} could not be restored: {problems[0]}"

@@ -268,6 +268,14 @@ class Executor:
             if isinstance(outcome, LedgerRefused) and outcome.refusal != CONTRACT_EXISTS:
                 raise outcome
 
+    async def reopen(self, name: bytes, old: Contract) -> None:
+        """Open a cancelled contract with its former terms. An opening alone turns renewal on, and may drop the price limit."""
+        opening = OpenContract(old.class_name, old.k, old.m, old.term_epochs, old.price_max, 0)
+        bodies: list[AnyBody] = [opening, SetContract(name, old.term_epochs, old.price_max), SetRenewing(name, old.renews)]
+        for outcome in await self.ledger.submit_many(self.key, bodies):
+            if isinstance(outcome, LedgerRefused):
+                raise outcome
+
     def _count(self, done: TxDone) -> None:
         for event in done.events:
             name = "fee" if event.name in FEES else event.name

@@ -370,7 +370,7 @@ def _with_lapses(state: State, segment: Segment, ended: Sequence[SponsorEntry]) 
     lapses = segment.lapses
     for entry in sorted(ended, key=lambda each: unpaid_epochs(state.params, each)):  # a publisher's last one counts
         contract = _contract(state, entry)
-        is_share = ends_with_term(state, contract)  # it has had no notice, so a thief's must not shorten an earlier lapse
+        is_share = ends_with_term(state, contract, segment)  # without a notice, a thief's must not shorten an earlier lapse
         last = replace(entry, is_final=True) if is_share else entry
         lapse = Lapse(contract.publisher, entry.stripes, kept_until(state.params, last, state.epoch), last.is_final)
         lapses = with_lapse(lapses, lapse, state.epoch, replaces_own=not is_share)

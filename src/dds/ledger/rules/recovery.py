@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import rent, rules_11
+from dds.ledger import rent
 from dds.ledger.awaited import awaited, members
 from dds.ledger.faults import Refused, require, require_ascending
 from dds.ledger.outages import are_claims_open, was_lost_in_outage
@@ -245,8 +245,6 @@ def revive_segment(state: State, tx: Tx, body: ReviveSegment, buyer: Buyer | Non
     else:
         require(storage_role(contract.class_name) == last.role, "other-lane", f"the segment was stored with {last.role} nodes")
         paid = paid_segment(state, entry, terms, contract, (1 << rent.stripe_count(last.stripes)) - 1 & ~stripes, buyer)
-        if not rules_11.hold(state):  # or a brief revival would end what nodes keep for others
-            paid = replace(paid, lapses=tuple(each for each in last.lapses if each.until_epoch > state.epoch))
         segment = keep(state, entry.segment_id, with_holders(state, entry.segment_id, paid, last, willing))
         state.delete(ENDED, entry.segment_id)
     require_readable(segment)

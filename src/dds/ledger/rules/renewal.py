@@ -46,13 +46,17 @@ def go_on(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry
         _renewed(state, segment_id, segment, entry, contract)
         or _endowed(state, segment_id, segment, entry, contract)
         or _budgeted(state, segment_id, segment, entry, contract)
-        or (None if ends_with_term(state, contract) else _in_grace(state, segment_id, segment, entry))
+        or (None if ends_with_term(state, contract, segment) else _in_grace(state, segment_id, segment, entry))
     )
 
 
-def ends_with_term(state: State, contract: Contract) -> bool:
-    """Whether its sponsorships have no grace period, and nodes keep nothing after them: a share's link must stop working."""
-    return contract.class_name == SHARES_CONTRACT and not contract.renews and not rules_11.hold(state)
+def ends_with_term(state: State, contract: Contract, segment: Segment) -> bool:
+    """Whether a sponsorship has no grace period, and nodes keep nothing after it: a share's link must stop working.
+
+    A room is never a share. A thief could move one to that contract, and no revocation undoes the move of a room.
+    """
+    is_share = contract.class_name == SHARES_CONTRACT and not contract.renews and segment.room is None
+    return is_share and not rules_11.hold(state)
 
 
 def _renewed(state: State, segment_id: bytes, segment: Segment, entry: SponsorEntry, contract: Contract) -> SponsorEntry | None:

@@ -107,7 +107,7 @@ def _released(state: State, segment: Segment, entry: SponsorEntry) -> SponsorEnt
     if segment.draft_of == contract.publisher:
         period = min(period, draft_notice_epochs(state.params))
     leaving = with_notice(entry, segment.charged, period)
-    return replace(leaving, is_final=True) if ends_with_term(state, contract) else leaving
+    return replace(leaving, is_final=True) if ends_with_term(state, contract, segment) else leaving
 
 
 def pin_segments(state: State, tx: Tx, body: PinSegments) -> None:

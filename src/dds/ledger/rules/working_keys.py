@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dds.ledger import money, rent
+from dds.ledger import money, rent, rules_11
 from dds.ledger.faults import require, require_ascending
 from dds.ledger.heirs import is_frozen, last_heir
 from dds.ledger.key_records import KeyRing, Predecessors, WorkingKey
@@ -168,7 +168,7 @@ def _opened(state: State, identifier: bytes, model: Contract, heir: bytes) -> Co
     if (own := state.find(CONTRACTS, identifier)) is None:
         state.emit("contract-opened", account=heir, contract=identifier, detail=model.class_name)
         new = Contract(heir, model.class_name, model.k, model.m, model.term_epochs, model.price_max, opened_epoch=state.epoch)
-        return replace(new, renews=model.renews and model.cancelled_epoch < 0)
+        return replace(new, renews=model.renews and (model.cancelled_epoch < 0 or not rules_11.hold(state)))
     return own if own.cancelled_epoch < 0 else replace(sweep(state, identifier, even_open=True), cancelled_epoch=-1)
 
 

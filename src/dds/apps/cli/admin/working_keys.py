@@ -346,7 +346,7 @@ def fund(
     backup: BackupOption = None,
     passphrase_file: PassphraseOption = None,
 ) -> None:
-    """Send tokens from the root, which gets the refunds, to a working key."""
+    """Send tokens from the root, to a working key."""
     from dds.client.keys import registration
 
     units = parse_tokens(amount)

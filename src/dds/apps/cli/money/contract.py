@@ -21,17 +21,18 @@ from dds.apps.cli.common.ledger_session import (
     with_ledger,
 )
 from dds.apps.cli.common.ledger_text import Tokens, about_span, epoch_date, facts, parse_price, parse_span, table
-from dds.apps.cli.common.session import Session, command, command_hint, fields, group
+from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
 from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
 from dds.apps.cli.money.wallet import positive_tokens
 from dds.primitives.errors import InputError
-from dds.primitives.ids import account_text, id_text
+from dds.primitives.ids import SegmentID, account_text, id_text
 from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens, short_tokens
 from dds.primitives.text import counted
 from dds.primitives.units import human_bytes
 from dds.protocol.ledger_words import price_text, span_text
 
 if TYPE_CHECKING:
+    from dds.client.session import ClientSession
     from dds.ledger.params import Params
     from dds.ledger.records import Contract
 
@@ -92,8 +93,12 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
     if rows:
         session.say("k+m: data and parity fragments; price limit: base units (10^-12 token) per MiB and epoch")
         session.say(f"earliest end: of the content that is paid for the shortest time; see: {command_hint('list', session)}")
-        if any(item.released for item in found):
+        if any(each.released and not each.is_cancelled for item in found for each in item.paying):
             session.say("removed: left over from removed or repacked content; it is paid until the notice period ends")
+        for name in (item.record.class_name for item in found if any(each.is_cancelled for each in item.paying)):
+            session.say(
+                f"cancelled: it ends with the notice period; to keep it: {command_hint(f'contract restore {name}', session)}"
+            )
     else:
         session.say(f"hint: {command_hint('contract open standard --deposit 1', session)}")
 
@@ -248,10 +253,11 @@ def topup(
 
 async def _tell_of_others(session: Session, desk: LedgerSession, funded: bytes) -> None:
     """Each class has its own contract, and a home may have several without having chosen any."""
+    from dds.erasure.geometry import SHARES_CONTRACT
     from dds.placement.roles import storage_role
 
     for identifier, record in await desk.contracts(desk.key.public):
-        if identifier == funded or not record.segments or record.cancelled_epoch >= 0:
+        if identifier == funded or not record.segments or record.cancelled_epoch >= 0 or record.class_name == SHARES_CONTRACT:
             continue
         price = (await desk.chain()).lane(storage_role(record.class_name)).price
         state = lasting_text(record, price, record.escrow - record.reserved, await desk.params())
@@ -307,6 +313,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
     """Cancel a contract, so that its content ends after the notice period.
 
     The escrow is refunded at once, and unused rent after that period. Until then, 'dds contract restore' undoes it.
+    A working key cannot cancel: it removes objects with 'dds rm'.
     """
     from dds.ledger import rules_11
     from dds.ledger.records import UPGRADE
@@ -337,6 +344,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
             session.say(f"unused rent returns when they end. To undo this until {epoch_date(end, params)}, run: {undo}")
 
     with_ledger(session, work, wallet=wallet)
+    _note_dates(session, wallet)
 
 
 def restore(session: Session, contract: ContractArgument, wallet: WalletOption = None, yes: UnaskedOption = False) -> None:
@@ -344,19 +352,35 @@ def restore(session: Session, contract: ContractArgument, wallet: WalletOption =
 
     It is free, and the content gets its former dates back. The refunded escrow stays in the account.
     """
-    from dds.client.payment.cancelled import restore_contract
+    from dds.client.payment.cancelled import removed_segments, restore_contract
     from dds.client.payment.executor import Executor
+    from dds.storage.client_state.catalog import Catalog
 
     async def work(desk: LedgerSession) -> None:
         identifier, record = await desk.own_contract(contract)
         (standing,) = await standings_of(desk, [(identifier, record)])
-        segments = [item.segment for item in standing.paying if item.is_cancelled]
+        segments = {SegmentID(item.segment) for item in standing.paying if item.is_cancelled}
+        if segments and desk.home.catalog_file.exists():
+            with Catalog(desk.home.catalog_file) as catalog:
+                segments -= removed_segments(catalog)
         restored = await restore_contract(Executor(desk.client, desk.key), identifier, record, segments)
         text = f"contract {record.class_name} is open; {counted(restored, 'segment')} restored"
         session.result({"contract": id_text(identifier), "segments": restored}, text)
         session.say(f"what has already ended may still be revived; see: {command_hint('list', session)}")
 
     with_ledger(session, work, wallet=wallet)
+    _note_dates(session, wallet)
+
+
+def _note_dates(session: Session, wallet: str | None) -> None:
+    """A later write renews its site's address or its store's log only if the home knows that they now end earlier."""
+    from dds.client.objects.home_terms import all_contents, load_terms
+
+    async def work(client: ClientSession) -> None:
+        await load_terms(client.network, client.catalog, client.ledger(), all_contents(client.catalog))
+
+    if wallet is None and session.open_home().catalog_file.exists():
+        with_client(session, work)
 
 
 def _pays_for_buckets(desk: LedgerSession, standing: ContractStanding) -> bool:
@@ -431,7 +455,9 @@ def describe(found: ContractStanding, params: Params, name: str) -> str:
 
 
 def _released(found: ContractStanding) -> str:
-    return f" (+{found.released:,} removed)" if found.released else ""
+    cancelled = sum(item.is_cancelled for item in found.paying)
+    counts = (found.released - cancelled, "removed"), (cancelled, "cancelled")
+    return "".join(f" (+{count:,} {why})" for count, why in counts if count)
 
 
 def _reserved(record: Contract) -> str:
@@ -500,7 +526,8 @@ def _segment_table(found: ContractStanding, params: Params) -> str:
             Tokens(item.rent),
             Tokens(item.prepaid),
             item.end_epoch - 1,
-            epoch_date(item.end_epoch, params) + (" (removed)" if item.released else ""),
+            epoch_date(item.end_epoch, params)
+            + (" (cancelled)" if item.is_cancelled else " (removed)" if item.released else ""),
         )
         for item in found.paying
     ]

@@ -134,10 +134,13 @@ class CatalogPacks:
         if ledger is None:
             return
         ends = dict.fromkeys(own, until_ms)
-        if packs := own.keys() - {anchor.content}:
-            _, endowed_ms = await anchor_ends_ms(self._network, anchor.segment)
-            ends |= dict.fromkeys(packs, max(until_ms, endowed_ms - AHEAD_MS))
-        due = {cid: end for cid, end in ends.items() if max(now_ms, own[cid].ends_ms or 0) < end}
+        noted = {cid: each.ends_ms or 0 for cid, each in own.items()}
+        if own:
+            prepaid_ms, endowed_ms = await anchor_ends_ms(self._network, anchor.segment)
+            ends |= dict.fromkeys(own.keys() - {anchor.content}, max(until_ms, endowed_ms - AHEAD_MS))
+            if 0 < prepaid_ms < noted.get(anchor.content, 0):  # its contract was cancelled, perhaps in another home
+                noted.clear()
+        due = {cid: end for cid, end in ends.items() if max(now_ms, noted.get(cid, 0)) < end}
         if due:
             await self.revive()
         for end in sorted(set(due.values())):
