@@ -89,7 +89,8 @@ def test_more_time_is_sealed_and_as_dear(by: str) -> None:
     ledger.assert_sound()
 
 
-def test_each_stripe_has_its_own_time_and_is_scanned_to_the_end_of_its_sponsors_last_epoch() -> None:
+def test_each_stripe_has_its_own_time_and_is_scanned_to_the_end_of_its_sponsors_last_epoch(rules_11) -> None:
+    """Only under those rules does a cancellation end a sponsorship within an epoch."""
     ledger = scanned_soon()
     ledger.stored_at(3)
     ledger.open(ledger.bert)

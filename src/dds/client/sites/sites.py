@@ -224,7 +224,7 @@ async def publish(
     with metered() as spent, nullcontext(accept) if confirm is accept else quoted(confirm) as limiting:
 
         async def store(until_ms: int, ask: Confirm) -> PutResult:
-            following = replace(options, previous=replaced, until_ms_min=until_ms)
+            following = replace(options, previous=replaced, until_ms_min=until_ms, allow_empty=allow_empty)
             with_both = await with_address(client, head, options, ask)
             return await _store(client, source, name, following, progress, with_both, may_be_empty=may_be_empty)
 
