@@ -1,9 +1,12 @@
 """Nothing private becomes public by default, and every quote and result says who can read it."""
 
+import io
+from functools import partial
+
 import pytest
 
 from dds import Client
-from dds.primitives.errors import InputError
+from dds.primitives.errors import InputError, PrivateError
 from tests.sim.test_everyday_output import run
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -79,3 +82,68 @@ async def secrets_in_a_site(world):
 
 def test_a_key_or_an_exclusion_that_misses_stops_a_publication(tmp_path):
     play(secrets_in_a_site, tmp_path)
+
+
+async def choices_of_key(world):
+    v = await village(world, 4, with_content=False)
+    secret = b"SECRET"
+    path = v.users.write({"pay.txt": secret}, "docs") / "pay.txt"
+
+    async def script():
+        async with Client(v.home.home.root) as client:
+            first = await client.put(path, private=True, max_cost="1")
+            await client.put(b"a post", segment=False, max_cost="1")  # from now on, bytes go straight into the open log
+            for make in lambda: secret, lambda: io.BytesIO(secret), lambda: iter([secret]), lambda: {"a": secret}:
+                for name in "kk", "":
+                    put = partial(client.put, name=name, segment=False, max_cost="1")
+                    with pytest.raises(InputError, match="only a file or directory can keep its key"):
+                        await put(make(), keep_key=True)
+                    with pytest.raises(InputError, match="need private content"):
+                        await put(make(), keep_key=False, private=False)
+                    for choice in {"keep_key": False}, {"key_of": first.content}:
+                        stored = await put(make(), **choice)
+                        assert stored.private and "#" in stored.link
+                        with pytest.raises(PrivateError):
+                            await client.read(stored.content)
+            with path.open("rb") as file:
+                assert (await client.put(file, keep_key=False, max_cost="1")).private
+            for choice in {"keep_key": True}, {"keep_key": False}, {"key_of": first.content}:
+                assert (await client.put(path, max_cost="1", **choice)).private
+                with pytest.raises(InputError, match="a site is public"):
+                    await client.publish({"index.html": secret}, "site", max_cost="1", **choice)
+
+    await world.embed(v.home, "script").call(script())
+
+
+def test_a_choice_of_key_encrypts_or_refuses_every_kind_of_source(tmp_path):
+    play(choices_of_key, tmp_path)
+
+
+async def followed_links(world):
+    v = await village(world, 4, with_content=False)
+    desk = v.users.write({"all/docs/sub/pay.txt": b"income", "site/a/index.html": b"Hi", "open/a": b"a"}, "desk")
+    site, link = desk / "site", desk / "site/a/p"
+    await v.dds(v.home, "put", desk / "all/docs", "--private", "--yes")
+    (desk / "open/further").symlink_to("../all/docs/sub/pay.txt")
+    for target in "all/docs/sub/pay.txt", "all/docs/sub", "all/docs", "all", "open/further", "open":
+        link.unlink(missing_ok=True)
+        link.symlink_to(f"../../{target}")
+        for words in ("put", site), ("publish", site, "--name", "blog"):
+            refused = await world.dds(v.home, *words, "--follow-symlinks", "--yes")
+            assert refused.status == 2 and "was private" in refused.stderr and str(link) in refused.stderr, (target, refused)
+    for options in (), ("--follow-symlinks", "--exclude", "further"), ("--follow-symlinks", "--public"):
+        assert (await v.dds(v.home, "put", site, *options, "--yes"))["private"] is False
+
+
+def test_a_followed_link_into_a_private_folder_is_published_only_on_request(tmp_path):
+    play(followed_links, tmp_path)
+
+
+async def named_pipe(world):
+    v = await village(world, 4, with_content=False)
+    refused = await world.dds(v.home, "put", "-", "--private", "--name", "dump", "--yes")
+    assert refused.status == 2 and "standard input" in refused.stderr and "omit --name" in refused.stderr, refused
+
+
+def test_a_name_for_standard_input_is_refused_with_advice_that_fits(tmp_path):
+    play(named_pipe, tmp_path)

@@ -76,9 +76,9 @@ class Storing(Reading):
         await self._check_opened(source, options)
         if isinstance(source, str | PathLike):  # other sources are temporary, so they wait for the network
             options.setdefault("ack", home.client_config().ack)
-        elif not name:  # unnamed data cannot be a new version of private content
-            options.setdefault("private", False)
         chosen = replace(put_options(options_for(source, options)), name=history_name(source, name), allow_empty=allow_empty)
+        if not (name or isinstance(source, str | PathLike) or chosen.is_private):
+            chosen = replace(chosen, private=False)  # unnamed data cannot be a new version of private content
         async with self._paying(max_cost, "storing") as confirm:
             if isinstance(source, bytes) and (posted := await client.post(file_name(name), source, chosen, confirm)):
                 return stored_of(posted)

@@ -73,6 +73,11 @@ class PutOptions:
     backup_ms: int = 0  # when it began, which decides the unchanged files that it reads
     failed: dict[bytes, str] = field(default_factory=dict, compare=False)  # as in `SourceOptions`; shared by all its walks
 
+    def __post_init__(self) -> None:
+        """A choice of key makes the put private, whichever way it then takes."""
+        if self.private is None and self.keep_key is not None:
+            object.__setattr__(self, "private", True)
+
     @property
     def is_private(self) -> bool:
         return bool(self.private) or self.key_of is not None

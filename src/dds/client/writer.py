@@ -55,20 +55,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
-def _with_key_choice(options: PutOptions) -> PutOptions:
-    """A choice of key makes the put private."""
+def _check_key_choice(options: PutOptions) -> None:
     if options.keep_key is None:
-        return options
+        return
     if options.private is False:
         raise InputError("--keep-key and --new-key need private content", hint="omit --public (in Python: private=False)")
     if not options.keep_key and options.key_of is not None:
         raise InputError("--new-key cannot be combined with --key-of", hint="remove one of the two options")
-    return replace(options, private=True)
 
 
 def _with_defaults(options: PutOptions | None) -> PutOptions:
     """Hidden files are left out only to keep them from the public."""
-    options = _with_key_choice(options or PutOptions())
+    options = options or PutOptions()
+    _check_key_choice(options)
     return replace(options, hidden=options.is_private) if options.hidden is None else options
 
 
@@ -422,6 +421,7 @@ class ContentWriter(Reader):
         from dds.client.write.consent import informed
         from dds.client.write.public_streams import reveals_key
 
+        _check_key_choice(options)
         if "posting" not in vars(self) or reveals_key(name, data, self.network.key):
             return None
         posted = await self.posting.put_bytes(name, data, options, informed(confirm, options))

@@ -15,12 +15,26 @@ from dds.primitives.errors import InputError
 from dds.primitives.text import printable, valid_name
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sources import source_of
+from dds.storage.trees.stopping import check_stopped
 
 
 def check_readers(catalog: Catalog, path: Path, options: PutOptions) -> None:
-    """Raises InputError if the put would be public only by default, and overlaps a private source. Blocks."""
+    """Raises InputError if the put would be public only by default, and it or a link that it follows overlaps a private
+    source. Blocks.
+    """
     if options.private is not None or options.is_private:
         return
+    _check_overlap(catalog, path, options)
+    if options.follow_symlinks and os.path.isdir(path):
+        from dds.storage.trees.source import list_tree
+        from dds.storage.trees.source_types import SourceOptions
+
+        for link in sorted(list_tree(path, SourceOptions.of(options), None).followed_links):
+            check_stopped()
+            _check_overlap(catalog, path / os.fsdecode(link), options)
+
+
+def _check_overlap(catalog: Catalog, path: Path, options: PutOptions) -> None:
     own = source_of(path)
     for source in catalog.histories.private_paths_around(own):
         is_inside = len(source) < len(own)

@@ -41,6 +41,7 @@ class Caveats:
     reads_ignore_files: bool = True
     hidden: Tally = field(default_factory=Tally)
     broken_links: Tally = field(default_factory=Tally)  # their targets are not in the content
+    followed_links: list[bytes] = field(default_factory=list)  # those whose targets are stored in their place
     has_well_known: bool = False  # at the root, and skipped as hidden
     has_headers_file: bool = False
     problems: dict[str, list[str]] = field(default_factory=dict)  # by file, for the first EXAMPLES_MAX files

@@ -109,6 +109,7 @@ class Selector:
             mode = platforms.entry_mode(entry)
             if options.follow_symlinks and stat.S_ISLNK(mode):
                 mode = stat.S_IFMT(entry.stat().st_mode)
+                self._caveats.followed_links.append(inside + name)
         except OSError as error:
             if not (options.is_backup and is_entrys_fault(error)):
                 raise unreadable(os.path.join(where, name), error) from error

@@ -189,7 +189,12 @@ def put(
     options = replace(options, preserve_mode=preserve_mode, preserve_mtime=preserve_mtime)
     session = replace(session, quiet=quiet)
     paths = check_paths(paths)
-    if name and (len(paths) > 1 or paths == [STDIN]):
+    if name and paths == [STDIN]:
+        raise InputError(
+            "--name names a history of versions, and standard input has none",
+            hint="omit --name and keep the link that is printed; or write the data to a file, and put that with --name",
+        )
+    if name and len(paths) > 1:
         raise InputError("--name needs one file or directory", hint="put each by itself")
     if name and (ack not in (None, "all") or segment is False):
         raise InputError("--name cannot be combined with --ack fast, --ack local or --append-log", hint="omit that option")
@@ -199,8 +204,6 @@ def put(
         if private is False:
             raise InputError("--key-of cannot be combined with --public", hint="remove one of the two options")
         options = replace(options, key_of=newest_private(session, typed_name(session, key_of, name_uses.ONE_OBJECT), paths))
-    if private is None and keep_key is not None:
-        private = True
     options = replace(options, private=key_of is not None or private, keep_key=keep_key)
     if index and (options.private or ack not in (None, "all")):
         raise InputError("--index needs public content that is on the network", hint="omit --private, --key-of and --ack")

@@ -115,7 +115,7 @@ class Posting:
 
     async def put_bytes(self, name: str, data: bytes, options: PutOptions, confirm: Confirm) -> PutResult | None:
         """See `ClientSession.post`. It neither encrypts, nor pays for the anchor."""
-        if len(data) > POST_BYTES_MAX or not self._log.is_open or not may_share(options) or options.private or options.key_of:
+        if len(data) > POST_BYTES_MAX or not self._log.is_open or not may_share(options) or options.is_private:
             return None
         if options.private is None and await self._checking(partial(self._catalog.care.is_guarded, name)):
             return None
