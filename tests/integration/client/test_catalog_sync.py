@@ -83,7 +83,7 @@ async def test_the_key_backup_alone_brings_back_what_was_stored_after_it(
             diary = await client.put(album(tmp_path / "diary", 2), PutOptions(private=True, term="400d"))
             first = await publish(client, site, "blog", keep=1)
             client.catalog.care.keep([diary.content], "60d")
-            assert "lacks 5 changes" in " ".join((await client.contents()).notes)  # three objects, two private names
+            assert "lacks 3 changes" in " ".join((await client.contents()).notes)  # three objects
             before = await listed(client)
         shutil.rmtree(laptop.root)
 

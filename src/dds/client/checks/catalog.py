@@ -14,7 +14,6 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
-from dds.wire.catalog import PRIVATE_NAME_KEY
 
 CATALOG_OFF: Final = "catalog-off"
 CATALOG_UNSENT: Final = "catalog-unsent"
@@ -28,16 +27,10 @@ async def check_catalog(home: Home, catalog: Catalog, network: Network | None) -
         found = "this home keeps no catalog on the network, so a key backup does not bring back your list of objects"
         return [_warn(CATALOG_OFF, found, "turn it on: dds catalog sync")]
     checks = [] if network is None else await _read(home, catalog, network)
-    if pending := await asyncio.to_thread(_count_unsent, SyncState(catalog.database)):
+    if pending := await asyncio.to_thread(SyncState(catalog.database).count_missing):
         found = f"the catalog on the network lacks {counted(pending, 'change')} of this home"
         checks.append(_warn(CATALOG_UNSENT, found, "send it now: dds catalog sync"))
     return checks
-
-
-def _count_unsent(state: SyncState) -> int:
-    """A private post is found in its log. Its name waits for the next update, and no read needs it. Blocks."""
-    names = sum(key.startswith(PRIVATE_NAME_KEY) for key in state.pending())
-    return max(state.count_missing() - names, int(state.is_unconfirmed()))
 
 
 async def _read(home: Home, catalog: Catalog, network: Network) -> list[Check]:

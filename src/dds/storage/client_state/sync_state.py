@@ -153,7 +153,8 @@ class SyncState:
 
     def count_missing(self) -> int:
         """Count the pending changes that other homes cannot learn from the ledger. A later end alone is not one: a listing
-        finds it whenever the ledger or a put of shared data has extended an object.
+        finds it whenever the ledger or a put of shared data has extended an object. Nor is a private name: a post's log
+        has it, and no read needs it. An unconfirmed update counts as at least one.
         """
 
         def is_missing(key: bytes, raw: bytes | None) -> bool:
@@ -164,8 +165,9 @@ class SyncState:
             ours = decode_entry(raw)
             return is_changed(replace(base, ends_ms=max(base.ends_ms or 0, ours.ends_ms or 0)), ours)
 
-        changes = self.pending()
-        return self._db.run("counting pending changes", lambda: sum(is_missing(*each) for each in changes.items()))
+        changes = [(key, raw) for key, raw in self.pending().items() if not key.startswith(PRIVATE_NAME_KEY)]
+        count = self._db.run("counting pending changes", lambda: sum(is_missing(*each) for each in changes))
+        return max(count, int(self.is_unconfirmed()))
 
     def apply(self, root: Root, changes: Changes, own: Mapping[CID, Entry], *, is_complete: bool, now_ms: int = 0) -> int:
         """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
