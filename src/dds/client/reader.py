@@ -267,7 +267,9 @@ class Reader:
 
         async with self.telling_its_end(content):
             cached = None if measure else self._catalog.segment
-            found = await self._reading(content, silent).stat(index_from(self._catalog), self._payers(), cached)
+            reading = self._reading(content, silent)
+            reading.listed = (await asyncio.to_thread(self._catalog.terms.needs, [content])).get(content, {})
+            found = await reading.stat(index_from(self._catalog), self._payers(), cached)
         if found.partial and found.publisher == self.network.key.public and not self._catalog.refusal:
             note = await asyncio.to_thread(self._catalog.content, content)  # older releases did not record it
             await asyncio.to_thread(self._catalog.care.note_partial, content, None if note is None else note.put_ms)

@@ -166,17 +166,22 @@ async def explain_unpaid(error: DDSError, network: Network, ledger: LedgerClient
 
 
 async def count_unpaid(network: Network, ledger: LedgerClient, content: CID) -> tuple[int, int]:
-    """Count the unpaid segments, and all segments, in the first section of an object's manifest.
+    """Count the unpaid segments, and all segments, in the first section of the object's best-paid manifest. A failed put may
+    have left another, whose segments were never registered.
 
     Raises:
-        DDSError: no manifest is available, or the ledger is unreachable.
+        DDSError: no manifest is available, nodes that may have a paid one do not answer, or the ledger is unreachable.
     """
-    resolver = Resolver(network)
+    resolver, counts = Resolver(network), list[tuple[int, int]]()
     try:
-        async with aclosing(resolver.manifests(content, ())) as manifests:
-            manifest = (await anext(manifests)).manifest
+        async with aclosing(resolver.manifests(content, (), exhaustive=True)) as manifests:
+            async for found in manifests:
+                manifest = found.manifest
+                segments = {row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments}
+                books = await read_books(ledger, manifest.publisher, segments)
+                counts.append((sum(is_unpaid(books, segment_id) for segment_id in segments), len(segments)))
+                if not counts[-1][0]:
+                    break
     finally:
         resolver.close()
-    segments = {row.segment_id for body in (manifest.body, manifest.meta) for row in body.segments}
-    books = await read_books(ledger, manifest.publisher, segments)
-    return sum(is_unpaid(books, segment_id) for segment_id in segments), len(segments)
+    return min(counts)

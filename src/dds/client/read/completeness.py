@@ -8,7 +8,7 @@ write wrong sizes. Source: docs/spec/manifest.md, "Partial manifests".
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Sequence
 from typing import Final, TypeVar
 
 from dds.client.discovery.network import Network
@@ -22,7 +22,7 @@ from dds.content.reader import EMPTY_BLOCK
 from dds.primitives.cid import CID, DAG_PB, RAW, codec_of
 from dds.primitives.errors import DDSError, FormatError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block, kept_cid
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, SegmentID
 
 T = TypeVar("T")
 
@@ -100,6 +100,23 @@ class StoredBlocks:
 async def _with_root(blocks: ContentBlocks) -> ContentBlocks:
     await blocks.root_block()
     return blocks
+
+
+async def listed_first(manifests: AsyncGenerator[Found], listed: Collection[SegmentID]) -> AsyncGenerator[Found]:
+    """Defer the manifests that name other segments than those which the home lists for the object, if it lists any. Nodes
+    prefer a publisher's latest, also if its put has failed.
+    """
+    others: list[Found] = []
+    async with contextlib.aclosing(manifests):
+        async for found in manifests:
+            if not listed or all(row.segment_id in listed for row in found.manifest.body.segments):
+                yield found
+            else:
+                others.append(found)
+                if len(others) == MANIFESTS_TRIED_MAX:
+                    break
+    for found in others:
+        yield found
 
 
 async def by_best_manifest(

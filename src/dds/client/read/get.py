@@ -46,7 +46,7 @@ from dds.content.reader import DagReader, Request, list_directory, read_file, re
 from dds.primitives.cid import CID, DAG_PB, cid_text, codec_of
 from dds.primitives.errors import DDSError, FormatError, InputError, NotEnoughFragments, NotFoundError, UnavailableError
 from dds.primitives.foreign_cid import inline_block
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import printable
 from dds.primitives.units import KIB
 from dds.runtime.logs import TOLD
@@ -87,6 +87,7 @@ class Reading:
     # Told the size of a download before it starts, its likely nodes, and the bytes that may be on this machine. It may refuse.
     expect: Callable[[int, Sequence[NodeID], int], Awaitable[None]] | None = field(default=None, kw_only=True)
     warn: Callable[[str], None] = field(default=lambda text: logging.getLogger(TOLD).warning("%s", text), kw_only=True)
+    listed: Collection[SegmentID] = field(default=(), kw_only=True)  # its segments in the home's catalog
     fetcher: Fetcher = field(init=False)
     resolver: Resolver = field(init=False)
     _started: float = field(default_factory=time.monotonic)
@@ -331,12 +332,13 @@ class Reading:
         Raises:
             InputError: the ContentID is inline, so no node stores it.
         """
-        from dds.client.read.completeness import by_best_manifest
+        from dds.client.read.completeness import by_best_manifest, listed_first
 
         if inline_block(self.content) is not None:
             raise InputError(f"{cid_text(self.content)} is inline: the ContentID contains the data, and no node stores it")
+        manifests = listed_first(self.resolver.manifests(self.content, self.hints), self.listed)
         try:
-            return await by_best_manifest(self.resolver.manifests(self.content, self.hints), self.resolver, self.fetcher, use)
+            return await by_best_manifest(manifests, self.resolver, self.fetcher, use)
         finally:
             self.resolver.close()
 
