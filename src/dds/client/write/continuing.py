@@ -150,6 +150,8 @@ def begin_version(catalog: Catalog, found: Continuing, path: Path, options: PutO
     warn_of_dropped(catalog, path, options, None if found.own is None else found.own.newest.note.settings)
     follows = next((each for each in _earlier(found, found.own) if each in found.listed), None)
     options = dataclasses.replace(options, name="", follows=follows)
+    if options.log is None and found.history is not None and found.history.last_backup:
+        options = dataclasses.replace(options, log=False)  # the log carries no note, so no other home would see a version
     if found.name == listed_name(path):
         return options
     return dataclasses.replace(options, name=found.name, ack="all", log=False)  # the daemon and the log take the file's name
