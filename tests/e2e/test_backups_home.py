@@ -33,6 +33,15 @@ ON_NATS = EMBEDDED.with_name("68cee4a2-nats.tar.xz")
 UNSTABLE = {"looked_ms", "health", "live", "time", "notes", "erase", "restore"}  # by the clock, its zone, or the home's path
 
 
+def without_forecasts(listing: dict[str, Any]) -> dict[str, Any]:
+    def prepaid(row: dict[str, Any]) -> dict[str, Any]:
+        skipped = ("kept_until", "stored_until", *(("renews", "todo") if row.get("name", "").startswith("share/") else ()))
+        return {key: value for key, value in row.items() if not key.startswith(skipped)}
+
+    histories = [each | {"summary": prepaid(each["summary"])} for each in listing["histories"]]
+    return listing | {"contents": {row["content"]: prepaid(row) for row in listing["contents"]}, "histories": histories}
+
+
 def changed(old: Any, new: Any, path: str = "") -> Iterator[str]:
     """A later release may add fields."""
     if isinstance(old, dict) and isinstance(new, dict):
@@ -94,7 +103,15 @@ async def test_two_homes_of_one_key_keep_their_balances_dates_backup_and_share(a
         laptops |= {"change": "oldest", "changes": None}
     with guard(home):
         async with running_at(home, stored.stopped_s, 3 * HANG_S):
-            assert list(changed(stored.reports, await reports(home))) == []
+            shown = await reports(home)
+            (share,) = (row for row in shown[f"{LAPTOP}/list"]["contents"] if row["name"].startswith("share/"))
+            assert not share["renews"] and share["stored_until_ms"] == share["paid_until_ms"]
+            for each in (
+                stored.reports,
+                shown,
+            ):  # the first home's list has ended the share's renewal, and so the forecasts differ
+                each[f"{LAPTOP}/list"] = without_forecasts(each[f"{LAPTOP}/list"])
+            assert list(changed(stored.reports, shown)) == []
             if archive == ON_NATS:  # the other host has the same ledger, and writes alone
                 (host,) = processes.find([home / "devnet/ledger/host-0"]).values()
                 processes.kill([host])

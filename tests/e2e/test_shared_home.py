@@ -62,7 +62,8 @@ class Stored:
         for old in self.rows[whose]:
             row = now[old["content"]]
             assert (row.name, row.size_bytes, row.private) == (old["name"], old["size_bytes"], old["private"])
-            assert row.paid_until_ms >= old["paid_until_ms"] and (row.renews or not old["renews"]), row.name
+            assert row.paid_until_ms >= old["paid_until_ms"], row.name
+            assert row.renews or not old["renews"] or row.name.startswith("share/"), row.name
 
     async def remove(self, client: Client, name: str) -> None:
         await client.remove(content := self.links.pop(name))

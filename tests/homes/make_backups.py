@@ -53,6 +53,7 @@ async def back_up(home: Path, scratch: Path, files: dict[str, bytes], *options: 
 async def reports(home: Path) -> dict[str, Any]:
     """What each of the two homes shows. Only the first has the operators' wallets."""
     asked = [(whose, name) for whose in (".", LAPTOP) for name in REPORTS if (whose, name) != (LAPTOP, "operator")]
+    asked.sort(key=lambda each: each[1] not in ("wallet", "operator", "contracts"))  # before any upkeep that costs money
     return {f"{whose}/{name}": await dds(home / whose, *REPORTS[name]) for whose, name in asked}
 
 

@@ -102,6 +102,16 @@ def test_a_publisher_who_cancels_cannot_take_its_contracts_endowment_or_burn_it_
     assert arena.segment(name).sponsors[0].end_epoch == end, "the term that the pool has paid runs to its end"
 
 
+def test_a_term_that_the_endowment_alone_has_paid_gets_no_notice() -> None:
+    arena, (name,) = stored(term=50)
+    arena.ok(GIVER, Endow(arena.contract_id(PUBLISHER), TOKEN))
+    arena.ok(PUBLISHER, CancelContract(arena.contract_id(PUBLISHER)))
+    arena.ok(PUBLISHER, Settle([name]))
+    arena.turn(default_notice_epochs(arena.params) + 4)
+    (entry,) = arena.segment(name).sponsors
+    assert entry.end_epoch > 50 and not entry.is_cancelled and len(arena.named("endowment")) == 1
+
+
 def test_a_strangers_dust_cannot_undo_a_removal_with_the_publishers_prepaid_rent() -> None:
     arena, (name,) = stored(term=20)
     contract = arena.contract_id(PUBLISHER)

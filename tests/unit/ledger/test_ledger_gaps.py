@@ -10,6 +10,7 @@ from dds.ledger.rules.rates import earned
 from dds.placement.roles import SSN
 from dds.primitives.money import TOKEN
 from dds.wire.ledger import (
+    CancelContract,
     CollectPay,
     Endow,
     EraseSegments,
@@ -204,6 +205,18 @@ def test_the_common_reserve_makes_up_what_the_own_one_lacks_and_gets_back_what_i
     market.ok(ANNA, Unsponsor(market.contract_id(ANNA), [market.name]))
     market.ok(ANNA, EraseSegments([market.name], 0))
     assert market.state.chain.repair_reserve == before + aid.amount
+    market.assert_sound()
+
+
+def test_aid_goes_back_when_a_cancellation_ends_its_sponsorship_at_once(rules_11) -> None:
+    market = Market(term=100)
+    market.fill_common_reserve(40_000)
+    market.raise_asks(2_000)
+    market.replace_holder(0)
+    aid, before = market.stored.sponsors[0].aid, market.state.chain.repair_reserve
+    market.ok(ANNA, CancelContract(market.contract_id(ANNA)))
+    market.ok(BERT, Settle([market.name]))
+    assert market.state.chain.repair_reserve == before + aid > before
     market.assert_sound()
 
 
