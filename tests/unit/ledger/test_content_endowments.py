@@ -108,6 +108,7 @@ def test_a_term_that_the_endowment_alone_has_paid_gets_no_notice() -> None:
     arena.ok(PUBLISHER, CancelContract(arena.contract_id(PUBLISHER)))
     arena.ok(PUBLISHER, Settle([name]))
     arena.turn(default_notice_epochs(arena.params) + 4)
+    arena.ok(PUBLISHER, Settle([name]))
     (entry,) = arena.segment(name).sponsors
     assert entry.end_epoch > 50 and not entry.is_cancelled and len(arena.named("endowment")) == 1
 
