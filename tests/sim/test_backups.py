@@ -221,7 +221,7 @@ async def a_weak_geometry_is_repeated_only_with_a_warning(world):
 
     assert "--class auto" not in await warnings("--class", "custom", "-k", 1, "-m", 1)
     assert "survives the loss of 1 node where the default survives 2" in await warnings()
-    assert "survives the loss of any 2 nodes" in await warnings("--class", "auto")
+    assert "less redundancy than 1+2: its blocks are sent again" in await warnings("--class", "auto")
     assert "--class auto" not in await warnings()
 
 
