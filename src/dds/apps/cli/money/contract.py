@@ -96,9 +96,7 @@ def list_contracts(session: Session, wallet: WalletOption = None) -> None:
         if any(each.released and not each.is_cancelled for item in found for each in item.paying):
             session.say("removed: left over from removed or repacked content; it is paid until the notice period ends")
         for name in (item.record.class_name for item in found if any(each.is_cancelled for each in item.paying)):
-            session.say(
-                f"cancelled: it ends with the notice period; to keep it: {command_hint(f'contract restore {name}', session)}"
-            )
+            session.say(f"cancelled: it ends with the notice period; to keep it: {_undo_command(session, name, wallet)}")
     else:
         session.say(f"hint: {command_hint('contract open standard --deposit 1', session)}")
 
@@ -317,6 +315,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
     """
     from dds.ledger import rules_11
     from dds.ledger.records import UPGRADE
+    from dds.protocol.terms import paid_until_ms
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
     async def work(desk: LedgerSession) -> None:
@@ -333,9 +332,8 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
             back += credited(await desk.send(Settle(names[at : at + BATCH_MAX])), record.publisher)
         (standing,) = await standings_of(desk, [await desk.contract(id_text(identifier))])
         end, params = min((item.end_epoch for item in standing.paying if item.is_cancelled), default=None), await desk.params()
-        undo = None if end is None else command_hint(f"contract restore {record.class_name}", session)
-        undo = undo and undo + (f" --wallet {wallet}" if wallet else "")
-        until_ms = None if end is None else params.genesis_ms + end * params.epoch_ms
+        undo = None if end is None else _undo_command(session, record.class_name, wallet)
+        until_ms = None if end is None else paid_until_ms(params, end)
         text = f"cancelled: {record.segments:,} segments end {when}; {short_tokens(back)} refunded"
         told(
             session, done, text, contract=id_text(identifier), segments=record.segments, undo=undo, restorable_until_ms=until_ms
@@ -370,6 +368,11 @@ def restore(session: Session, contract: ContractArgument, wallet: WalletOption =
 
     with_ledger(session, work, wallet=wallet)
     _note_dates(session, wallet)
+
+
+def _undo_command(session: Session, class_name: str, wallet: str | None) -> str:
+    """Without its wallet, the class would name the identity's contract."""
+    return command_hint(f"contract restore {class_name}" + (f" --wallet {wallet}" if wallet else ""), session)
 
 
 def _note_dates(session: Session, wallet: str | None) -> None:
