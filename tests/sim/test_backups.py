@@ -214,14 +214,18 @@ async def neither_a_wrong_clock_nor_a_new_policy_does_harm(world):
 
 async def a_weak_geometry_is_repeated_only_with_a_warning(world):
     it = await Owner().begin(world)
+    # Versions must share chunks: the photos alone may fit in one, and real dates would move the cuts from run to run.
+    (it.folder / "film").write_bytes(it.random.randbytes(200_000))
 
     async def warnings(*words):
         (it.folder / "new.jpg").write_bytes(it.random.randbytes(900))
-        return await say(it.village, "backup", it.folder, "--yes", *words)
+        return await say(it.village, "backup", it.folder, "--yes", "--no-preserve-mtime", *words)
 
     assert "--class auto" not in await warnings("--class", "custom", "-k", 1, "-m", 1)
-    assert "survives the loss of 1 node where the default survives 2" in await warnings()
-    assert "less redundancy than 1+2: its blocks are sent again" in await warnings("--class", "auto")
+    repeated = await warnings()
+    assert "survives the loss of 1 node where the default survives 2" in repeated and "already on the network" in repeated
+    stronger = await warnings("--class", "auto")
+    assert "less redundancy than 1+2: its blocks are sent again" in stronger and "already on the network" not in stronger
     assert "--class auto" not in await warnings()
 
 
