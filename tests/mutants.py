@@ -7,6 +7,9 @@ does not occur exactly once is stale and fails the run, so that the list follows
 Each mutant's tests run in a process of their own, forked from one that has imported everything but `dds`: they take a fraction
 of the time that pytest and its plugins take to be imported.
 
+A failure counts only if that very test or seed passes without the mutant, and a hang only if the same tests pass in time
+without it. Otherwise the mutant is BROKEN. Each of these checks is made once in a run.
+
 With a budget, a mutant that runs out of time has no verdict: it is named, and neither counts as noticed nor fails the run.
 
     python -m tests.mutants [--only WORDS] [--recent COMMITS] [--budget SECONDS] [--jobs 2]
@@ -25,7 +28,7 @@ import sys
 import tempfile
 import tomllib
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -75,17 +78,15 @@ KILLED, HUNG, SURVIVED, STALE, BROKEN = "killed", "hung", "SURVIVED", "STALE", "
 UNFINISHED: Final = "unfinished"
 NOT_RUN: Final = "not run"
 
-_passing: set[str] = set()  # arguments with which the fault tester passes while nothing is planted
-
 
 # -- in the tests' process --------------------------------------------------------------------------------------------------
 
 
 class Noticed:
-    """A plugin that writes down the first test that failed, and makes sure of what is tested."""
+    """A plugin that writes down the first test that failed, and makes sure of what is tested. `only`: the one test to run."""
 
-    def __init__(self, root: Path, report: Path) -> None:
-        self._root, self._report = root, report
+    def __init__(self, root: Path, report: Path, only: str) -> None:
+        self._root, self._report, self._only = root, report, only
 
     def pytest_configure(self, config: pytest.Config) -> None:
         """Tests of the wrong package would let every mutant live, or none."""
@@ -94,12 +95,18 @@ class Noticed:
         if not Path(str(dds.__file__)).is_relative_to(self._root):
             raise pytest.UsageError(f"dds is imported from {dds.__file__}, not from {self._root}")
 
+    @pytest.hookimpl(trylast=True)
+    def pytest_collection_modifyitems(self, items: list[pytest.Item]) -> None:
+        if self._only:
+            items[:] = [item for item in items if item.nodeid == self._only]
+
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.failed and not self._report.exists():
+        """If the one test is skipped, it has not passed either."""
+        if (report.failed or (self._only and report.skipped)) and not self._report.exists():
             self._report.write_text(report.nodeid, encoding="utf-8")
 
 
-def run_tests(root: Path, tests: Sequence[str]) -> None:
+def run_tests(root: Path, tests: Sequence[str], only: str) -> None:
     """Run pytest over the package in `root` and exit with its code; what it says stands in `root`/log."""
     import hypothesis.configuration
 
@@ -111,7 +118,7 @@ def run_tests(root: Path, tests: Sequence[str]) -> None:
     os.environ["PYTHONPATH"] = str(root)  # for what tests start
     hypothesis.configuration.set_hypothesis_home_dir(root / "hypothesis")
     own = ["-p", "no:cacheprovider", "-o", f"pythonpath={root} .", "-W", "ignore::pytest.PytestAssertRewriteWarning"]
-    sys.exit(pytest.main([*own, "--tb=short", "-x", "-q", *tests], plugins=[Noticed(root, root / "noticed")]))
+    sys.exit(pytest.main([*own, "--tb=short", "-x", "-q", *tests], plugins=[Noticed(root, root / "noticed", only)]))
 
 
 # -- in the runner's process ------------------------------------------------------------------------------------------------
@@ -179,11 +186,11 @@ class Workspace:
         for compiled in (path.parent / "__pycache__").glob(f"{path.stem}.*.pyc"):
             compiled.unlink()
 
-    def test(self, tests: Sequence[str], timeout_s: float, deadline: float = inf) -> tuple[str, str]:
+    def test(self, tests: Sequence[str], timeout_s: float, deadline: float, only: str = "") -> tuple[str, str]:
         """The outcome, and the test that noticed or what is wrong."""
         noticed, log = self.root / "noticed", self.root / "log"
         noticed.unlink(missing_ok=True)
-        process = _forks.Process(target=run_tests, args=(self.root, tests))
+        process = _forks.Process(target=run_tests, args=(self.root, tests, only))
         process.start()
         left_s = max(0, deadline - monotonic())
         process.join(min(timeout_s, left_s))
@@ -193,21 +200,24 @@ class Workspace:
             if left_s < timeout_s:  # a test that was cut short has noticed nothing
                 raise TimeoutError
             return HUNG, f"a test did not end within {timeout_s} s"
-        if process.exitcode == pytest.ExitCode.OK:
+        if process.exitcode == pytest.ExitCode.OK and not noticed.exists():
             return SURVIVED, "no test noticed"
         if process.exitcode == pytest.ExitCode.TESTS_FAILED and noticed.exists():
             return KILLED, noticed.read_text(encoding="utf-8")
         return BROKEN, f"the tests did not run: {log.read_text(encoding='utf-8')[-1000:] if log.exists() else process.exitcode}"
 
-    def simulate(self, mutant: Mutant, deadline: float) -> tuple[str, str]:
-        done = run_tester(self.root, mutant.tester, deadline)
-        if done.returncode == 0:
-            return SURVIVED, "every seed passed"
-        if violation := re.search(rf"^seed (\d+): .*({mutant.found}|the daily check cancels).*", done.stdout, re.MULTILINE):
-            if not passes_unchanged(f"{mutant.tester} --seed {violation[1]} --runs 1", deadline):
-                return BROKEN, f"it also fails without the mutant: {violation[0]}"
-            return KILLED, violation[0]
-        return BROKEN, f"something else went wrong: {(done.stdout + done.stderr)[-1000:]}"
+
+class Baseline:
+    """What is known, within one run, of tests and seeds while nothing is planted."""
+
+    def __init__(self) -> None:
+        self._passes: dict[str, bool] = {}
+
+    def passes(self, name: str, check: Callable[[], bool]) -> bool:
+        """A check that runs out of time is not remembered. Two workers may make the same one at once, but none waits."""
+        if name not in self._passes:
+            self._passes[name] = check()
+        return self._passes[name]
 
 
 def kill_tree(pid: int) -> None:
@@ -230,12 +240,6 @@ def run_tester(root: Path, arguments: str, deadline: float) -> subprocess.Comple
             kill_tree(process.pid)
             raise TimeoutError from None
     return subprocess.CompletedProcess(command, process.returncode, out, errors)
-
-
-def passes_unchanged(arguments: str, deadline: float) -> bool:
-    if arguments not in _passing and run_tester(PACKAGE.parent, arguments, deadline).returncode == 0:
-        _passing.add(arguments)
-    return arguments in _passing
 
 
 def changed_files(package: Path, commits: int) -> list[str] | None:
@@ -291,33 +295,47 @@ def stale(mutant: Mutant) -> str:
     return "" if mutant.new != mutant.old else "stale mutant: it changes nothing"
 
 
-def judge(mutant: Mutant, workspace: Workspace, deadline: float) -> Verdict:
+def judge_by_tests(mutant: Mutant, workspace: Workspace, baseline: Baseline, deadline: float) -> tuple[str, str]:
+    tests: Sequence[str] = mutant.tests
+    timeout_s = TIMEOUT_S
+    with workspace.planted(mutant):
+        outcome, by = workspace.test(tests, timeout_s, deadline)
+        if outcome in (SURVIVED, BROKEN):  # or the tests named are gone: then they are no hint any more
+            tests, timeout_s = all_tests(), 5 * TIMEOUT_S  # or a busy machine would hide a survivor
+            outcome, by = workspace.test(tests, timeout_s, deadline)
+    if outcome in (KILLED, HUNG):
+        only = by if outcome == KILLED else ""  # the time limit is that of all the tests together
+        name = only or " ".join(tests)
+        if not baseline.passes(name, lambda: workspace.test(tests, timeout_s, deadline, only)[0] == SURVIVED):
+            return BROKEN, f"it does not pass without the mutant either: {name}"
+    return outcome, by
+
+
+def judge_by_tester(mutant: Mutant, workspace: Workspace, baseline: Baseline, deadline: float) -> tuple[str, str]:
+    with workspace.planted(mutant):
+        done = run_tester(workspace.root, mutant.tester, deadline)
+    if done.returncode == 0:
+        return SURVIVED, "every seed passed"
+    violation = re.search(rf"^seed (\d+): .*({mutant.found}|the daily check cancels).*", done.stdout, re.MULTILINE)
+    if violation is None:
+        return BROKEN, f"something else went wrong: {(done.stdout + done.stderr)[-1000:]}"
+    arguments = f"{mutant.tester} --seed {violation[1]} --runs 1"
+    if not baseline.passes(arguments, lambda: run_tester(workspace.root, arguments, deadline).returncode == 0):
+        return BROKEN, f"it does not pass without the mutant either: {violation[0]}"
+    return KILLED, violation[0]
+
+
+def judge(mutant: Mutant, workspace: Workspace, baseline: Baseline, deadline: float) -> Verdict:
     began = monotonic()
     problem = stale(mutant)
     if problem:
         return Verdict(mutant, STALE, problem, 0)
     if began >= deadline:
         return Verdict(mutant, NOT_RUN, "the budget is spent", 0)
-    with workspace.planted(mutant), suppress(TimeoutError):
-        if mutant.tester:
-            return Verdict(mutant, *workspace.simulate(mutant, deadline), monotonic() - began)
-        outcome, by = workspace.test(mutant.tests, TIMEOUT_S, deadline)
-        if outcome in (SURVIVED, BROKEN):  # or the tests named are gone: then they are no hint any more
-            outcome, by = workspace.test(all_tests(), 5 * TIMEOUT_S, deadline)  # or a busy machine would hide a survivor
+    with suppress(TimeoutError):
+        outcome, by = (judge_by_tester if mutant.tester else judge_by_tests)(mutant, workspace, baseline, deadline)
         return Verdict(mutant, outcome, by, monotonic() - began)
     return Verdict(mutant, UNFINISHED, "its time ran out", monotonic() - began)
-
-
-def sound(workspaces: Sequence[Workspace], pool: ThreadPoolExecutor) -> bool:
-    """Whether the tests pass while nothing is planted."""
-    began, tests = monotonic(), all_tests()
-    parts = [tests[number :: len(workspaces)] for number in range(len(workspaces))]
-    found = list(pool.map(lambda space, part: space.test(part, 5 * TIMEOUT_S), workspaces, parts))
-    for outcome, by in found:
-        if outcome != SURVIVED:
-            print(f"the tests do not pass without a mutant: {by}")
-    print(f"the tests were run without a mutant ({monotonic() - began:.1f} s)", flush=True)
-    return all(outcome == SURVIVED for outcome, _ in found)
 
 
 def run(mutants: Sequence[Mutant], jobs: int, budget_s: float = inf) -> int:
@@ -329,8 +347,7 @@ def run(mutants: Sequence[Mutant], jobs: int, budget_s: float = inf) -> int:
     outcomes: Counter[str] = Counter()
     with tempfile.TemporaryDirectory(prefix="dds-mutants-") as directory, ThreadPoolExecutor(jobs) as pool:
         workspaces = [Workspace(Path(directory) / str(number)) for number in range(jobs)]
-        if not has_budget and any(mutant.tests for mutant in mutants) and not sound(workspaces, pool):
-            return 1
+        baseline = Baseline()
         idle: SimpleQueue[Workspace] = SimpleQueue()
         for workspace in workspaces:
             idle.put(workspace)
@@ -338,7 +355,7 @@ def run(mutants: Sequence[Mutant], jobs: int, budget_s: float = inf) -> int:
         def work(mutant: Mutant) -> Verdict:
             workspace = idle.get()
             try:
-                return judge(mutant, workspace, min(deadline, monotonic() + mutant_s))
+                return judge(mutant, workspace, baseline, min(deadline, monotonic() + mutant_s))
             finally:
                 idle.put(workspace)
 
@@ -354,9 +371,7 @@ def main() -> int:
     parser.add_argument("--only", default="", help="mutants whose name or file contains these words")
     parser.add_argument("--jobs", type=int, default=2, help="mutants at a time")
     parser.add_argument("--recent", type=int, metavar="COMMITS", help="mutants of the files that the last commits changed")
-    parser.add_argument(
-        "--budget", type=float, default=inf, metavar="SECONDS", help="stop after this long; assumes that the tests pass"
-    )
+    parser.add_argument("--budget", type=float, default=inf, metavar="SECONDS", help="stop after this long")
     options = parser.parse_args()
     mutants = [mutant for mutant in read_list() if options.only in f"{mutant.name} {mutant.file} {mutant.tester}"]
     if not mutants:

@@ -4,6 +4,7 @@ import re
 import shutil
 import subprocess
 from dataclasses import replace
+from math import inf
 from pathlib import Path
 
 import pytest
@@ -78,7 +79,7 @@ def mutant(tmp_path, monkeypatch):
 @pytest.mark.parametrize("tester", ["", "--runs 1"])
 def test_a_mutant_that_is_cut_short_does_not_count_as_noticed(mutant, tester, tmp_path, monkeypatch):
     monkeypatch.setattr(mutants, "monotonic", lambda: 0)
-    verdict = mutants.judge(replace(mutant, tester=tester), mutants.Workspace(tmp_path / "copy"), deadline=0.1)
+    verdict = mutants.judge(replace(mutant, tester=tester), mutants.Workspace(tmp_path / "copy"), mutants.Baseline(), 0.1)
     assert verdict.outcome == mutants.UNFINISHED
 
 
@@ -88,6 +89,60 @@ def test_only_a_budget_excuses_a_mutant_without_a_verdict(mutant, monkeypatch, c
     assert mutants.run([replace(mutant, old="stale")], 1, budget_s=0) == 1
     monkeypatch.setattr(mutants, "MUTANT_S_MAX", 0.1)
     assert mutants.run([replace(mutant, tests=(), tester="--runs 1")], 1) == 1
+
+
+LIMIT_TESTS = """
+import pathlib, pytest, dds
+
+def test_sound():
+    with pathlib.Path(__file__).with_name("limits").open("a") as limits:
+        limits.write(str(dds.LIMIT))
+    assert dds.LIMIT == 1
+
+def test_failing():
+    assert False
+
+def test_skipped():
+    assert dds.LIMIT == 1
+    pytest.skip()
+"""
+
+LIMIT_TESTER = """
+import pathlib, sys, dds
+
+with pathlib.Path("limits").open("a") as limits:
+    limits.write(str(dds.LIMIT))
+if dds.LIMIT != 1 or "--failing" in sys.argv:
+    print("seed 7: over the limit")
+    sys.exit(1)
+"""
+
+
+@pytest.mark.parametrize("budget_s", [inf, HANG_S])
+def test_a_test_kills_only_if_it_passes_without_the_mutant(mutant, budget_s, tmp_path, capsys):
+    (file := tmp_path / "test_limit.py").write_text(LIMIT_TESTS)
+    sound = [replace(mutant, new=new, tests=(str(file),)) for new in "23"]  # its failing neighbour does not matter
+    unsound = [replace(mutant, tests=(f"{file}::test_{name}",)) for name in ("failing", "skipped")]
+    assert mutants.run([*sound, *unsound], 1, budget_s) == 1
+    verdicts = re.findall(r"^(\w+) +a limit: .*::test_(\w+)", capsys.readouterr().out, re.MULTILINE)
+    assert verdicts == [("killed", "sound"), ("killed", "sound"), ("BROKEN", "failing"), ("BROKEN", "skipped")]
+    assert (tmp_path / "limits").read_text() == "213", "it runs once without a mutant"
+
+
+@pytest.mark.parametrize("budget_s", [inf, HANG_S])
+def test_a_seed_kills_only_if_it_passes_without_the_mutant(mutant, budget_s, tmp_path, capsys):
+    (tmp_path / "harness/simulate.py").write_text(LIMIT_TESTER)
+    planted = [replace(mutant, new=new, tester=tester) for tester in ("--sound", "--failing") for new in "23"]
+    assert mutants.run(planted, 1, budget_s) == 1
+    verdicts = re.findall(r"^(\w+) +a limit: .*seed 7", capsys.readouterr().out, re.MULTILINE)
+    assert verdicts == ["killed", "killed", "BROKEN", "BROKEN"]
+    assert (tmp_path / "limits").read_text() == "213213", "each runs once without a mutant"
+
+
+def test_tests_that_hang_without_the_mutant_notice_nothing(mutant, monkeypatch, capsys):
+    monkeypatch.setattr(mutants, "TIMEOUT_S", 0.1)
+    assert mutants.run([mutant], 1) == 1
+    assert re.search(r"BROKEN +a limit: .*simulate.py", capsys.readouterr().out)
 
 
 def test_changed_files_take_turns():
