@@ -191,3 +191,16 @@ async def an_earlier_release(world):
 
 def test_release_0_4_reads_the_live_version_and_changes_nothing(tmp_path):
     play(an_earlier_release, tmp_path)
+
+
+async def retention(world):
+    it, _ = await begin(world)
+    sites = [await publish(it, text, "--keep", 2) for text in ("one", "two", "three")]
+    one, two, three = (each["content"] for each in sites)
+    assert [each["removed"] for each in sites] == [[], [], [one]]
+    stored = {each["content"] for each in (await it.dds(it.home, "list"))["contents"]}
+    assert stored & {one, two, three} == {two, three}
+
+
+def test_retention_removes_only_the_version_that_a_site_drops(tmp_path):
+    play(retention, tmp_path)
