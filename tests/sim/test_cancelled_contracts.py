@@ -2,11 +2,18 @@
 
 import shlex
 from datetime import datetime
+from unittest.mock import patch
 
 import pytest
 
+from dds.apps.cli.common import exits
+from dds.client.objects import home_terms
+from dds.client.stores.catalog.sync import CatalogSync
+from dds.primitives.cid import parse_cid
+from dds.primitives.errors import UnavailableError
+from dds.storage.client_state.catalog import Catalog
 from harness.sim.tester.world import DAY_S
-from tests.sim.test_carrying_over import begin
+from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_erasure import is_readable, put
 from tests.sim.test_working_keys import protect
 from tests.support.virtual_time import play
@@ -53,6 +60,71 @@ async def undone(world):
 
 def test_the_printed_command_undoes_a_cancellation_for_free(tmp_path):
     play(undone, tmp_path)
+
+
+async def restored_by_a_stale_home(world):
+    it, _ = await begin(world, renews=False)
+    kept, removed = [await put(it, seed, "--term", "1y", size=3_000_000) for seed in (1, 2)]
+    stale = await it.users.restore(it.owner)
+    await it.dds(stale, "list")
+    await cancel(it)
+    await it.dds(it.home, "rm", removed, "--yes")
+    await it.dds(stale, "contract restore standard")
+    (contract,) = (await it.dds(it.home, "contract list"))["contracts"]
+    assert any(each["released"] and each["fragment_bytes"] > 3_000_000 for each in contract["paying"])
+    assert (await dates(it))[kept] > world.now_ms() + 300 * DAY_MS
+
+
+def test_a_restore_leaves_out_what_another_home_has_removed(tmp_path):
+    play(restored_by_a_stale_home, tmp_path)
+
+
+async def restored_without_the_catalog(world):
+    it, _ = await begin(world, renews=False)
+    kept, removed = [await put(it, seed, "--term", "1y", size=3_000_000) for seed in (1, 2)]
+    stale = await it.users.restore(it.owner)
+    await it.dds(stale, "list")
+    await cancel(it)
+    await it.dds(it.home, "rm", removed, "--yes")
+    it.home = stale
+    with patch.object(CatalogSync, "pull", side_effect=UnavailableError("too few holders answer")):
+        assert "dds catalog check" in await say(it, "contract restore standard", status=exits.UNAVAILABLE)
+    assert (await dates(it))[kept] > world.now_ms() + 300 * DAY_MS
+    assert (await it.dds(stale, "catalog check --repair --only-home --yes"))["released"] == 1
+
+
+def test_an_unreadable_catalog_does_not_let_the_notice_run_out(tmp_path):
+    play(restored_without_the_catalog, tmp_path)
+
+
+async def an_outage_follows(world):
+    it, _ = await begin(world)
+    content = await put(it, 1, "--term", "1y", size=3_000_000)
+    with patch.object(home_terms, "load_terms", side_effect=UnavailableError("the ledger does not answer")):
+        await cancel(it)
+        with Catalog(it.home.home.catalog_file) as catalog:
+            assert catalog.terms.end(parse_cid(content)).ends_ms < world.now_ms() + 15 * DAY_MS
+        await it.dds(it.home, "contract restore standard")
+    assert (await dates(it))[content] > world.now_ms() + 300 * DAY_MS
+
+
+def test_an_outage_after_the_result_fails_neither_command(tmp_path):
+    play(an_outage_follows, tmp_path)
+
+
+async def renewed_by_the_budget(world):
+    it, _ = await begin(world)
+    await put(it, 1, "--term", "30d", size=3_000_000)
+    listed = await say(it, "contract list")
+    assert "not enough" not in listed and "renewal budget" in listed
+    assert "topup" not in await say(it, "contract show standard")
+    await it.dds(it.home, "renew --auto off")
+    await it.dds(it.home, "contract set standard --renew")
+    assert "not enough for the next renewal" in await say(it, "contract list")
+
+
+def test_the_list_of_contracts_counts_the_renewal_budget(tmp_path):
+    play(renewed_by_the_budget, tmp_path)
 
 
 async def put_during_the_notice(world):

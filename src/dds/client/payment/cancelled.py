@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 
 from dds.client.payment.books import read_books
 from dds.client.payment.executor import Executor
@@ -13,12 +13,23 @@ from dds.primitives.text import counted
 from dds.protocol.keeping import own_sponsors
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.term_records import unpack_needs
+from dds.storage.disk.clock import wall_clock_ms
 
 
 def removed_segments(catalog: Catalog) -> set[SegmentID]:
     """Those that only removed objects need. The ledger cannot tell: a removal after a cancellation releases nothing."""
     segments = {at for each in catalog.deleted.since() for at in unpack_needs(each.entry.needs or b"")}
     return segments - catalog.terms.needed(segments)
+
+
+def note_earlier_ends(catalog: Catalog, ends_ms: Mapping[bytes, int]) -> None:
+    """Shorten the recorded terms of the objects that need these segments, without asking the ledger."""
+    needs = catalog.terms.needs()
+    ends = {
+        cid: min([end.ends_ms, *(ends_ms[at] for at in needs.get(cid, ()) if at in ends_ms)])
+        for cid, end in catalog.terms.ends().items()
+    }
+    catalog.terms.note_ends(ends, wall_clock_ms())
 
 
 async def restore_contract(executor: Executor, identifier: bytes, contract: Contract, segments: Collection[SegmentID]) -> int:

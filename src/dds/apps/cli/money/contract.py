@@ -5,6 +5,7 @@ contract_standing.py finds the segments that a contract pays for.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import TYPE_CHECKING, Annotated
 
 import typer
@@ -24,7 +25,7 @@ from dds.apps.cli.common.ledger_text import Tokens, about_span, epoch_date, fact
 from dds.apps.cli.common.session import Session, command, command_hint, fields, group, with_client
 from dds.apps.cli.money.contract_standing import ContractStanding, standings_of
 from dds.apps.cli.money.wallet import positive_tokens
-from dds.primitives.errors import InputError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.ids import SegmentID, account_text, id_text
 from dds.primitives.money import AMOUNT_MAX, format_tokens, parse_tokens, short_tokens
 from dds.primitives.text import counted
@@ -318,7 +319,7 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
     from dds.protocol.terms import paid_until_ms
     from dds.wire.ledger import BATCH_MAX, CancelContract, Settle
 
-    async def work(desk: LedgerSession) -> None:
+    async def work(desk: LedgerSession) -> dict[bytes, int]:
         identifier, record = await desk.own_contract(contract)
         (standing,) = await standings_of(desk, [(identifier, record)])
         if _pays_for_buckets(desk, standing):
@@ -340,9 +341,9 @@ def cancel(session: Session, contract: ContractArgument, wallet: WalletOption = 
         )
         if end is not None:
             session.say(f"unused rent returns when they end. To undo this until {epoch_date(end, params)}, run: {undo}")
+        return {item.segment: paid_until_ms(params, item.end_epoch) for item in standing.paying}
 
-    with_ledger(session, work, wallet=wallet)
-    _note_dates(session, wallet)
+    _note_dates(session, wallet, with_ledger(session, work, wallet=wallet))
 
 
 def restore(session: Session, contract: ContractArgument, wallet: WalletOption = None, yes: UnaskedOption = False) -> None:
@@ -354,8 +355,9 @@ def restore(session: Session, contract: ContractArgument, wallet: WalletOption =
     from dds.client.payment.executor import Executor
     from dds.storage.client_state.catalog import Catalog
 
-    async def work(desk: LedgerSession) -> None:
+    async def work(desk: LedgerSession) -> list[str]:
         identifier, record = await desk.own_contract(contract)
+        doubts = await _merge_removals(desk) if wallet is None else []
         (standing,) = await standings_of(desk, [(identifier, record)])
         segments = {SegmentID(item.segment) for item in standing.paying if item.is_cancelled}
         if segments and desk.home.catalog_file.exists():
@@ -365,9 +367,26 @@ def restore(session: Session, contract: ContractArgument, wallet: WalletOption =
         text = f"contract {record.class_name} is open; {counted(restored, 'segment')} restored"
         session.result({"contract": id_text(identifier), "segments": restored}, text)
         session.say(f"what has already ended may still be revived; see: {command_hint('list', session)}")
+        return doubts if restored else []
 
-    with_ledger(session, work, wallet=wallet)
-    _note_dates(session, wallet)
+    doubts = with_ledger(session, work, wallet=wallet)
+    _note_dates(session, wallet, {})
+    if doubts:
+        raise UnavailableError(
+            f"the contract is restored, but perhaps with objects that another home has removed: {doubts[0]}",
+            hint=f"to find what is paid but unused, run later: {command_hint('catalog check', session)}",
+        )
+
+
+async def _merge_removals(desk: LedgerSession) -> list[str]:
+    """Return why some may be missing. That must not stop a restore, because the notice period would run out."""
+    from dds.client.session import open_client
+
+    try:
+        async with open_client(desk.home) as client:
+            return await client.refresh_catalog()
+    except DDSError as error:
+        return [error.message]
 
 
 def _undo_command(session: Session, class_name: str, wallet: str | None) -> str:
@@ -375,15 +394,23 @@ def _undo_command(session: Session, class_name: str, wallet: str | None) -> str:
     return command_hint(f"contract restore {class_name}" + (f" --wallet {wallet}" if wallet else ""), session)
 
 
-def _note_dates(session: Session, wallet: str | None) -> None:
-    """A later write renews its site's address or its store's log only if the home knows that they now end earlier."""
+def _note_dates(session: Session, wallet: str | None, ends_ms: dict[bytes, int]) -> None:
+    """A later write renews its site's address or its store's log only if the home knows that they now end earlier.
+    In an outage it records `ends_ms`, the ends of the cancelled segments. The command has succeeded, so this never fails.
+    """
     from dds.client.objects.home_terms import all_contents, load_terms
+    from dds.client.payment.cancelled import note_earlier_ends
+    from dds.storage.client_state.catalog import Catalog
 
     async def work(client: ClientSession) -> None:
         await load_terms(client.network, client.catalog, client.ledger(), all_contents(client.catalog))
 
-    if wallet is None and session.open_home().catalog_file.exists():
-        with_client(session, work)
+    if wallet is None and (file := session.open_home().catalog_file).exists():
+        try:
+            with_client(session, work)
+        except DDSError:
+            with suppress(DDSError), Catalog(file) as catalog:
+                note_earlier_ends(catalog, ends_ms)
 
 
 def _pays_for_buckets(desk: LedgerSession, standing: ContractStanding) -> bool:
@@ -486,6 +513,8 @@ def _renews(found: ContractStanding, name: str) -> str:
             f"{name} --price-max PRICE"
         )
     text = "automatically, from the escrow" + (" and then from the endowment" if found.endowment else "")
+    if found.uses_budget:
+        return f"{text}, and then from the account's renewal budget"
     if found.outlook is None or found.outlook.lacks <= found.endowment or record.cancelled_epoch >= 0:
         return text
     lacks = format_tokens(found.outlook.lacks - found.endowment)
@@ -506,7 +535,8 @@ def _lasts_text(found: ContractStanding, params: Params) -> str:
     if found.renewed_until is None:
         return "not enough for the next renewal"
     until = about_date(paid_until_ms(params, found.renewed_until), paid_until_ms(params, found.epoch))
-    return f"until {until} at today's price" + (", including the endowment" if found.endowment else "")
+    sources = " and ".join(["the endowment"] * bool(found.endowment) + ["the renewal budget"] * found.uses_budget)
+    return f"until {until} at today's price" + (f", including {sources}" if sources else "")
 
 
 def lasting_text(record: Contract, price: int, money: int, params: Params) -> str:

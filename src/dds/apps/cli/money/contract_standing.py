@@ -8,9 +8,10 @@ cost of any that remain unnamed is estimated from the totals.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from dds.primitives.ids import SegmentID
 from dds.primitives.money import MILLION, mul_div_ceil
 from dds.primitives.units import MIB
 
@@ -54,6 +55,7 @@ class ContractStanding:
     unnamed_rent: int = 0
     endowment: int = 0  # its endowment's balance
     price: int = 0  # today's price per MiB-epoch
+    uses_budget: bool = False  # the publisher's renewal budget extends `outlook`
 
     @property
     def rent(self) -> int:
@@ -137,11 +139,13 @@ async def _find_segments(desk: LedgerSession, names: Iterable[bytes]) -> dict[by
 async def _standing(
     desk: LedgerSession, contract: bytes, record: Contract, noted: Mapping[bytes, Segment], epoch: int, now: int
 ) -> ContractStanding:
+    from dds.client.payment.books import read_budget
     from dds.ledger import rent
     from dds.ledger.records import ENDOWMENTS
     from dds.ledger.rules.rates import told_in_epochs
     from dds.placement.roles import storage_role
-    from dds.protocol.renewal_forecast import outlook
+    from dds.protocol.renewal_forecast import after_renewals, outlook
+    from dds.protocol.terms import LedgerSnapshot
 
     mine = _paid_by(contract, noted)
     if len(mine) < record.segments:
@@ -152,8 +156,19 @@ async def _standing(
     params, chain, ahead = await desk.params(), await desk.chain(), None
     endowment = await desk.client.find(ENDOWMENTS, contract)
     pool = 0 if endowment is None else endowment.pool
+    uses_budget = False
     if segments:
         ahead = outlook(params, chain, record, contract, segments, pool)
+        budget = await read_budget(desk.client, record.publisher, {contract: record})
+        if budget is not None and budget.limit:  # it also pays for the other contracts' segments
+            known = {SegmentID(name): told_in_epochs(each, now, epoch) for name, each in {**noted, **mine}.items()}
+            books = LedgerSnapshot(params, chain, now, budget.contracts, known, {contract: pool}, budget=budget)
+            renewed = {bytes(name): each for name, each in after_renewals(books).segments.items() if each}
+            ends = {
+                name: max(each.end_epoch for each in renewed[name].sponsors if each.contract == contract) for name in ahead.ends
+            }
+            if uses_budget := min(ends.values(), default=0) > (ahead.first_end or 0):
+                ahead = replace(ahead, ends=ends)
     unnamed = max(0, record.segments - len(mine))
     size = sum(
         rent.sponsored_bytes(segment.stripes, sponsor.stripes)
@@ -164,7 +179,7 @@ async def _standing(
     price = chain.lane(storage_role(record.class_name)).price
     cost = rent.rent(max(0, record.rent_bytes - size), price, 1) if unnamed else 0
     pays = sorted(paying(contract, segments, now), key=lambda item: (item.end_epoch, item.segment))
-    return ContractStanding(contract, record, now, tuple(pays), ahead, unnamed, cost, pool, price)
+    return ContractStanding(contract, record, now, tuple(pays), ahead, unnamed, cost, pool, price, uses_budget)
 
 
 def _paid_by(contract: bytes, segments: Mapping[bytes, Segment]) -> dict[bytes, Segment]:
