@@ -7,7 +7,7 @@ from unittest.mock import patch
 
 import pytest
 
-from dds import Client
+from dds import Client, PartlyStoredError
 from dds.apps.cli.common import exits
 from dds.client.objects.health import of_row
 from dds.client.session import ClientSession
@@ -50,6 +50,35 @@ async def a_backup_that_no_other_home_can_find(world):
     await it.dds(it.home, "backup", folder, "--yes")
     _, _, files = await get_all(it, home=await it.users.restore(it.owner))
     assert files == {f"objects/{folder.name}/a": data(1)}
+
+
+async def a_backup_whose_earlier_versions_are_not_extended(world):
+    async def script():
+        async with Client(it.home.home.root) as client:
+            with pytest.raises(PartlyStoredError, match="were not extended") as raised:
+                await client.backup(folder, max_cost="1")
+            assert raised.value.stored.content and "add space" not in raised.value.hint
+
+    it, _ = await begin(world)
+    folder = it.users.write({"a": data(1)}, "documents")
+    with patch("dds.client.histories.backing_up.keep_paid", side_effect=UnavailableError("the ledger does not answer")):
+        assert "were not extended" in await say(it, "backup", folder, "--yes", status=exits.FAILED)
+        await world.embed(it.home, "script").call(script())
+
+
+async def a_restore_that_lacks_keys(world):
+    it, _ = await begin(world)
+    backup = await protect(it)
+    await it.dds(it.home, "wallet new --wallet savings")
+    it.home = world.new_host("new")
+    world.power_off(world.ledger)
+    assert "cannot be fetched" in await say(it, "key restore", *backup[1:], status=exits.UNAVAILABLE)
+    assert it.home.home.identity_file.exists()
+    await power_on(world, [world.ledger])
+    with patch("dds.client.keys.restoring.restore_addresses", side_effect=UnavailableError("too few nodes answer")):
+        told = await say(it, "key restore", *backup[1:], status=exits.UNAVAILABLE)
+    assert "addresses of your sites" in told and "savings" in told
+    await it.dds(it.home, "key restore", *backup[1:])
 
 
 async def getting_everything_without_a_catalog(world):
@@ -134,6 +163,8 @@ async def a_folder_of_only_hidden_files(world):
     "story",
     [
         a_backup_that_no_other_home_can_find,
+        a_backup_whose_earlier_versions_are_not_extended,
+        a_restore_that_lacks_keys,
         getting_everything_without_a_catalog,
         renewing_a_site_whose_live_version_is_unknown,
         an_erasure_that_cannot_list_all_versions,

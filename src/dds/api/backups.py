@@ -63,7 +63,7 @@ class BackedUp(_OfOneObject):
     removed: list[str]  # ContentIDs of the versions that retention has removed
     cost: int  # base units, including the extension of earlier versions
     doubt: str | None  # why this version is suspicious, until it is accepted
-    warnings: list[str]  # alerts about any backup, and what retention or payment has left undone
+    warnings: list[str]  # notes, and alerts about any backup
     source_label: str = ""  # selects only this source's versions, if the history has others too
 
     @property
@@ -110,6 +110,6 @@ def backed_up_of(done: Backup) -> BackedUp:
         [cid_text(each.content) for each in done.removed],
         stored.cost + done.extension_cost,
         open_doubt(history.newest.note) or None,
-        [*done.problems, *done.notes, *(f"{each.found}; {each.todo}" for each in done.alerts)],
+        [*done.notes, *(f"{each.found}; {each.todo}" for each in done.alerts)],
         done.source_label,
     )

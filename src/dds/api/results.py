@@ -78,12 +78,13 @@ class Stored:
 class PartlyStoredError(SourceChangedError):
     """A folder is stored, but the entries in `stored.changed` may be torn, and `vanished` and `unreadable` are left out.
     Or a backup is stored, but with lastingly less parity or in the room for repair, as `stored.notes` say.
+    Or its earlier versions could not be revived, extended or thinned.
     """
 
-    def __init__(self, message: str, stored: Stored) -> None:
-        hint = "the rest is stored (see this error's `stored`); keep the source and put it again"
-        is_whole = not (stored.changed or stored.vanished or stored.unreadable)
-        super().__init__(message, hint="it is stored (see this error's `stored`); add space" if is_whole else hint)
+    def __init__(self, message: str, stored: Stored, hint: str = "") -> None:
+        if stored.changed or stored.vanished or stored.unreadable:
+            hint = "the rest is stored (see this error's `stored`); keep the source and put it again"
+        super().__init__(message, hint=hint or "it is stored (see this error's `stored`); add space")
         self.stored = stored  # not among the fields, which may be logged: its link has the key
 
 

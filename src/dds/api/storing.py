@@ -140,7 +140,8 @@ class Storing(Reading):
         Check the result's `warnings`. `max_cost` includes the extension of earlier versions.
 
         Raises:
-            PartlyStoredError: as in `put`, or the network lacks the space for the usual safety.
+            PartlyStoredError: as in `put`, or the network lacks the space for the usual safety, or earlier versions could
+                not be revived, extended or thinned.
             UnavailableError: also if the version is stored, but the catalog on the network does not list it yet.
         """
         from dds.client.histories.backing_up import back_up
@@ -149,7 +150,10 @@ class Storing(Reading):
         request = request_of(local_path(source), name, options)
         async with self._paying(max_cost, "backing up") as confirm:
             done = await back_up(client, request, progress, confirm=confirm)
-        _complete(done.stored)
+        stored = _complete(done.stored)
+        if done.failures:
+            hint = "the version is stored (see this error's `stored`); remove the cause, and back up again"
+            raise PartlyStoredError("; ".join(done.failures), stored, hint)
         return backed_up_of(done)
 
     async def accept_backup(self, name: str | PathLike[str], *, at: When | None = None, until: When | None = None) -> int:

@@ -85,6 +85,11 @@ class Backup:
     notes: list[str]
     source_label: str  # selects only this source's versions, if the history has others too
 
+    @property
+    def failures(self) -> list[str]:
+        """Why the run has failed, although its version is stored."""
+        return [*self.stored.warnings, *self.problems]
+
 
 @dataclass(frozen=True, slots=True)
 class Preview:

@@ -288,7 +288,7 @@ def _run(
                 else:
                     _show(session, request, last, until, {})
                 notes |= dict.fromkeys(last.notes)
-                status = status or (exits.FAILED if last.problems or last.stored.warnings else exits.OK)
+                status = status or (exits.FAILED if last.failures else exits.OK)
         for line in [*notes, *(f"{each.found}; {each.todo}" for each in last.alerts)] if last else ():
             _warn(session, line)
         return status
@@ -358,7 +358,7 @@ def _show(session: Session, request: Request, done: Backup, until: str, more: Ma
         lines.append(f"extended {counted(done.extended, 'earlier version')} for {short_tokens(done.extension_cost)}")
     for line in lines:
         session.say(line)
-    for line in (*stored.warnings, *done.problems):
+    for line in done.failures:
         _warn(session, line)
 
 
