@@ -5,6 +5,7 @@ import asyncio
 from dds.client.ended_shares import remove_ended_shares
 from dds.client.objects.shares import due_shares, shares_of
 from dds.client.session import open_client
+from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from harness.sim.tester.objects import Objects
 from harness.sim.tester.world import DAY_S
@@ -54,6 +55,21 @@ async def the_owner_stays_away(world):
 
 def test_a_share_expires_under_automatic_renewal_and_says_when(tmp_path):
     play(the_owner_stays_away, tmp_path)
+
+
+async def listed_in_another_home(world):
+    it, me = await shared(world)
+    made = await share_for_a_week(it)
+    (ends_ms,) = [row["paid_until_ms"] for row in await me.rows() if row["name"] == SHARE]
+    assert made["ends_ms"] == ends_ms
+    it.home = await it.users.restore(it.owner)
+    assert date_text(ends_ms) in await say(it, "share --list")
+    world.power_off(world.ledger)
+    assert [each["ends_ms"] for each in (await it.dds(it.home, "share --list"))["shares"]] == [ends_ms]
+
+
+def test_the_list_of_shares_has_their_ends(tmp_path):
+    play(listed_in_another_home, tmp_path)
 
 
 async def others_are_renewed_and_moved(world):

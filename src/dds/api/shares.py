@@ -28,10 +28,12 @@ class Shared:
     stored: Stored | None  # the cost and date of a copy that was just made
     version_at: datetime | None = None  # of the version that it was just made from, if a name or a path was given
     version_source: str = ""  # the machine and path that this version was stored from
+    ends_at: datetime | None = None  # the end of the copy's term, if that is known
 
 
 def shared_of(made: Share) -> Shared:
     stored = None if made.stored is None else stored_of(made.stored)
     content, at = cid_text(made.content), moment(made.shared_ms)
     version = (None, "") if made.version is None else (moment(made.version.put_ms), made.version.source)
-    return Shared(content, made.link, made.url, made.source, made.private, made.kind, made.size_bytes, at, stored, *version)
+    facts = made.link, made.url, made.source, made.private, made.kind, made.size_bytes
+    return Shared(content, *facts, at, stored, *version, moment(made.ends_ms))

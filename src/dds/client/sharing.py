@@ -15,6 +15,7 @@ from urllib.parse import quote
 
 from dds.client.links import link_text
 from dds.client.name_uses import RESTORE
+from dds.client.objects.home_terms import LIST_PATIENCE_S, load_terms
 from dds.client.objects.shares import name_of, origin_of, shares_of
 from dds.client.own_names import split_name
 from dds.client.payment.offers import Confirm, accept
@@ -60,6 +61,7 @@ class Share:
     shared_ms: int | None = None
     stored: PutResult | None = None  # if it was just made
     version: SharedVersion | None = None  # if it was just made from a name
+    ends_ms: int | None = None  # the end of its term, if that is known
 
     def __repr__(self) -> str:
         return f"Share({cid_text(self.content)})"  # without the key
@@ -115,7 +117,8 @@ async def share(
     client.batching.changed()
     url = _url(client, stored.link)
     now_ms = client.network.now_ms()
-    return Share(stored.content, stored.link, url, origin, True, stored.kind, stored.content_bytes, now_ms, stored, version)
+    made = Share(stored.content, stored.link, url, origin, True, stored.kind, stored.content_bytes, now_ms, stored, version)
+    return await _with_end(client, made)
 
 
 async def _copy(
@@ -187,6 +190,12 @@ async def list_shares(client: ClientSession, origin: str = "") -> tuple[list[Sha
     origin = f"{histories[0].name if histories else name}/{path}" if name else origin  # a share's name has no label
     notes = await asyncio.to_thread(shares_of, client.catalog, [valid_name(origin)] if origin else None)
     privates = await asyncio.to_thread(client.catalog.care.privates, [note.cid for note in notes])
+    try:
+        await load_terms(
+            client.network, client.catalog, client.network.configured_ledger() if notes else None, notes, LIST_PATIENCE_S
+        )
+    except DDSError as error:
+        problems.append(f"the ends are as last recorded: {error.message}")
     found = []
     for note in notes:
         private = privates.get(note.cid) or Private(b"", note.kind, note.size_bytes)  # its command was killed at the very end
@@ -196,5 +205,11 @@ async def list_shares(client: ClientSession, origin: str = "") -> tuple[list[Sha
         except DDSError as error:
             problems.append(f"the link of {cid_text(note.cid)} is unknown: {error.message}")
         url = _url(client, link) if link else None
-        found.append(Share(note.cid, link, url, origin_of(note.name), True, private.kind, private.size_bytes, note.put_ms))
+        listed = Share(note.cid, link, url, origin_of(note.name), True, private.kind, private.size_bytes, note.put_ms)
+        found.append(await _with_end(client, listed))
     return found, problems
+
+
+async def _with_end(client: ClientSession, made: Share) -> Share:
+    end = await asyncio.to_thread(client.catalog.terms.end, made.content)
+    return replace(made, ends_ms=None if end is None else end.ends_ms)

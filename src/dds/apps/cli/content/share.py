@@ -154,12 +154,18 @@ def _list(session: Session, origin: str) -> None:
 
     found, notes = with_client(session, lambda client: list_shares(client, origin))
     rows = [
-        (each.source, human_bytes(each.size_bytes), date_text(each.shared_ms or 0), each.link or cid_text(each.content))
+        (
+            each.source,
+            human_bytes(each.size_bytes),
+            date_text(each.shared_ms or 0),
+            "unknown" if each.ends_ms is None else date_text(each.ends_ms),
+            each.link or cid_text(each.content),
+        )
         for each in found
     ]
     empty = f"there are no shares of {origin}" if origin else "there are no shares"
     data = {"shares": [_json(session, each) for each in found], "notes": notes}
-    session.result(data, table(("from", "size", "shared", "link"), rows) if rows else [empty])
+    session.result(data, table(("from", "size", "shared", "ends", "link"), rows) if rows else [empty])
     for note in notes:
         session.say(f"note: {note}")
     if found:
