@@ -16,6 +16,7 @@ from dds.api.costs import accepting
 from dds.api.shutdown import abandon
 from dds.client import session as core
 from dds.client.link_lookup import LinkLookup
+from dds.client.payment.due_consents import has_due_consents
 from dds.client.results import Progress
 from dds.client.undo.schedule import is_overdue
 from dds.client.waiting import parse_wait_ms, when_online
@@ -42,6 +43,10 @@ async def _catch_up(client: core.ClientSession) -> None:
 
             for each in await Watch(client.home, lambda: nullcontext(client)).catch_up(client.catalog, now_ms):
                 logging.getLogger(TOLD).warning("%s; %s", each.found, each.todo)
+        if await asyncio.to_thread(has_due_consents, client.catalog, now_ms):
+            from dds.client.payment.late_consents import repeat_consents
+
+            await repeat_consents(client.network, client.catalog)
     except Exception as error:  # it must not fail the program, and a later attempt repeats it
         logging.getLogger(__name__).info("the daily check failed: %r", error)
 

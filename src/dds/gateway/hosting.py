@@ -14,6 +14,7 @@ from typing import Final, NoReturn
 
 from dds.client.discovery.domains import Pointer
 from dds.client.discovery.pointers import is_indexed
+from dds.client.payment.late_consents import repeating_consents
 from dds.client.read_probe import probe_reads
 from dds.client.recent_work import RecentWork
 from dds.client.session import ClientSession
@@ -176,6 +177,7 @@ async def host_gateway(client: ClientSession, home: Home, settings: Settings) ->
         if not admission.is_ready.is_set():
             await start()
         await stack.enter_async_context(watching(client))
+        await stack.enter_async_context(repeating_consents(client.network, client.catalog))
         if predecessor is not None:
             await predecessor.relieve(inner)
         yield Hosted(port, keeper, subscriptions, background, admission, gateway.gate)

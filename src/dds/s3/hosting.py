@@ -16,6 +16,7 @@ from aiohttp import web
 
 from dds.client.buckets.store import Store, open_store
 from dds.client.buckets.usage import describe, uploads_of
+from dds.client.payment.late_consents import repeating_consents
 from dds.client.results import PutOptions
 from dds.client.revoked import revocation_note
 from dds.client.session import ClientSession
@@ -353,6 +354,7 @@ async def hosting(client: ClientSession, settings: Settings) -> AsyncIterator[Ho
         if not settings.is_replica:
             stack.push_async_callback(hosted.save_keys)
         await stack.enter_async_context(watching(client))
+        await stack.enter_async_context(repeating_consents(client.network, client.catalog))
         if predecessor is not None:
             await predecessor.relieve(inner)
         yield hosted

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from dds.client.discovery.fingerprints import NewHook
 from dds.client.discovery.network import Network
+from dds.client.payment.late_consents import forget_consent, save_consent
 from dds.client.payment.offers import Reserved
 from dds.client.payment.put_payment import PutPayment
 from dds.client.results import PutOptions
@@ -222,11 +223,11 @@ class NewSegments:
         self.encoded_bytes += sum(fragment.size for row in closed.record.records for fragment in row)
         try:
             outcome = await self._placing.finish(sender, self._reserved.get(segment), closed, encoding, manifest)
-            await self._prepare_widening(closed.record, sender)
+            saved = await self._prepare_widening(closed.record, sender)
             if not await self._register(segment, closed.record, payload, outcome.receipts):
                 return await self._joined(segment, closed)
-            if self.desk is not None and (refusal := self.desk.refused_consent(closed.record.segment_id)):
-                self._note_not_widened(refusal)
+            if saved is not None and self.desk is not None and not self.desk.refused_consent(closed.record.segment_id):
+                await asyncio.to_thread(forget_consent, saved)
         except NotEnoughNodes as error:
             if not sender.enough.is_set():
                 if USED_RESERVATION in error.message:  # failing cancels it, so the next attempt gets a new one
@@ -258,11 +259,13 @@ class NewSegments:
         """Register the segment. Returns False if another put of the same blocks registered it first."""
         return self.desk is None or await self.desk.register(self._reserved[segment], record, payload, receipts)
 
-    async def _prepare_widening(self, record: EncodingRecord, sender: SegmentSender) -> None:
-        """Make the consent now, while the data is spooled. Skipped without a renewal budget, which would pay for widening."""
+    async def _prepare_widening(self, record: EncodingRecord, sender: SegmentSender) -> Path | None:
+        """Make the consent now, while the data is spooled, and return its saved copy. Skipped without a renewal budget, which
+        would pay for widening.
+        """
         payment, is_default = self.desk, self.options.by_default or self.options.class_name in SIZED_CLASSES
         if payment is None or not payment.has_budget or not is_default or payment.sealed or sender.room is not None:
-            return
+            return None
 
         async def stripe_data(number: int) -> bytes:
             shape = record.stripes[number]
@@ -274,11 +277,10 @@ class NewSegments:
             stored = StoredSegment(record, stripe_data)
             if consent := await widening_consent(self.network, payment.ledger, payment.terms.contract, stored):
                 payment.add_consent(consent)
+                return await asyncio.to_thread(save_consent, self.catalog, consent, self.network.now_ms())
         except DDSError as error:
-            self._note_not_widened(error)
-
-    def _note_not_widened(self, error: DDSError) -> None:
-        self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
+            self.notes.append(f"nodes cannot widen a segment until you run 'dds tier upgrade': {error.message}")
+        return None
 
     async def _joined(self, segment: int, closed: ClosedSegment) -> SentSegment:
         """Use the segment that another put registered meanwhile, and that this put now sponsors.

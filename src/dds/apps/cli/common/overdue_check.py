@@ -12,6 +12,8 @@ from typing import Any
 from dds.client.ended_shares import remove_ended_shares
 from dds.client.erasing import purge_due
 from dds.client.objects.shares import due_shares
+from dds.client.payment.due_consents import has_due_consents
+from dds.client.payment.late_consents import repeat_consents
 from dds.client.session import ClientSession, open_client
 from dds.client.undo.watch import Watch
 from dds.ledger_client.unattended import unattended
@@ -37,6 +39,9 @@ def catch_up(home: Home, run: Callable[[Coroutine[Any, Any, None]], None], bytes
                         purged = await purge_due(client, only_erased=True)
                 for problem in purged.problems:
                     print(printable(f"warning: erased data is still on the network: {problem}"), file=sys.stderr, flush=True)
+            if await asyncio.to_thread(has_due_consents, catalog, wall_clock_ms()):
+                async with connect() as client:
+                    await repeat_consents(client.network, client.catalog)
 
     @asynccontextmanager
     async def connect() -> AsyncIterator[ClientSession]:

@@ -173,7 +173,7 @@ class Command:
 @contextmanager
 def _then_catching_up(session: Session) -> Iterator[None]:
     """After a command that has run to its end, whatever its exit status, do a part of an overdue daily check, remove
-    ended shares, and repack what it has taken back with erased data.
+    ended shares, repeat failed consents, and repack what it has taken back with erased data.
     """
 
     def catch_up() -> None:
@@ -310,6 +310,7 @@ def with_client(
     home.client_config()  # fails with its hint before anything heavy is imported
     with nullcontext() if "dds.client.session" in sys.modules else loading_modules():
         from dds.client.objects.shares import due_shares
+        from dds.client.payment.due_consents import has_due_consents
         from dds.client.session import open_client
         from dds.client.undo.schedule import is_overdue
         from dds.client.waiting import when_online
@@ -325,6 +326,7 @@ def with_client(
                 if home.client_config().ledger and (
                     is_overdue(catalog, now_ms, is_put=is_put)
                     or due_shares(catalog, now_ms)
+                    or has_due_consents(catalog, now_ms)
                     or catalog.removed.has_interrupted(now_ms)
                 ):
                     session.overdue.append(home)
