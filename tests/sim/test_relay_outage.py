@@ -2,6 +2,8 @@
 
 import asyncio
 
+import pytest
+
 from tests.sim.test_relayed_nodes import MINUTE_S, assert_whole, standings, stored, village
 from tests.support.virtual_time import play
 
@@ -31,3 +33,20 @@ async def the_only_relay_is_down(w):
 
 def test_no_node_is_penalized_by_witnesses_that_reach_nobody(tmp_path):
     play(the_only_relay_is_down, tmp_path)
+
+
+async def all_open_nodes_move(w, count):
+    home = await village(w, 5)
+    for number, node in enumerate(w.nodes):
+        await w.put_behind_nat(node, is_forwarded=number < count)
+        await asyncio.sleep(7 * MINUTE_S)
+    content = await stored(w, home)
+    for node in w.nodes[:count]:
+        w.network.change_address(node.machine, is_silent=True)
+    await asyncio.sleep(20 * MINUTE_S)
+    await assert_whole(w, content)
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_the_network_finds_itself_after_all_open_nodes_have_moved_at_once(tmp_path, count):
+    play(all_open_nodes_move, tmp_path, count)

@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.storage.homes.known_nodes import load_known_nodes, save_known_nodes
-from dds.transport.routes import Request, Response, Route, message_response, refusal
+from dds.transport.routes import SEEN_HEADER, Request, Response, Route, message_response, refusal
 from dds.wire.api import PEERS_MAX, PEERS_REPLY_BYTES_MAX, PeersReply
 from dds.wire.discovery import NODE, NODE_PATH, SIGNED_RECORD_BYTES_MAX, open_record
 
@@ -45,7 +45,7 @@ class Rendezvous:
             if not await is_registered(node):
                 return refusal(FORBIDDEN, "not-registered", "this node is not registered on the ledger", hint="dds node join")
             await self._add(node, request.body)
-            return Response()
+            return Response(headers={SEEN_HEADER: request.address} if request.is_direct else {})
 
         async def get_records(_request: Request) -> Response:
             return message_response(PeersReply(self.records()))

@@ -82,6 +82,7 @@ class Pathfinder(Part):
         self._needed = frozenset[int]()  # families
         self._peer_changes = 0  # of the table, when `_needed` was computed
         self._doubted = FIFOCache[str, None](HOSTS_REMEMBERED_MAX)  # the hosts at which members have seen us
+        self._last_seen_at = ""  # the latest of them, until a survey has decided
         self._unusable = frozenset[int]()  # families in which no member answered, while some did in the other
         self._is_in_doubt = len(reach.families) > 1  # peers' calls do not show whether both are open
         self._is_offered = False  # a member would relay, once this node has registered
@@ -151,9 +152,12 @@ class Pathfinder(Part):
         self._wake.set()
 
     def _seen(self, _member: NodeID, host: str) -> None:
-        """One member's word starts a survey, and decides nothing."""
+        """One member's word starts a survey, and counts only while no member answers that."""
+        if self._last_seen_at and host in self._reach.line:  # it has its former address back
+            self._last_seen_at = host
         if parse_ip(host) is None or is_loopback(host) or self._reach.is_known_host(host):
             return
+        self._last_seen_at = host
         if host not in self._doubted:
             self._doubted[host] = None
             self.doubt()
@@ -206,6 +210,7 @@ class Pathfinder(Part):
 
     async def _survey(self) -> None:
         if not dialable_members(self._node.peers.table):
+            self._suppose()
             return
         self._reach.check_addresses()
         self._is_in_doubt = False
@@ -215,11 +220,18 @@ class Pathfinder(Part):
         lines = {family: line for family, each in zip(families, found, strict=True) if (line := line_of(each)) is not None}
         if not lines:  # no answer says nothing about the line, so ask again
             self._is_in_doubt = True
+            self._suppose()
             return
+        self._last_seen_at = ""
         self._unusable = frozenset(family for family, each in zip(families, found, strict=True) if not each)
         if any(line.host != self._reach.lines.get(family, line).host for family, line in lines.items()):
             self._doubted.clear()  # a line may get an earlier address back
         self._reach.adopt(lines)
+
+    def _suppose(self) -> None:
+        """If all open nodes have moved at once, only a ledger host still sees this one, and can pass its record on."""
+        if self._last_seen_at and not self._links:
+            self._reach.suppose(self._last_seen_at)
 
     async def _sightings(self, family: int) -> list[Sighting]:
         members = other_operators_first(dialable_members(self._node.peers.table), ())[:MEMBERS_TRIED_MAX]

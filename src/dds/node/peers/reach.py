@@ -78,6 +78,7 @@ class NodeReach(Part):
         self._outer: list[str] = []  # addresses at the router
         self._outer_dht: list[str] = []
         self.lines: dict[int, Line] = {}  # by IP version, as members have observed them
+        self._supposed: list[str] = []  # while no member can test them
         self._relays: Mapping[NodeID, Mapping[int, str]] = {}  # their addresses, by IP version
         self._missing: Collection[int] = ()  # the IP versions that they serve
         self._wants_mapping = asyncio.Event()
@@ -159,9 +160,17 @@ class NodeReach(Part):
     def adopt(self, lines: Mapping[int, Line]) -> None:
         """Take over what members have observed. An IP version without a result keeps its last one."""
         before = self.addresses(), self.line
+        self._supposed = []
         self.lines = dict(sorted((self.lines | dict(lines)).items()))
         # Witnesses locate a relayed node by its calls, so it also calls its peers when only its line has changed.
         if before[0] != self.addresses() or (self._relays and before[1] != self.line):
+            self._publish()
+
+    def suppose(self, host: str) -> None:
+        """Publish an untested address until members have observed the line. They may have moved too, and need it to find us."""
+        before = self.addresses()
+        self._supposed = [each for each in self.candidates(host) if parse_address(each)[0] == host]
+        if before != self.addresses():
             self._publish()
 
     def use_relays(self, relays: Mapping[NodeID, Mapping[int, str]], missing: Collection[int]) -> None:
@@ -178,7 +187,7 @@ class NodeReach(Part):
 
     def addresses(self) -> list[str]:
         """Return the addresses of our record, best first."""
-        return published(self._confirmed(), list(self._relays.values()), self._missing, self._own())
+        return published([*self._supposed, *self._confirmed()], list(self._relays.values()), self._missing, self._own())
 
     def _confirmed(self) -> list[str]:
         """The addresses at which members have reached us, and configured ones that they cannot test."""
