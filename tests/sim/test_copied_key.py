@@ -8,7 +8,6 @@ import pytest
 
 from dds import Client
 from dds.apps.cli.common import exits
-from dds.client.stores.catalog.schedule import BATCH_S
 from dds.gateway.hosting import TAKEDOWNS_S
 from dds.runtime.dates import iso_text
 from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode
@@ -42,7 +41,7 @@ async def uploads_get_their_owners_back(world):
     it = await village(world, 4, with_content=False)
     gateway = it.reading._uploads
     await gateway.upload_blob(KEYS[0], data(2))
-    await asyncio.sleep(2 * BATCH_S)  # until the catalog on the network lists it
+    await asyncio.sleep(60)  # until the catalog on the network lists it
     restore = "restore", "--uploads", "--at", iso_text(world.now_ms()), "--yes"
     assert await gateway._request("overwrite", lose_records)
     await gateway.stop()
@@ -59,7 +58,7 @@ async def a_gateway_learns_of_takedowns(world):
     gateway = it.reading._uploads
     await gateway.upload_blob(KEYS[0], data(2))
     assert await gateway.take_down(sha256(data(2)).hexdigest())
-    await asyncio.sleep(2 * BATCH_S)
+    await asyncio.sleep(60)
     await gateway.stop()
     reading = await gateway.run_gateway(new := copied(it, "new"))
     await asyncio.sleep(TAKEDOWNS_S)

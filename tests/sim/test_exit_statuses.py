@@ -45,7 +45,8 @@ async def a_backup_that_no_other_home_can_find(world):
     folder = it.users.write({"a": data(1)}, "documents")
     with patch.object(CatalogSync, "_push", side_effect=UnavailableError("too few holders answer")):
         assert "no other home can find it" in await say(it, "backup", folder, "--yes", "--quiet", status=exits.UNAVAILABLE)
-        await world.embed(it.home, "script").call(script())
+        with pytest.raises(UnavailableError, match="only this home lists it"):  # when the client closes
+            await world.embed(it.home, "script").call(script())
     assert "has failed" in await say(it, "status")
     await it.dds(it.home, "backup", folder, "--yes")
     _, _, files = await get_all(it, home=await it.users.restore(it.owner))

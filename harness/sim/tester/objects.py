@@ -11,7 +11,7 @@ from dds.apps.cli.common import exits
 from dds.primitives.amounts import parse_duration_ms
 from dds.wire.log import LOGGED_CLASS, POST_BYTES_MAX
 from harness.sim.tester.oracle import Files, Object, Write
-from harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, UNSYNCHRONIZED, User, Users
+from harness.sim.tester.users import LARGE_BYTES, SMALL_BYTES, User, Users
 from harness.sim.tester.world import Answer, Host
 
 PUT_OPTIONS: Final = ((), (), (), ("--private",), ("--index",), ("--dedup", "off"), ("--chunker", "fastcdc"), ("--sealed",))
@@ -131,7 +131,7 @@ class Objects:
         stored.content, stored.link = result["content"], result["link"]
         if result["payment"] is not None:
             stored.extend(result["payment"]["until_ms"])
-        stored.only_listed_in = home.disk if UNSYNCHRONIZED in answer.stderr or not user.is_backed_up else None
+        stored.only_listed_in = home.disk if answer.is_unsent or not user.is_backed_up else None
         is_small = sum(map(len, stored.files.values())) <= POST_BYTES_MAX
         stored.put_ms = self._world.now_ms() + user.promises.clock_error_ms
         stored.may_be_in_log = is_small and result.get("class_name", LOGGED_CLASS) == LOGGED_CLASS
@@ -318,7 +318,7 @@ class Objects:
         for each, write in zip(same, writes, strict=True):
             if answer.status == exits.BAD_INPUT:
                 write.withdraw()
-            elif answer.ok and UNSYNCHRONIZED not in answer.stderr:
+            elif answer.status == exits.OK:
                 write.acknowledge()
                 promises.erasures.pop(each.content, None)
                 if erases and not (by_name or is_unseen or unknown) and each.content:

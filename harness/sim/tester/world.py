@@ -20,6 +20,8 @@ from typing import Any, Final, TypeVar
 from msgspec import structs
 
 from dds.apps.cli import main as cli
+from dds.apps.cli.common import exits
+from dds.client.stores.catalog.sync import UNSENT
 from dds.devnet.ledger import make_genesis
 from dds.devnet.shape import Member
 from dds.ledger.params import HOUR_MS, Params
@@ -116,7 +118,13 @@ class Answer:
 
     @property
     def ok(self) -> bool:
-        return self.status == 0
+        """Whether it has done its work, so that its promises are due."""
+        return self.status == 0 or self.is_unsent
+
+    @property
+    def is_unsent(self) -> bool:
+        """Whether it has failed only to send its change to the catalog on the network."""
+        return self.status == exits.UNAVAILABLE and self.error.startswith(UNSENT)
 
     @property
     def error(self) -> str:

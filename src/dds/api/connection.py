@@ -111,11 +111,18 @@ class Connection:
         return self
 
     async def __aexit__(self, failure: object = None, *_: object) -> None:
+        """Disconnect.
+
+        Raises:
+            UnavailableError: the catalog on the network still lacks a change of this client. The change stands.
+        """
         self._leave_to_parent()
         client, self._core = self._core, None
         try:
             if client is not None and failure is None:
                 await _catch_up(client)
+                if unsent := await client.send_changes():
+                    raise unsent
         finally:
             await self._stack.aclose()
 

@@ -126,16 +126,23 @@ class SyncClient:
     def __enter__(self) -> Self:
         return self
 
-    def __exit__(self, *_: object) -> None:
-        self.close()
+    def __exit__(self, failure: object = None, *_: object) -> None:
+        self._close(failure)
 
     def close(self) -> None:
-        """Disconnect. Open files become unreadable."""
+        """Disconnect. Open files become unreadable.
+
+        Raises:
+            UnavailableError: the catalog on the network still lacks a change of this client. The change stands.
+        """
+        self._close(None)
+
+    def _close(self, failure: object) -> None:
         self._is_closed = True
         if self in _open:
             _open.discard(self)
             try:
-                self._run(self._client.__aexit__())
+                self._run(self._client.__aexit__(failure))
             finally:
                 self._thread.close()
 

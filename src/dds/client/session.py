@@ -15,7 +15,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, nullcontext, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from dds.client.discovery.upkeep import upkeep
 from dds.client.payment.headroom import Purpose, storing_for
@@ -30,7 +30,6 @@ from dds.client.results import GetResult as GetResult
 from dds.client.results import HomeStat, Progress, PutOptions
 from dds.client.results import PutResult as PutResult
 from dds.client.results import on_network as on_network
-from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.writer import ContentWriter
 from dds.erasure.geometry import ARCHIVES
 from dds.ledger_client.spending import quoted
@@ -57,6 +56,8 @@ if TYPE_CHECKING:
     from dds.client.objects.renewal import RenewalOffer
     from dds.client.payment.renewal_budget import Funded
     from dds.protocol.compaction import CompactionResult
+
+LAST_SYNC_S_MAX: Final = 30.0  # how long a session that has failed waits for its catalog to be sent
 
 
 class ClientSession(ContentWriter):
@@ -344,7 +345,8 @@ class ClientSession(ContentWriter):
         self._catalog.check_writable()
         notes = await self.refresh_catalog()  # this home may have been restored too, or another may have stored what is lost
         result = await self._own_terms().recover(await self._log.with_anchor(contents), term, confirm)
-        return self._changed(replace(result, notes=[*notes, *result.notes]) if result.contents else result)
+        result = replace(result, notes=[*notes, *result.notes]) if result.contents else result
+        return self._changed(result, is_on_ledger=not any(row.adopted for row in result.contents))
 
     @upkeep
     @storing_for(Purpose.UPKEEP)
@@ -470,7 +472,7 @@ async def open_client(
             if isinstance(error, InsufficientBalance):
                 await client.explain_empty_account(error)
             with suppress(TimeoutError):
-                await within(client.batching.finish(), BATCH_S)
+                await within(client.batching.finish(), LAST_SYNC_S_MAX)
             raise
         else:
             await client.batching.finish()

@@ -24,7 +24,7 @@ from dds.client.results import Progress, PutOptions, PutResult
 from dds.client.stores.catalog.schedule import SyncScheduler
 from dds.content.private import Envelope, Keys
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError, PrivateError
+from dds.primitives.errors import DDSError, InputError, PrivateError, UnavailableError
 from dds.runtime.tasks import in_stoppable_thread
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.daemon_records import Private
@@ -92,7 +92,7 @@ class ContentWriter(Reader):
         self._group_consent = asyncio.Lock()  # so that only one member of a pack reads it back
         self.batching = SyncScheduler(self._synchronize, home)
 
-    async def _synchronize(self) -> None:
+    async def _synchronize(self) -> bool:
         """A copied key can truncate its log, so a working key packs its posts daily, for a restore point."""
         from dds.client.stores.catalog.points import INTERVAL_MS, POSTS_ROUND, are_posts_due
         from dds.client.stores.catalog.sync import report
@@ -102,7 +102,14 @@ class ContentWriter(Reader):
                 await self.pack()
                 report(await self.catalog_sync.sync(with_point=True))
                 await asyncio.to_thread(self._catalog.care.set_due, POSTS_ROUND, self.network.now_ms() + INTERVAL_MS)
-        await self.catalog_sync.sync_unattended()
+        return await self.catalog_sync.sync_unattended()
+
+    async def send_changes(self) -> UnavailableError | None:
+        """Call it before closing. Returns the error to end with, if the catalog on the network lacks this session's change.
+        A renewal alone is none: the ledger has it, and a script that repeats a failed one would pay twice.
+        """
+        await self.batching.finish()
+        return await self.catalog_sync.unsent() if self.batching.is_required else None
 
     @cached_property
     def _log(self) -> PostRouting:
@@ -200,10 +207,10 @@ class ContentWriter(Reader):
         """The catalog on the network."""
         from dds.client.stores.catalog.sync import CatalogSync
 
-        return CatalogSync(self.network, self._catalog, self._home, self.heads, self.storing)
+        return CatalogSync(self.network, self._catalog, self._home, self.heads, self.storing, self.batching.changed)
 
-    def _changed(self, result: T) -> T:
-        self.batching.changed()
+    def _changed(self, result: T, *, is_on_ledger: bool = False) -> T:
+        self.batching.changed(is_on_ledger=is_on_ledger)
         return result
 
     async def refresh_catalog(self, *, to_list: bool = False) -> list[str]:
@@ -599,4 +606,4 @@ class ContentWriter(Reader):
         if is_by_hand:
             renewed = asked - {row.content for row in result.contents if row.problem}
             await asyncio.to_thread(self._catalog.histories.exempt, renewed)
-        return self._changed(result)
+        return self._changed(result, is_on_ledger=not any(row.adopted for row in result.contents))

@@ -8,7 +8,6 @@ from typing import Any, Final
 
 from dds.client.buckets.journal import ATTEMPTS_MAX, Journal
 from dds.client.buckets.store import Store
-from dds.client.stores.catalog.schedule import BATCH_S
 from dds.client.uploads.store import Uploads
 from dds.protocol.buckets.changes import DELETE_KEYS_MAX
 from dds.protocol.store_logs import ROOM_BYTES
@@ -120,7 +119,7 @@ class Stores(Stage):
 
         for key, sizes in zip(KEYS, (SMALL_BYTES, LARGE_BYTES), strict=True):
             await self._uploads.upload_blob(key, self._users.data(sizes))
-        await asyncio.sleep(2 * BATCH_S)  # until the catalog on the network lists them
+        await asyncio.sleep(60)  # until the catalog on the network lists them
         moment = await moment_of(self._world)
         await self._uploads._request("overwrite", overwrite)
         await self._uploads.stop()

@@ -54,6 +54,7 @@ class Session:
     given: frozenset[str] = frozenset()  # the command's parameters that were given explicitly
     bytes_per_s_max: int = 0  # --limit-rate; 0: none
     overdue: list[Home] = dataclasses.field(default_factory=list, compare=False, kw_only=True)  # its daily check, if any
+    unsent: list[DDSError] = dataclasses.field(default_factory=list, compare=False, kw_only=True)  # raised after the output
     is_warm: ClassVar[bool] = False  # True in the fork server (warm.py)
 
     def open_home(self, *, create: bool = False) -> Home:
@@ -164,6 +165,8 @@ class Command:
             session = dataclasses.replace(told, given=given.intersection(own), bytes_per_s_max=rate)
             with _then_catching_up(session):
                 self.function(session, **own)
+                if session.unsent:
+                    raise session.unsent[-1]
         except KeyboardInterrupt:  # typer would otherwise handle both in its own way
             raise exits.Interrupted from None
         except BrokenPipeError:
@@ -321,6 +324,8 @@ def with_client(
         async with when_online(connect, wait_ms, teller.say) as client:
             client.network.client.limit_rate(session.bytes_per_s_max)
             result = await use(client)
+            if unsent := await client.send_changes():
+                session.unsent.append(unsent)
             with suppress(DDSError):
                 catalog, now_ms = client.catalog, client.network.now_ms()
                 if home.client_config().ledger and (

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import os
 import random
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -72,6 +72,7 @@ LOCK_WAIT_S: Final = 60.0
 READ_LOCK_WAIT_S: Final = 5.0  # for commands that only read
 UNATTENDED_S_MAX: Final = 120.0  # how long a command waits for an automatic synchronization
 SYNC_HINT: Final = "run 'dds catalog sync'"
+UNSENT: Final = "the change is made, but only this home lists it"
 COST_NOTE: Final = "keeping the catalog on the network cost %s"
 REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
 
@@ -88,13 +89,19 @@ class SyncResult:
 
 
 class CatalogSync:
-    def __init__(self, network: Network, catalog: Catalog, home: Home, heads: Heads, storing: Storing) -> None:
+    """`retry` schedules a synchronization."""
+
+    def __init__(
+        self, network: Network, catalog: Catalog, home: Home, heads: Heads, storing: Storing, retry: Callable[[], None]
+    ) -> None:
         self._network, self._catalog, self._home, self._heads = network, catalog, home, heads
         self._key, self._notes = heads.key(LABEL), SyncState(catalog.database)
         self._packs, self._received = CatalogPacks(network, catalog, self._notes, home, storing), 0
         self.points = CatalogPoints(network, catalog)
         self.reader = CatalogReader(self._key, heads, self._packs.read_from)
         self._give_up_unreachable = False  # in the running rebuild
+        self._retry = retry
+        self._failure = ""  # why an automatic synchronization has failed, unless one has succeeded since
 
     async def is_on(self) -> bool:
         """See `is_catalog_on`."""
@@ -111,6 +118,12 @@ class CatalogSync:
     async def pending(self) -> int:
         """Count the changes that only this home has."""
         return await asyncio.to_thread(self._notes.count_missing)
+
+    async def unsent(self) -> UnavailableError | None:
+        """The error to end with, if a failed synchronization has left changes that only this home has."""
+        if not (self._failure and await self.pending()):
+            return None
+        return UnavailableError(f"{UNSENT}: {self._failure}", hint=f"keep this home, and {SYNC_HINT}")
 
     async def pull(self, *, is_patient: bool = False) -> None:
         """Merge what other homes have written. Writes nothing to the network. `is_patient`: wait for the home as `sync` does.
@@ -143,10 +156,13 @@ class CatalogSync:
             with writing_off(self._key.anchor.segment) if rebuild and give_up_unreachable else nullcontext():
                 return await self._sync(rebuild=rebuild, with_point=with_point)
 
-    async def sync_unattended(self) -> None:
-        """Synchronize after a change. A failure does not undo the change; it is reported to the user, as is any cost."""
-        async with _reporting_failure():
+    async def sync_unattended(self) -> bool:
+        """Synchronize after a change, and return whether that has succeeded. A failure does not undo the change; it is
+        reported to the user, as is any cost.
+        """
+        async with self._reporting_failure():
             report(await self.sync())
+        return not self._failure
 
     @asynccontextmanager
     async def releasing(self) -> AsyncIterator[None]:
@@ -166,8 +182,22 @@ class CatalogSync:
                 message = f"nothing was removed, because other homes with this key may need it: {error.message}"
                 raise UnavailableError(message, hint=error.hint) from None
             yield
-            async with _reporting_failure():
+            async with self._reporting_failure():
                 report(await self._sync())
+        if self._failure:
+            self._retry()
+
+    @asynccontextmanager
+    async def _reporting_failure(self) -> AsyncIterator[None]:
+        """A repetition that fails for the same reason is not reported again."""
+        try:
+            async with asyncio.timeout(UNATTENDED_S_MAX):
+                yield
+        except (DDSError, TimeoutError) as error:
+            why = _with_remedy(error) if isinstance(error, DDSError) else "it took too long"
+            if why != self._failure:
+                told.warning("the catalog on the network may lack this change (%s); %s", why, SYNC_HINT)
+            self._failure = why
 
     async def read_pack(self, content: bytes, holders: bytes) -> Changes:
         """Raises as `pull`."""
@@ -255,6 +285,7 @@ class CatalogSync:
                 if attempt == ATTEMPTS_MAX:
                     raise
                 await asyncio.sleep(random.SystemRandom().uniform(0, attempt * RETRY_PAUSE_S))
+        self._failure = ""
         notes = await self._settle()
         try:
             await self._packs.keep_paid(self._key.anchor)
@@ -383,16 +414,6 @@ class CatalogSync:
             return notes
         await asyncio.to_thread(lambda: self._notes.note_checked(self._catalog.keeping.doubted()))
         return []
-
-
-@asynccontextmanager
-async def _reporting_failure() -> AsyncIterator[None]:
-    try:
-        async with asyncio.timeout(UNATTENDED_S_MAX):
-            yield
-    except (DDSError, TimeoutError) as error:
-        why = _with_remedy(error) if isinstance(error, DDSError) else "it took too long"
-        told.warning("the catalog on the network may lack this change (%s); %s", why, SYNC_HINT)
 
 
 @contextmanager

@@ -1,0 +1,97 @@
+"""A change that the catalog on the network lacks is no success, and a program that stays open sends it by itself."""
+
+import asyncio
+from unittest.mock import patch
+
+import pytest
+
+from dds import Client
+from dds.apps.cli.common import exits
+from dds.client.replicated.heads.heads import Heads
+from dds.client.stores.catalog.schedule import RETRY_S_MAX
+from dds.client.stores.catalog.sync import UNSENT
+from dds.primitives.errors import UnavailableError
+from tests.sim.test_carrying_over import begin, say
+from tests.support.virtual_time import play
+
+PHOTO = bytes(range(256)) * 400  # too large for a post
+
+
+def no_updates():
+    return patch.object(Heads, "update", side_effect=UnavailableError("too few holders answer"))
+
+
+async def names_in_a_new_home(it):
+    listing = await it.dds(await it.users.restore(it.owner), "list")
+    return {row["name"] for row in listing["contents"]}
+
+
+async def commands_fail_until_the_catalog_has_their_change(world):
+    it, _ = await begin(world)
+    folder = it.users.write({"old": PHOTO, "new": PHOTO[::-1]}, "photos")
+    await it.dds(it.home, "put", folder / "old", "--yes")
+    with no_updates():
+        said = await say(it, "put", folder / "new", "--yes", status=exits.UNAVAILABLE)
+        assert UNSENT in said and "dds catalog sync" in said and "bafk" in said
+        assert UNSENT in await say(it, "rm", "old", "--yes", status=exits.UNAVAILABLE)
+        assert UNSENT not in await say(it, "renew", "new", "--yes"), "a script would repeat it, and pay twice"
+        await say(it, "list")
+    assert await names_in_a_new_home(it) == {"old"}
+    await say(it, "catalog sync")
+    assert await names_in_a_new_home(it) == {"new"}
+
+
+async def a_client_sends_its_changes_within_seconds_and_after_an_outage(world):
+    async def script():
+        async with Client(it.home.home.root) as client:
+            await client.put(PHOTO, name="first", max_cost="1")
+            await asyncio.sleep(10)
+            with no_updates():
+                await client.put(PHOTO[::-1], name="second", max_cost="1")
+                await asyncio.sleep(600)
+                await look.put({"first"})
+                await look.join()
+            await asyncio.sleep(RETRY_S_MAX + 10)
+            await look.put({"first", "second"})
+            await look.join()
+
+    it, _ = await begin(world)
+    look = asyncio.Queue()
+    running = asyncio.ensure_future(world.embed(it.home, "script").call(script()))
+    for _ in range(2):
+        expected = await look.get()
+        assert await names_in_a_new_home(it) == expected
+        look.task_done()
+    await running
+
+
+async def closing_a_client_fails_unless_it_has_failed_already(world):
+    async def script():
+        with pytest.raises(UnavailableError, match=UNSENT):
+            async with Client(it.home.home.root) as client:
+                await client.put(PHOTO, name="first", max_cost="1")
+        with pytest.raises(KeyError):
+            await fail_after_a_put()
+
+    async def fail_after_a_put():
+        async with Client(it.home.home.root) as client:
+            await client.put(PHOTO[::-1], name="second", max_cost="1")
+            raise KeyError
+
+    it, _ = await begin(world)
+    with no_updates():
+        await world.embed(it.home, "script").call(script())
+    await say(it, "catalog sync")
+    assert await names_in_a_new_home(it) == {"first", "second"}
+
+
+@pytest.mark.parametrize(
+    "story",
+    [
+        commands_fail_until_the_catalog_has_their_change,
+        a_client_sends_its_changes_within_seconds_and_after_an_outage,
+        closing_a_client_fails_unless_it_has_failed_already,
+    ],
+)
+def test_unsent_catalog(story, tmp_path):
+    play(story, tmp_path)
