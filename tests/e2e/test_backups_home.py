@@ -101,6 +101,9 @@ async def test_two_homes_of_one_key_keep_their_balances_dates_backup_and_share(a
         desks_last, laptops, *_ = stored.reports[f"{whose}/versions"]["versions"]
         desks_last["changes"] |= {"changed": 1, "examples": ["notes", "papers/0", "papers/1"]}
         laptops |= {"change": "oldest", "changes": None}
+        # Its forecast of a contract left out the renewal budget, which that of the objects counted.
+        (contract,) = stored.reports[f"{whose}/contracts"]["contracts"]
+        (contract["renewed_until"],) = {row["kept_until"] for row in stored.reports[f"{whose}/list"]["contents"]}
     with guard(home):
         async with running_at(home, stored.stopped_s, 3 * HANG_S):
             shown = await reports(home)
