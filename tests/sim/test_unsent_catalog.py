@@ -85,12 +85,26 @@ async def closing_a_client_fails_unless_it_has_failed_already(world):
     assert await names_in_a_new_home(it) == {"first", "second"}
 
 
+async def a_client_sends_a_backup_whose_failure_was_handled(world):
+    async def script():
+        async with Client(it.home.home.root) as client:
+            with no_updates(), pytest.raises(UnavailableError, match="no other home can find it"):
+                await client.backup(folder, max_cost="1")
+            await asyncio.sleep(10)
+
+    it, _ = await begin(world)
+    folder = it.users.write({"photo": PHOTO}, "photos")
+    await world.embed(it.home, "script").call(script())
+    assert await names_in_a_new_home(it) == {folder.name}
+
+
 @pytest.mark.parametrize(
     "story",
     [
         commands_fail_until_the_catalog_has_their_change,
         a_client_sends_its_changes_within_seconds_and_after_an_outage,
         closing_a_client_fails_unless_it_has_failed_already,
+        a_client_sends_a_backup_whose_failure_was_handled,
     ],
 )
 def test_unsent_catalog(story, tmp_path):

@@ -208,6 +208,7 @@ async def _send_catalog(client: ClientSession) -> None:
         try:
             report(await client.catalog_sync.sync())
         except DDSError as error:
+            client.batching.changed()  # a program that goes on tries again
             raise UnavailableError(
                 f"the version is stored, but no other home can find it yet: {error.message}",
                 hint="; ".join(filter(None, [error.hint, "to send the catalog, run: dds catalog sync"])),
