@@ -101,6 +101,11 @@ async def test_a_gateway(tmp_path, monkeypatch):
     async def checks():
         return [(await one.get(path)).status for path in ("/healthz/writes", "/healthz")]
 
+    async def recovered():
+        """A probe reports health before it has stored its label, and a sweep spares one that is running."""
+        await until(checks, [200, 200])
+        await asyncio.gather(*(each._task for each in one.uploads.recent_work if each._task))
+
     photo = noise("photo", 600_000)
     async with paid_network(tmp_path, 4) as paid, gateway(paid, "writer", ANYONE) as one:
         assert (await one.upload(FIRST, photo)).status == 201
@@ -111,14 +116,14 @@ async def test_a_gateway(tmp_path, monkeypatch):
         with without_spool(one.client.home):
             assert (await one.upload(FIRST, photo[:70_000])).status == 503
             assert await checks() == [503, 200]
-        await until(checks, [200, 200])
+        await recovered()
 
         with broken(paid.nodes):
             assert (await one.upload(FIRST, b"post")).status == 503
             assert await checks() == [503, 200]
             assert (await one.get(f"/{digest(photo)}")).status == 502
             assert await checks() == [503, 503]
-        await until(checks, [200, 200])
+        await recovered()
         assert await one.uploads.sweep() == 3, "the probes: a file, its label and a post"
         assert await one.listed(FIRST) == [digest(photo)] and not unfinished_puts(one.client.catalog)
 
