@@ -67,21 +67,6 @@ async def a_backup_whose_earlier_versions_are_not_extended(world):
         await world.embed(it.home, "script").call(script())
 
 
-async def a_restore_that_lacks_keys(world):
-    it, _ = await begin(world)
-    backup = await protect(it)
-    await it.dds(it.home, "wallet new --wallet savings")
-    it.home = world.new_host("new")
-    world.power_off(world.ledger)
-    assert "cannot be fetched" in await say(it, "key restore", *backup[1:], status=exits.UNAVAILABLE)
-    assert it.home.home.identity_file.exists()
-    await power_on(world, [world.ledger])
-    with patch("dds.client.keys.restoring.restore_addresses", side_effect=UnavailableError("too few nodes answer")):
-        told = await say(it, "key restore", *backup[1:], status=exits.UNAVAILABLE)
-    assert "addresses of your sites" in told and "savings" in told
-    await it.dds(it.home, "key restore", *backup[1:])
-
-
 async def getting_everything_without_a_catalog(world):
     it, me = await begin(world)
     world.connect(new := world.new_host("new"))
@@ -165,7 +150,6 @@ async def a_folder_of_only_hidden_files(world):
     [
         a_backup_that_no_other_home_can_find,
         a_backup_whose_earlier_versions_are_not_extended,
-        a_restore_that_lacks_keys,
         getting_everything_without_a_catalog,
         renewing_a_site_whose_live_version_is_unknown,
         an_erasure_that_cannot_list_all_versions,

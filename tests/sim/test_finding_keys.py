@@ -44,10 +44,10 @@ async def the_ledger_is_gone(world):
 
     it.home = me.home = world.new_host("new-laptop")
     assert "server" in await say(it, "key restore --name sever", *backup[1:], status=3)
-    assert "can be used" in await say(it, "key restore", *backup[1:], status=4)
+    await it.dds(it.home, "key restore", *backup[1:])
     assert account(it.home) == account(joined) and await me.get("diary") == data(1)
     assert blog["address"] in str(await it.dds(it.home, "site list"))
-    assert (await world.dds(again := world.new_host("new-server"), "key restore --name server", *backup[1:])).status == 4
+    await it.dds(again := world.new_host("new-server"), "key restore --name server", *backup[1:])
     assert account(again) == account(server)
 
     for node in world.nodes:
@@ -80,7 +80,7 @@ async def an_earlier_release_has_protected(world, name):
     assert account(it.home) == newest
     await it.dds(it.home, "key protect --yes", *backup)
     world.power_off(world.ledger)
-    assert (await world.dds(third := world.new_host("third"), "key restore", *backup[1:])).status == 4
+    await it.dds(third := world.new_host("third"), "key restore", *backup[1:])
     assert account(third) == newest
 
 
@@ -141,7 +141,7 @@ async def the_ledger_has_never_seen_the_root(world):
     await wait_days(world, 200)
     world.power_off(world.ledger)
     it.home = me.home = world.new_host("new-laptop")
-    assert "can be used" in await say(it, "key restore", *backup[1:], status=4)
+    await it.dds(it.home, "key restore", *backup[1:])
     assert account(it.home) == account(first) and await me.get("diary") == data(1)
 
 

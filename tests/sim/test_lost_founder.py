@@ -54,7 +54,7 @@ async def the_backup_knows_only_the_lost_machine(world):
     assert "dds key restore" in await new.type(f"dds network join {invitation}") and not new.questions
     assert "unfinished" in await new.type("dds list", status=exits.BAD_INPUT)
 
-    shown = await new.type(restore, status=exits.UNAVAILABLE)
+    shown = await new.type(restore)
     assert "node keys are not restored" not in shown
     assert [each.read_bytes() for each in key_files(new.host.home.root)[:3]] == [
         each.read_bytes() for each in key_files(old.root)[:3]
@@ -137,7 +137,7 @@ async def a_blogger_has_lost_the_ledger_and_a_node(world):
 
     new = world.new_host("new")
     _, file, *passphrase = it.users.backup_options(it.user)
-    assert "can be used" in (await world.dds(new, "key restore", file, *passphrase, "--name", "laptop")).stderr
+    assert (await world.dds(new, "key restore", file, *passphrase, "--name", "laptop")).ok
     listed = await world.dds(new, "list")
     assert listed.ok and kept["content"] in [row["content"] for row in listed.results[0]["contents"]]
     await world.dds(new, "get", "--all", out := it.users.write({}, "out"))

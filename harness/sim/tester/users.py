@@ -128,11 +128,7 @@ class Users:
         named = [("--name", KEY_NAME)] if user.root_options else []
         for words in ((), *named, ("--root",)):
             answer = await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase, *words)
-            is_calm = self.stayed(calm)
-            is_usable = answer.status == exits.UNAVAILABLE and home.home.identity_file.exists()
-            if is_usable and not (is_calm and self.world.ledger.is_up):  # it may lack further keys, or the addresses of sites
-                return
-            if answer.status != exits.UNAVAILABLE or is_calm:
+            if answer.status != exits.UNAVAILABLE or self.stayed(calm):
                 break
         require(answer)
 

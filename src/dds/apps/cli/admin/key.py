@@ -175,9 +175,8 @@ def restore(
         if root or not home.config_file.exists():
             note_unchecked_root(home, not root)
         if identity is not None and working_key_of(home) is not None:
-            unfinished = _restore_addresses(session, home, identity)
-            if not sync_further_keys(session, identity):
-                unfinished = unfinished or _unfinished("wallet and node keys that are newer than the backup may be missing")
+            _restore_addresses(session, home, identity)
+        sync_further_keys(session, identity)
     if unfinished is not None:
         raise unfinished
 
@@ -204,15 +203,14 @@ def _with_working_key(
         return dataclasses.replace(opened, seeds=others), error
 
 
-def _restore_addresses(session: Session, home: Home, root: SigningKey) -> DDSError | None:
+def _restore_addresses(session: Session, home: Home, root: SigningKey) -> None:
     from dds.client.keys.restoring import restore_addresses
 
     try:
         run_async(restore_addresses(home, root), verbose=session.verbose)
     except DDSError as error:
-        return _unfinished(f"the addresses of your sites are not restored yet: {error.message}")
-    return None
+        _warn(session, f"the addresses of your sites are not restored yet: {error.message}; repeat this command later")
 
 
-def _unfinished(why: str) -> DDSError:
-    return UnavailableError(f"the identity is restored and can be used, but {why}", hint="repeat this command later")
+def _warn(session: Session, text: str) -> None:
+    dataclasses.replace(session, json=False).say(f"warning: {text}")
