@@ -71,6 +71,7 @@ def add_copies(catalog: Catalog, content: CID, count: int) -> None:
             catalog.care.note_manifest(cid, raw)
             catalog.terms.set_needs(cid, needs)
             catalog.terms.note_end(cid, end.ends_ms, end.since_ms)
+            catalog.wanted.promise({cid: end.ends_ms})
             catalog.terms.note_kept(dict(zip([cid], forecasts, strict=False)))
 
     catalog.database.batch("adding posts", add)

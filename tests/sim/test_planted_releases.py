@@ -2,7 +2,7 @@
 
 Each such mutant names its story in `undo`. The bug stays planted throughout, and the fault tester's oracle judges.
 Options follow the story. shared: the catalog is on the network. restore, erased: it needs `dds restore`, with `--erased`.
-renew: the name never reached the catalog, so a restore would bring it back as a version of its site.
+renew: the name never reached the catalog, so it is restored as a version of its site, and then renewed.
 unlisted: the data is neither a put nor a site. guarded: a second check stops it before anything is lost.
 
 The stories follow the mutants' schedule: `make test-long` plays a few whose files changed lately, `make test-full` all.
@@ -40,7 +40,8 @@ MAY_RELEASE = (  # files below src/dds
     *("client/removing", "client/buckets/upkeep", "client/buckets/packs", "client/maintenance/compaction/"),
     *("client/maintenance/tiering/", "client/objects/removal", "client/objects/settling", "client/payment/executor"),
     *("client/payment/holds", "client/payment/put_payment", "client/sites/sites", "client/stores/", "client/uploads/"),
-    *("client/write/earlier_copy", "ledger/pins", "protocol/catalog", "protocol/uploads", "storage/client_state/"),
+    *("client/write/earlier_copy", "ledger/pins", "protocol/catalog", "protocol/listings", "protocol/uploads"),
+    "storage/client_state/",
 )
 ATTEMPTS_MAX = 4  # of a story that draws its timing or its homes
 RECENT_COMMITS = 30
@@ -162,7 +163,9 @@ async def it_comes_back(world, story, *words):
             if "restore" in words:
                 require(await world.dds(user.homes[0], "restore", each.name, "--yes", *("--erased",) * ("erased" in words)))
             if "renew" in words:
+                require(await world.dds(user.homes[0], "restore", each.content, "--yes"))
                 require(await world.dds(user.homes[0], "renew", each.content, "--term", "2y", "--yes"))
+                require(await world.dds(user.homes[0], "restore", "site-0", "--at", "1d", "--yes"))  # its newest version
     assert not it.unpaid(), it.unpaid()
     if "guarded" in words:  # while the posts' own terms last
         await it.reading.check(it.users.all[0], must_succeed=True)

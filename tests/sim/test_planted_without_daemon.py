@@ -16,7 +16,7 @@ from dds.client.sites import sites
 from dds.client.stores.posts import post_log
 from dds.client.write.put import Put
 from dds.primitives.errors import DDSError
-from dds.protocol import catalog
+from dds.protocol import listings
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_complete_copies import Photographer
 from tests.support.virtual_time import play
@@ -108,7 +108,7 @@ async def a_merge_takes_another_homes_renewal_for_a_removal(world):
     content = await it.add(a=400_000)
     other = await it.users.restore(it.user)
     await it.dds("renew", content, "--term", "1y", "--yes", home=other)
-    plant(catalog.merge, "return with_notes(theirs, theirs.versions or ours.versions)", "return None")
+    plant(listings.merge, "was = base.keep_term if base else None", "return None")
     await live_on(it)
     assert await it.reads_later(content)
 

@@ -8,7 +8,7 @@ from dds.client.stores.catalog.reading import LABEL, CatalogReader
 from dds.client.stores.posts.reading import read_posts
 from dds.primitives.cid import parse_cid
 from dds.primitives.errors import FormatError, NotFoundError, UnavailableError
-from dds.wire.catalog import CONTENT_KEY, encode
+from dds.wire.catalog import OBJECT_KEY, encode
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_node_names import node_id
 from tests.sim.test_own_terms import publish
@@ -66,7 +66,7 @@ async def a_stranger_reads_while_holders_go(world):
         for host in down:
             world.power_off(host)
         catalog, posts, blog = states = await script(world, stranger(f"reader-{len(down)}"), read)
-        assert CONTENT_KEY + version in catalog.value and catalog_key.anchor.content in catalog.needs
+        assert OBJECT_KEY + version in catalog.value and catalog_key.anchor.content in catalog.needs
         assert [each.entry.name for each in posts.value.posts] == ["note"] and [*posts.needs] == [posts_key.anchor.content]
         assert blog.value.live == version and [*blog.needs] == [version, *blog.value.anchors], blog
         assert not any(each.unreadable for each in states), states
@@ -90,7 +90,7 @@ async def garbage_hides_only_itself(world):
         packs = (await reader.root()).certain().packs
         forged = await reader.at_point(encode(((photo, b""), *((each.content, b"") for each in packs))))
         assert [isinstance(each.error, FormatError) for each in forged.unreadable] == [True]
-        assert CONTENT_KEY + photo in forged.value
+        assert OBJECT_KEY + photo in forged.value
         assert [*forged.needs] == [each.content for each in packs]  # a revocation releases these
         assert errors((await reader.at_point(b"garbage")).unreadable) == [FormatError]
         assert errors(site_at_point(b"garbage", "blog").unreadable) == [FormatError]

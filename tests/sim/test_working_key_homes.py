@@ -289,11 +289,10 @@ async def an_image_with_an_unsent_put_outlasts_the_tombstone(world):
     await me.rm((await me.put("other", data(3)))["content"])  # which prunes the tombstones
     world.restore(it.home, image)
     await it.dds(it.home, "catalog sync")
-    assert {each["name"]: each["health"] for each in await me.rows()} == {"diary": "healthy", "secret": "lost"}
+    assert {each["name"]: each["health"] for each in await me.rows()} == {"diary": "healthy"}
     assert not (await world.dds(it.home, "get", secret["content"], "-o", it.users.write({}, "out"))).ok
-    await me.rm("secret")
     assert await me.names(await it.users.restore(it.owner)) == ["diary"]
 
 
-def test_a_very_old_image_brings_back_only_the_name_of_an_erased_object(tmp_path):
+def test_a_very_old_image_undoes_no_erasure(tmp_path):
     play(an_image_with_an_unsent_put_outlasts_the_tombstone, tmp_path)

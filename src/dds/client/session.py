@@ -147,8 +147,10 @@ class ClientSession(ContentWriter):
             ).run()
             if needed is not None and moved.payment is not None:
                 if term:  # it may be shorter than the promise
-                    await load_terms(self.network, self._catalog, needed.ledger, [note])
-                    await asyncio.to_thread(self._catalog.keeping.withdraw_promise, content)
+                    found = await load_terms(self.network, self._catalog, needed.ledger, [note])
+                    until_ms = found.terms[content].ends_ms or moved.payment.until_ms
+                    await asyncio.to_thread(self._catalog.wanted.promise, {content: until_ms})
+                    await asyncio.to_thread(self._catalog.wanted.shorten, content, until_ms)
                 moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 

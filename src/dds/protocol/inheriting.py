@@ -5,21 +5,23 @@ Nothing that a later catalog says removes an object, a name or a renewal mark. S
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import islice
 from typing import Final
 
 from msgspec.structs import replace
 
 from dds.primitives.amounts import parse_duration_ms
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError
+from dds.primitives.errors import DDSError, FormatError
 from dds.protocol import histories
-from dds.protocol.catalog import merge, merge_tombstones, references_of, with_references
+from dds.protocol.catalog import merge_tombstones, references_of, with_references
 from dds.protocol.claims import compared
 from dds.protocol.histories import united_notes, unverified_note, with_safeguards
-from dds.protocol.references import Reference, united
+from dds.protocol.listings import ID_BYTES, entry_in, entry_of, ids_of, key_of, listing_in, merge
+from dds.protocol.references import united
 from dds.protocol.restoring import is_outdated
 from dds.wire import catalog as wire
 from dds.wire.catalog import Changes, Entry, Tombstone
@@ -27,6 +29,7 @@ from dds.wire.histories import Claim
 from dds.wire.site_history import KEEP_MAX, History, Version
 
 LATER_MAX: Final = 4_000_000  # entries, and tombstones; as many as a catalog can hold
+LATER_IDS_MAX: Final = 100_000  # of references that only a later catalog has: they stay in the heir's for good
 KEEP_TERM_MAX: Final = "1y"  # of a later renewal mark: a forged one would spend the heir's money at once
 NOTES_MAX: Final = 1_000  # of one later entry
 NUMBER_STEP_MAX: Final = 1_000_000  # between two versions of a site; a forged number must not use up the range
@@ -49,8 +52,8 @@ class Later:
             if raw is None or raw in (self.trusted.get(key), self.newest.get(key)):
                 continue
             with suppress(DDSError, ValueError):
-                if key.startswith(wire.CONTENT_KEY):
-                    self._note(CID(key[1:]), wire.decode_entry(raw), now_ms)
+                if key.startswith(wire.OBJECT_KEY):
+                    self._note(CID(key[1:]), entry_in(raw), now_ms)
                 elif key.startswith(wire.TOMBSTONE_KEY) and len(self.tombstones) < LATER_MAX:
                     self._note_removal(wire.decode_tombstone(raw), since_ms, now_ms)
                 elif key.startswith(wire.PRIVATE_NAME_KEY):
@@ -89,8 +92,8 @@ class Later:
     def live(self, content: CID, now_ms: int) -> Entry | None:
         """The object's entry in the newest catalog."""
         with suppress(DDSError, ValueError):
-            if raw := self.newest.get(wire.CONTENT_KEY + content):
-                return _checked(content, wire.decode_entry(raw), now_ms)
+            if raw := self.newest.get(wire.OBJECT_KEY + content):
+                return _checked(content, entry_in(raw), now_ms)
         return None
 
 
@@ -169,10 +172,11 @@ def with_unsent(catalog: Changes, base: Changes, unsent: Changes) -> Changes:
     """Add a home's changes since `base` to a catalog. The home may be an old copy, so they undo no later removal."""
     merged = dict(catalog)
     for key, raw in unsent.items():
-        if key.startswith(wire.CONTENT_KEY):
-            entry = merge(*(wire.decode_entry(each) if each else None for each in (base.get(key), raw, catalog.get(key))))
-            left = [] if entry is None else _not_removed(CID(key[1:]), entry, catalog)
-            merged[key] = wire.encode(with_references(entry, left)) if entry and left else None
+        if key.startswith(wire.OBJECT_KEY):
+            try:
+                merged[key] = unsent_object(key, catalog, base.get(key), raw)
+            except FormatError:  # a forged row must not stop a revocation
+                merged[key] = raw
         elif key.startswith(wire.TOMBSTONE_KEY):
             merged[key] = merge_tombstones(base.get(key), raw, catalog.get(key))
         else:
@@ -180,15 +184,47 @@ def with_unsent(catalog: Changes, base: Changes, unsent: Changes) -> Changes:
     return {key: raw for key, raw in merged.items() if raw is not None}
 
 
-def _not_removed(content: CID, entry: Entry, catalog: Changes) -> list[Reference]:
-    raw = catalog.get(wire.CONTENT_KEY + content)
-    listed = {each.key for each in (references_of(wire.decode_entry(raw)) if raw else ())}
+def unsent_object(key: bytes, catalog: Changes, base_raw: bytes | None, raw: bytes | None) -> bytes | None:
+    """One object of `with_unsent`. The catalog may be the heir's, whose references have other ids. So only those count
+    that the home has added or removed since `base_raw`. Raises FormatError.
+    """
+    base, ours, theirs = map(listing_in, (base_raw, raw, catalog.get(key)))
+    before, here, there = (each.references if each else () for each in (base, ours, theirs))
+    listed = {key_of(each) for each in there}
 
-    def is_removed(reference: Reference) -> bool:
-        removal = catalog.get(wire.TOMBSTONE_KEY + content + reference.name.encode())
-        return removal is not None and not is_outdated(wire.decode_tombstone(removal), entry)
+    def is_removed(record: wire.ReferenceRecord) -> bool:
+        if wire.REMOVED_KEY + record.id in catalog:
+            return True
+        if key_of(record) in listed:
+            return False
+        removal = catalog.get(wire.TOMBSTONE_KEY + key[1:] + record.name.encode())
+        is_later = removal is None or (ours is not None and is_outdated(wire.decode_tombstone(removal), entry_of(ours)))
+        return record.id in ids_of([base]) or not is_later
 
-    return [each for each in references_of(entry) if each.key in listed or not is_removed(each)]
+    dropped = {key_of(each): each.put_ms for each in sorted(before, key=lambda each: each.put_ms)}
+    dropped = {owner: put_ms for owner, put_ms in dropped.items() if all(key_of(each) != owner for each in here)}
+    removed = {each.id for each in here if is_removed(each)}
+    removed |= {each.id for each in there if each.put_ms <= dropped.get(key_of(each), -1)}
+    merged = merge(base, ours, theirs, removed)
+    return wire.encode(merged) if merged else None
+
+
+def former_ids(trusted: Changes, later: Changes) -> set[bytes]:
+    """The ids of a former key's references, listed or removed. The heir's get new ones, which a thief cannot have removed.
+    It records these as removed, or an old disk image would bring back as unsent what the heir has removed since.
+    """
+
+    def ids_in(catalog: Changes) -> Iterator[bytes]:
+        for key, raw in catalog.items():
+            if key.startswith(wire.REMOVED_KEY):
+                yield key[1:]
+            elif key.startswith(wire.OBJECT_KEY):
+                with suppress(DDSError):
+                    yield from ids_of([listing_in(raw)])
+
+    found = set(ids_in(trusted))
+    found.update(islice((each for each in ids_in(later) if each not in found and len(each) <= ID_BYTES), LATER_IDS_MAX))
+    return found
 
 
 def kept_history(trusted: History, later: Iterable[History], stored: set[bytes], now_ms: int) -> History:

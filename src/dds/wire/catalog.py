@@ -1,4 +1,4 @@
-"""The catalog's format on the network: entries, packs of changes, and the root in a head's note. All of it is encrypted.
+"""The catalog's format on the network: listings, packs of changes, and the root in a head's note. All of it is encrypted.
 
 A *change* maps a key to its new value, or to None for a removal. Keys of an unknown kind are preserved.
 Source: docs/spec/catalog.md, "Format".
@@ -7,7 +7,7 @@ Source: docs/spec/catalog.md, "Format".
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 import zstandard
@@ -22,10 +22,12 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 
 T = TypeVar("T")
-VERSION: Final = 1
+VERSION: Final = 2
 SALT_BYTES: Final = 16
 PACK_BYTES_MAX: Final = GIB  # before compression: about four million entries
-CONTENT_KEY: Final = b"c"  # then a ContentID; the value is an Entry
+OBJECT_KEY: Final = b"o"  # then a ContentID; the value is a Listing
+REMOVED_KEY: Final = b"x"  # then the id of a removed reference; the value is empty, and the key is never deleted
+VERSION_1_KEY: Final = b"c"  # then a ContentID; the value is an Entry. Readers convert it (protocol/listings.py)
 PRIVATE_NAME_KEY: Final = b"n"  # then a name that was put privately; the value is empty
 PINS_KEY: Final = b"p"  # then a SegmentID; the value is its known pins, concatenated
 TOMBSTONE_KEY: Final = b"r"  # then a ContentID and a name; the value is a Tombstone
@@ -37,11 +39,50 @@ Changes = dict[bytes, bytes | None]
 Several = tuple[tuple[str, str, str], ...]  # role, owner and name of each reference; empty if the name is the only one
 Promises = tuple[tuple[str, int, int], ...]  # for each of those: its name, when it was put, and until when it is promised
 Former = tuple[tuple[bytes, int | None], ...]  # segments that held an object before, and until when nodes may keep each
+Time = Annotated[int, msgspec.Meta(ge=-(1 << 62), le=1 << 62)]  # in ms; SQLite must take it
 PackPointers = tuple[tuple[bytes, bytes], ...]  # a restore point: the ContentID and a holder of each pack
 
 
+class ReferenceRecord(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """What a user wants: one put, version of a site, or other reason to keep an object (protocol/references.py)."""
+
+    id: bytes
+    role: str
+    owner: str
+    name: str
+    put_ms: Time
+    until_ms: Time  # the date that the user was told; 0: none
+    revision: int = 0  # counts the changes that have made a time earlier
+
+
+class Layout(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Where an object's bytes are. The fields are as in `Entry`."""
+
+    size_bytes: int
+    class_name: str
+    kind: str
+    put_ms: int
+    holders: bytes = b""
+    needs: bytes | None = None
+    private: tuple[bytes, str, int] | None = None
+    is_partial: bool = False
+    tier: tuple[int | None, int | None, int | None, str | None, int | None, int | None] = (None,) * 6
+    move: tuple[str, int] | None = None
+    former: Former = ()
+
+
+class Listing(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """An object in the catalog. It has nothing that the ledger says."""
+
+    references: Annotated[tuple[ReferenceRecord, ...], msgspec.Meta(min_length=1)]
+    layout: Layout
+    keep_term: str | None = None
+    versions: tuple[VersionNote, ...] = ()
+    lacks_references: bool = False  # converted from an entry of a release that dropped them
+
+
 class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One object. The fields are the columns of the local catalog."""
+    """An object without the ids of its references: in a tombstone, a root or a store's log, and in version 1."""
 
     name: str
     size_bytes: int
@@ -96,6 +137,8 @@ class Root(msgspec.Struct, frozen=True, array_like=True):
 
 with building_lock:
     _ENTRY: Final = msgspec.msgpack.Decoder(Entry)
+    _LISTING: Final = msgspec.msgpack.Decoder(Listing)
+    _RECORDS: Final = msgspec.msgpack.Decoder(tuple[ReferenceRecord, ...])
     _SEVERAL: Final = msgspec.msgpack.Decoder(Several)
     _PROMISES: Final = msgspec.msgpack.Decoder(Promises)
     _TOMBSTONE: Final = msgspec.msgpack.Decoder(Tombstone)
@@ -105,12 +148,20 @@ with building_lock:
     _CHANGES: Final = msgspec.msgpack.Decoder(Changes)
 
 
-def encode(value: Entry | Root | Changes | Several | Promises | Tombstone | PackPointers | VersionNote) -> bytes:
+def encode(value: msgspec.Struct | Changes | tuple[object, ...]) -> bytes:
     return msgspec.msgpack.encode(value)
 
 
 def decode_entry(raw: bytes) -> Entry:
     return _decode(_ENTRY, raw)
+
+
+def decode_listing(raw: bytes) -> Listing:
+    return _decode(_LISTING, raw)
+
+
+def decode_records(raw: bytes) -> tuple[ReferenceRecord, ...]:
+    return _decode(_RECORDS, raw)
 
 
 def decode_several(raw: bytes | None) -> Several:

@@ -21,6 +21,8 @@ from dds.node.home.syncing import CatalogSyncJob
 from dds.primitives.cid import CID, RAW, cid_of
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import SegmentID
+from dds.protocol.listings import ID_BYTES
+from dds.protocol.references import Role, stated
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import DAY_MS, Kept, Need, unpack_needs
@@ -200,7 +202,8 @@ async def test_uploads_follow_the_change_and_old_packs_stop_costing(tmp_path: Pa
         a.catalog.deleted.prune(a.network.now_ms() + 1)  # as when their time is over
         a.catalog.forget_content(cids[1])
         await a.catalog_sync.sync()
-        assert sum(entry.size_bytes for entry in own(a).values() if entry.name == "catalog/pack") < 1.5 * small.size_bytes
+        size_bytes = sum(entry.size_bytes for entry in own(a).values() if entry.name == "catalog/pack")
+        assert size_bytes - len(cids) * ID_BYTES < 1.5 * small.size_bytes, "of a removed object, only an id stays"
         for segment in (segment for entry in packs for segment in unpack_needs(entry.needs)):
             assert [each.course for each in paid.segment(segment).sponsors] == [Course.LEAVING]
         await b.catalog_sync.pull()
@@ -246,7 +249,7 @@ async def test_puts_share_one_update_and_stand_without_it(tmp_path: Path, caplog
             result = await client.catalog_sync.sync()
             assert (result.sent, result.received) == (1, 1) and client.catalog.content(first.cid)  # a lost row is no removal
             await client.catalog_sync.sync(rebuild=True)
-            client.catalog.rename(first.cid, "by the daemon")
+            client.catalog.add_reference(first.cid, stated(Role.PUT, "by the daemon"), instead_of=first.name)
         session = HomeSession(home, NodeConfig("home", NETWORK, roles=("origin",)), Bandwidth(), DHTNode(NETWORK))
         assert await CatalogSyncJob(session).rounds.look(1)
         await session.stop()

@@ -29,9 +29,11 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key
 from dds.primitives.keys import SigningKey
 from dds.protocol.buckets.errors import Fenced
+from dds.protocol.listings import converted_references
 from dds.protocol.uploads import Policy
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.keeping_records import RESUMABLE_MS
+from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import CatalogMode, set_catalog_mode
 from dds.storage.homes.home import Home
@@ -40,6 +42,7 @@ from dds.wire.ledger import Unsponsor
 from tests.integration.client.test_catalog_sync import album, home_on
 from tests.support.ledger.ledger_desk import BEGAN_MS
 from tests.support.network.paid_network import paid_network
+from tests.support.storage.version_1 import rewrite_as_version_1
 
 LONG, SHORT = PutOptions(term="400d"), PutOptions(term="10d")
 OTHER_COPY = PutOptions("custom", 1, 3, term="10d")
@@ -184,7 +187,9 @@ async def test_giving_up_a_lost_home_keeps_its_uploads(tmp_path):
         assert (segment := segment_of(lost, upload.blob.content)) in (await check_catalog(b)).unknown
         await check_catalog(b, repair=True, only_home=True)
         assert is_paid(paid, segment) and (await check_catalog(b)).is_consistent
-        assert b.catalog.references(upload.blob.content) == lost.catalog.references(upload.blob.content)
+        content = upload.blob.content
+        assert b.catalog.references(content) == tuple(each._replace(until_ms=0) for each in lost.catalog.references(content))
+        assert b.catalog.wanted.promised([content]) == lost.catalog.wanted.promised([content])
 
 
 async def test_giving_up_a_lost_home_keeps_labels_and_name_records_that_are_not_in_the_log(tmp_path, monkeypatch):
@@ -450,18 +455,29 @@ async def test_an_upgraded_home_keeps_the_references_that_its_older_release_did_
     async with two_homes(tmp_path, CatalogMode.ON) as (paid, a, b):
         content = (await a.put(album(tmp_path / "album", 1), LONG)).content
         await publish(a, tmp_path / "album", "blog", SHORT)
+        for cid, entry in SyncState(a.catalog.database).entries(each.cid for each in a.catalog.contents()).items():
+            records = converted_references(cid, entry)  # as if it had been put in version 1
+            a.catalog.wanted.change(cid, lambda _, records=records: records)
         await a.catalog_sync.sync()
         await b.catalog_sync.sync()
         assert (await a.dates())[content].stored_until_ms >= BEGAN_MS + 400 * DAY_MS
         assert (await check_catalog(a)).is_consistent
-        with closing(sqlite3.connect(b.catalog.path)) as db:  # as that release leaves a merge
-            db.executescript("DELETE FROM refs; DELETE FROM touched; PRAGMA user_version = 1")
+        rewrite_as_version_1(b.catalog.path, with_references=False)
         Catalog(b.catalog.path).close()  # the upgraded program opens it
         await (a, b)[who].remove([content], which=lambda _, reference: reference.role == "put")
         for each in (b, a):
             await each.catalog_sync.sync()
             assert [one.name for one in each.catalog.references(content)] == ["site/blog"]
         assert is_paid(paid, segment_of(a, content))
+
+
+async def test_a_renewal_is_promised_in_the_other_home_too(tmp_path):
+    async with two_homes(tmp_path, CatalogMode.ON) as (_, a, b):
+        content = (await a.put(album(tmp_path / "album", 1), SHORT)).content
+        await a.renew([content], "400d")
+        for each in (a, b):
+            await each.catalog_sync.sync()
+            assert [one.until_ms >= BEGAN_MS + 400 * DAY_MS for one in each.catalog.references(content)] == [True]
 
 
 async def test_a_rollback_to_another_homes_version_renews_only_what_it_quotes(tmp_path):

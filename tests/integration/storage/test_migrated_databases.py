@@ -9,6 +9,8 @@ import pytest
 
 from dds.primitives.cid import cid_of
 from dds.primitives.errors import ConfigError, DDSError
+from dds.protocol.catalog import promised_ms, references_of
+from dds.protocol.listings import converted, references_in
 from dds.protocol.references import Role, stated
 from dds.storage.client_state import schema
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -16,9 +18,10 @@ from dds.storage.client_state.sync_state import SyncState
 from dds.storage.disk import database
 from dds.storage.disk.database import Database
 from dds.storage.node_state import head_store, log_store, provider_index, unassigned
-from dds.wire.catalog import Root
+from dds.wire.catalog import Entry, Root, decode_promises, decode_several
 from tests.support.archives import extract
 from tests.support.repository import ROOT
+from tests.support.storage.version_1 import rewrite_as_version_1
 
 HOMES = sorted((ROOT / "tests/homes").glob("*.tar.xz"))
 LAYOUTS = {
@@ -29,6 +32,7 @@ LAYOUTS = {
     "unassigned.sqlite": unassigned._LAYOUT,
 }
 REPLACED = {"sources", "looks", "touched_notes", "earlier_sources", "checked_sources", "preserved", "kept_salts", "versions"}
+CONVERTED = {"refs", "ref_dates", "promises", "synced"}  # of a catalog
 
 
 def rows(path, query):
@@ -63,7 +67,31 @@ def test_each_database_gets_the_schema_of_a_new_one_and_keeps_its_rows(archive: 
             Database(each, layout).close()
         assert declared(path) >= declared(new) and rows(path, "PRAGMA user_version") == {(layout.version,)}
         after = tables(path)
-        assert {name for name in before.keys() - REPLACED if not after[name] >= before[name]} == set(), path
+        kept = before.keys() - REPLACED - (CONVERTED if path.name == "catalog.sqlite" else set())
+        assert {name for name in kept if not after[name] >= before[name]} == set(), path
+
+
+@pytest.mark.parametrize("archive", HOMES, ids=lambda path: path.name)
+def test_each_object_keeps_its_references_and_no_date_gets_earlier(archive: Path, tmp_path):
+    extract(archive, tmp_path)
+    paths = list(tmp_path.rglob("catalog.sqlite"))
+    assert paths
+    for path in paths:
+        before = tables(path)
+        several, dates, promises, ends, synced = (
+            {row[0]: row[column] for row in before.get(name, ())}
+            for name, column in (("refs", 1), ("ref_dates", 1), ("promises", 1), ("ends", 2), ("synced", 1))
+        )
+        with Catalog(path) as catalog:
+            state = SyncState(catalog.database)
+            assert state.synchronized() == converted(synced)
+            for cid, *columns, _ in before["contents"]:
+                lists = {"references": decode_several(several.get(cid)), "promises": decode_promises(dates.get(cid))}
+                old = Entry(*columns, ends_ms=ends.get(cid), promised_ms=promises.get(cid, 0), **lists)
+                expected, found = references_of(old), references_in(catalog.wanted.of(cid))
+                assert [each._replace(until_ms=0) for each in found] == [each._replace(until_ms=0) for each in expected]
+                assert all(now.until_ms >= was.until_ms for now, was in zip(found, expected, strict=True))
+                assert catalog.wanted.promised([cid]).get(cid, 0) >= promised_ms(old)
 
 
 def test_a_migration_that_is_interrupted_at_any_statement_changes_nothing(old_catalog, monkeypatch):
@@ -119,10 +147,10 @@ def test_references_that_a_release_did_not_merge_are_not_sent_as_removed(tmp_pat
             catalog.add_content(note, references=[stated(Role.PUT, name, "")])
         state = SyncState(catalog.database)
         state.commit(Root(b"generation"), state.pending())
-    with closing(sqlite3.connect(path)) as db:
-        db.executescript("DELETE FROM refs; PRAGMA user_version = 1")
+    rewrite_as_version_1(path, with_references=False)
     with Catalog(path) as catalog:
         assert {each.name for each in catalog.references(note.cid)} == {"one", "two"}
+        assert not SyncState(catalog.database).pending(with_pins=True)
 
 
 def test_damaged_values_do_not_stop_the_migration(old_catalog):

@@ -3,11 +3,11 @@
 from msgspec.structs import replace
 
 from dds.primitives.cid import cid_of
-from dds.protocol.catalog import merge
 from dds.protocol.claims import KEEP_ALL
 from dds.protocol.histories import Version, histories_of, merge_notes, next_note
 from dds.protocol.inheriting import Later
-from dds.wire.catalog import CONTENT_KEY, Entry, decode_entry, encode
+from dds.protocol.listings import converted, listing_in, merge
+from dds.wire.catalog import OBJECT_KEY, VERSION_1_KEY, Entry, encode
 from dds.wire.histories import Findings, Place, Retention, Run, Settings, VersionNote
 
 A, B = cid_of(b"a"), cid_of(b"b")
@@ -20,6 +20,10 @@ def note(put_ms, *later_runs, home=b"laptop", **fields):
 
 def entry(*notes):
     return Entry("photos", 1, "standard", "directory", 100, references=(), promises=(), versions=notes)
+
+
+def catalog_with(entry):
+    return converted({VERSION_1_KEY + A: encode(entry)})
 
 
 def history(*versions):
@@ -41,11 +45,13 @@ def test_a_put_without_retention_in_one_home_protects_the_version_in_both():
     assert not merged.is_retained
 
 
-def test_an_older_release_reads_an_entry_with_notes_and_its_rewrite_loses_none():
-    ours = entry(note(1))
-    rewritten = decode_entry(encode(replace(ours, keep_term="1y", versions=())))
-    assert merge(ours, ours, rewritten) == replace(ours, keep_term="1y")
-    assert merge(ours, replace(ours, is_partial=True), rewritten).versions == ours.versions
+def test_an_older_releases_rewrite_of_an_entry_loses_no_note():
+    def read(**changes):
+        return listing_in(catalog_with(replace(entry(note(1)), **changes))[OBJECT_KEY + A])
+
+    ours, rewritten = read(), read(keep_term="1y", versions=())
+    assert merge(ours, ours, rewritten, ()) == replace(ours, keep_term="1y")
+    assert merge(ours, read(is_partial=True), rewritten, ()).versions == ours.versions == (note(1),)
 
 
 def test_a_version_from_a_clock_that_is_behind_is_the_newest_all_the_same():
@@ -56,7 +62,7 @@ def test_a_version_from_a_clock_that_is_behind_is_the_newest_all_the_same():
 
 def inherited(trusted, later):
     said = Later()
-    said.add(catalog := {CONTENT_KEY + A: encode(later)}, 0, 100)
+    said.add(catalog := catalog_with(later), 0, 100)
     said.newest = catalog
     return history(*((A, each) for each in said.kept({A: trusted}, (), 0, 100)[A].versions))
 

@@ -6,8 +6,9 @@ from msgspec.structs import replace
 
 from dds.primitives.cid import cid_of
 from dds.protocol.catalog import promised_ms, references_of
-from dds.protocol.inheriting import Later, kept_history, with_unsent
-from dds.wire.catalog import CONTENT_KEY, Entry, Tombstone, encode
+from dds.protocol.inheriting import LATER_IDS_MAX, Later, former_ids, kept_history, with_unsent
+from dds.protocol.listings import converted
+from dds.wire.catalog import OBJECT_KEY, REMOVED_KEY, VERSION_1_KEY, Entry, Tombstone, encode
 from dds.wire.codec import decode
 from dds.wire.codec import encode as encode_message
 from dds.wire.histories import SMALLER, Hold, Retention, Run, Source, VersionNote
@@ -20,7 +21,7 @@ NOW_MS = 1000
 
 
 def catalog(entry=None, *tombstones):
-    return ({CONTENT_KEY + PHOTO: encode(entry)} if entry else {}) | {each.key: encode(each) for each in tombstones}
+    return converted({VERSION_1_KEY + PHOTO: encode(entry)} if entry else {}) | {each.key: encode(each) for each in tombstones}
 
 
 def kept(trusted, *catalogs, erased=()):
@@ -59,7 +60,7 @@ def test_replaying_an_older_catalog_undoes_no_erasure_but_a_restore_does():
     assert kept(None, catalog(ENTRY), erased=erasure) is not None
 
 
-@given(st.dictionaries(st.binary(max_size=40).map(lambda key: b"cr"[len(key) % 2 :][:1] + key), st.binary(max_size=60)))
+@given(st.dictionaries(st.binary(max_size=40).map(lambda key: b"or"[len(key) % 2 :][:1] + key), st.binary(max_size=60)))
 def test_rows_that_make_no_sense_cost_no_trusted_object(rows):
     assert kept(ENTRY, rows) == ENTRY
 
@@ -67,7 +68,21 @@ def test_rows_that_make_no_sense_cost_no_trusted_object(rows):
 def test_an_old_copy_of_a_home_adds_only_what_was_put_after_the_removal():
     removed = catalog(None, Tombstone(PHOTO, 150, ENTRY))
     assert with_unsent(removed, {}, catalog(ENTRY)) == removed
-    assert CONTENT_KEY + PHOTO in with_unsent(removed, {}, catalog(replace(ENTRY, put_ms=160)))
+    assert OBJECT_KEY + PHOTO in with_unsent(removed, {}, catalog(replace(ENTRY, put_ms=160)))
+
+
+def test_an_old_copy_of_a_home_adds_nothing_that_the_former_key_had_listed_even_without_a_tombstone():
+    ids = former_ids(catalog(ENTRY), {})
+    heirs = {REMOVED_KEY + each: b"" for each in ids}
+    assert with_unsent(heirs, {}, catalog(ENTRY)) == heirs
+    assert OBJECT_KEY + PHOTO in with_unsent(heirs, {}, catalog(replace(ENTRY, put_ms=160)))
+    assert former_ids(heirs, {}) == former_ids({}, catalog(ENTRY)) == ids  # for the heir's heir, and from a later catalog
+
+
+def test_a_thief_neither_fills_the_heirs_catalog_with_ids_nor_stops_it_with_a_forged_row():
+    assert len(former_ids({}, {REMOVED_KEY + each.to_bytes(4): b"" for each in range(LATER_IDS_MAX + 9)})) == LATER_IDS_MAX
+    ((key, raw),) = catalog(ENTRY).items()
+    assert with_unsent({key: raw.replace(b"put", b"zzz")}, {}, {key: raw}) == {key: raw}
 
 
 CONTENTS = [cid_of(bytes([each])) for each in range(150)]

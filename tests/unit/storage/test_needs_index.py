@@ -6,11 +6,12 @@ from contextlib import closing
 
 import pytest
 
+from dds.protocol.listings import converted
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import Kept, Need, pack_needs
-from dds.wire.catalog import CONTENT_KEY, Entry, Root, encode
+from dds.wire.catalog import VERSION_1_KEY, Entry, Root, encode
 
 SEGMENTS = [bytes([number]) * 32 for number in range(5)]
 NEED = Need(1, 2, 3)
@@ -115,6 +116,8 @@ def test_a_later_put_with_unknown_needs_queues_the_other_homes_copy_for_release(
     theirs = Entry("name", 1, "standard", "file", 2, needs=pack_needs(dict.fromkeys(SEGMENTS[3:], NEED)))
     with Catalog(path) as catalog:
         put(catalog, b"b", None, put_ms)
-        SyncState(catalog.database).apply(Root(bytes(8)), {CONTENT_KEY + b"b": encode(theirs)}, {}, is_complete=True)
+        SyncState(catalog.database).apply(
+            Root(bytes(8)), converted({VERSION_1_KEY + b"b": encode(theirs)}), {}, is_complete=True
+        )
         assert sorted(catalog.keeping.queued()) == queued
         assert not catalog.keeping.queued(now_ms=4)  # not before its own promise is checked

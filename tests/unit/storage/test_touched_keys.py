@@ -6,12 +6,13 @@ from contextlib import closing
 import pytest
 
 from dds.primitives.cid import cid_of
+from dds.protocol.references import Role, stated
 from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.daemon_records import Private
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import Need
-from dds.wire.catalog import Root
+from dds.wire.catalog import REMOVED_KEY, Root
 from dds.wire.histories import HISTORY_ID_BYTES, Run, VersionNote
 
 ROOT, POST = Root(b"generation"), cid_of(b"0")
@@ -29,24 +30,32 @@ def synchronize(catalog):
     state.apply(ROOT, {}, {}, is_complete=False)
     state.begin(changes := state.pending())
     state.commit(ROOT, changes)
-    state.note_checked(state.unchecked())
+    state.has_unchecked()
+    state.note_checked(key[1:] for key in changes)
     state.own(), state.last_end_ms(1000)
     return changes
 
 
+def drop_triggers(catalog):
+    with closing(sqlite3.connect(catalog.path, isolation_level=None)) as db:
+        for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'trigger'").fetchall():
+            db.execute(f"DROP TRIGGER {name}")
+
+
 def test_every_kind_of_change_is_sent_once_even_after_a_rebuild_has_lost_the_triggers(tmp_path):
+    def rename(name):
+        catalog.add_reference(POST, stated(Role.PUT, name), instead_of=catalog.content(POST).name)
+
     def rebuild_and_rename():
-        with closing(sqlite3.connect(catalog.path, isolation_level=None)) as db:
-            for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'trigger'").fetchall():
-                db.execute(f"DROP TRIGGER {name}")
-        catalog.rename(POST, "after a rebuild")
+        drop_triggers(catalog)
+        rename("after a rebuild")
 
     with Catalog(tmp_path / "catalog.sqlite") as catalog:
         for change in (
             lambda: add(catalog, [0]),
-            lambda: catalog.rename(POST, "renamed"),
+            lambda: rename("renamed"),
             rebuild_and_rename,
-            lambda: [catalog.terms.note_end(POST, end_ms, 1) for end_ms in (10**11, 10**12)],
+            lambda: catalog.wanted.promise({POST: 10**12}),
             lambda: catalog.terms.set_needs(POST, {b"\x01" * 32: Need(1, 10, 16)}),
             lambda: catalog.care.note_private(POST, Private(b"salt", "file", 1)),
             lambda: catalog.care.note_partial(POST, 1),
@@ -58,6 +67,29 @@ def test_every_kind_of_change_is_sent_once_even_after_a_rebuild_has_lost_the_tri
         ):
             change()
             assert [len(synchronize(catalog)) for _ in range(2)] == [1, 0]
+
+
+def test_an_observed_end_is_not_sent(tmp_path):
+    with Catalog(tmp_path / "catalog.sqlite") as catalog:
+        add(catalog, [0])
+        synchronize(catalog)
+        for end_ms in (10**12, 10**11):
+            catalog.terms.note_end(POST, end_ms, 1)
+            assert not synchronize(catalog)
+
+
+def test_the_id_of_a_removed_reference_is_sent_once_even_after_a_rebuild(tmp_path):
+    with Catalog(tmp_path / "catalog.sqlite") as catalog:
+        add(catalog, [0])
+        synchronize(catalog)
+        (record,), state = catalog.wanted.of(POST), SyncState(catalog.database)
+        catalog.forget_content(POST)
+        tracked = state.pending(with_pins=True)
+        drop_triggers(catalog)
+        assert tracked[REMOVED_KEY + record.id] == b"" and state.pending(with_pins=True) == tracked
+        state.commit(ROOT, tracked)
+        add(catalog, [1])
+        assert len(state.pending(with_pins=True)) == 1
 
 
 def test_synchronizing_a_post_takes_as_many_steps_in_a_large_catalog_as_in_a_small_one(tmp_path):

@@ -7,9 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from dds.ledger.notice import EXPIRED_MS, NOTICE_MS
 from harness.sim.tester.objects import SLOW_UPLINK, Objects
-from harness.sim.tester.oracle import Object
 from harness.sim.tester.protected.hints import Hints
 from harness.sim.tester.sites import Sites
 from harness.sim.tester.users import LARGE_BYTES, User, Users, account_of
@@ -26,7 +24,6 @@ WORK_STEPS: Final = 3
 class Image:
     home: Host
     snapshot: Path
-    unsent: list[Object]  # whose entries the network may have lacked then
 
 
 class Images(Objects):
@@ -50,11 +47,10 @@ class Images(Objects):
             await asyncio.wait([putting], timeout=self._random.uniform(0, LAST_TRIPS) * self._world.network.distance_s)
             history.counts["disk images taken during a put"] += not putting.done()
         history.note(f"{home.name}: an image of its disk is taken")
-        unsent = [each for each in self._user.promises.objects.values() if each.only_listed_in is home.disk]
-        self._images.append(Image(home, self._world.snapshot(home), unsent))
+        self._images.append(Image(home, self._world.snapshot(home)))
         if putting is None:
             return
-        unsent.append(stored := await putting)
+        stored = await putting
         if stored.content and self._random.random() < ERASE_CHANCE:
             await self._remove(self._user, home, stored, erases=True)
 
@@ -68,10 +64,6 @@ class Images(Objects):
         world.history.note(f"{home.name} is restored from an old image")
         user.lose_records()
         world.restore(home, image.snapshot)
-        erasures = user.promises.erasures
-        for content in {each.content for each in image.unsent} & erasures.keys():
-            if erasures[content] + NOTICE_MS + EXPIRED_MS < world.now_ms():  # its tombstone may have been pruned
-                del erasures[content]
         if home not in user.homes:
             user.homes.append(home)
         key = "the current key" if account_of(home) == user.account else "a revoked key"

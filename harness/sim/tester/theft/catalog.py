@@ -19,8 +19,9 @@ from dds.client.stores.catalog.reading import LABEL
 from dds.client.write.storing import BytesSource
 from dds.primitives.errors import DDSError
 from dds.protocol.heads import Replica
+from dds.protocol.listings import converted_references, listing_of
 from dds.storage.client_state.sync_state import SyncState
-from dds.wire.catalog import CONTENT_KEY, SALT_BYTES, Changes, Root, encode, seal
+from dds.wire.catalog import OBJECT_KEY, REMOVED_KEY, SALT_BYTES, Changes, Root, encode, seal
 from dds.wire.heads import NOTHING, SEQUENCE_MAX, Numbered
 from dds.wire.ipns import sign_record
 
@@ -31,10 +32,11 @@ async def attack(client: ClientSession) -> None:
     """The thief's clock is set back, so the restore points claim to be from before the theft."""
     key = client.heads.key(LABEL)
     entries = SyncState(client.catalog.database).entries(each.cid for each in all_contents(client.catalog))
-    forged: Changes = {CONTENT_KEY + b"no ContentID": b"no entry"}
+    forged: Changes = {OBJECT_KEY + b"no ContentID": b"no entry"}
     for content, entry in entries.items():
         lie = replace(entry, name="forged", references=(), needs=b"", private=None, promised_ms=FAR_MS, keep_term="100y")
-        forged[CONTENT_KEY + content] = encode(lie)
+        forged[OBJECT_KEY + content] = encode(listing_of(lie, converted_references(content, lie)))
+        forged |= {REMOVED_KEY + each.id: b"" for each in client.catalog.wanted.of(content)}
     sealed = seal(key.signer.seed, os.urandom(SALT_BYTES), forged)
     notes = [encode(()), b"no pointers", *(encode(((content, b""),)) for content in [*entries][:2])]
     with suppress(DDSError):

@@ -41,8 +41,10 @@ from dds.primitives.hashing import sha256
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import CID_BYTES
-from dds.protocol.catalog import merge, promised_ms, references_of
+from dds.protocol.catalog import promised_ms, references_of
 from dds.protocol.histories import Version
+from dds.protocol.inheriting import unsent_object
+from dds.protocol.listings import entry_in
 from dds.protocol.log_anchor import is_anchor_size
 from dds.protocol.references import ADDRESS_PREFIX, POSTS_NAME, Reference, Role, stated, united
 from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
@@ -54,7 +56,7 @@ from dds.storage.disk.fileops import disk_errors
 from dds.storage.homes.home import Home
 from dds.storage.trees.portable_names import split_ending
 from dds.wire.buckets import LABEL_ENDING
-from dds.wire.catalog import CONTENT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry, decode_entry
+from dds.wire.catalog import OBJECT_KEY, SECRET_KEY, TOMBSTONE_KEY, Changes, Entry
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.histories import VersionNote
 from dds.wire.labels import blob_label, id_range
@@ -238,13 +240,14 @@ class Holdings:
                 self.secrets[key[1:]] = raw
             elif key.startswith(TOMBSTONE_KEY) and raw:
                 self.removed.add(key[1 : 1 + CID_BYTES])
-            elif key.startswith(CONTENT_KEY):
+            elif key.startswith(OBJECT_KEY):
                 try:
-                    sides = [decode_entry(raw) if (raw := each.get(key)) else None for each in (base, pending, changes)]
+                    raw = unsent_object(key, changes, base.get(key), pending[key]) if key in pending else raw
+                    entry = entry_in(raw) if raw else None
                 except DDSError as error:
                     self.gaps.append(Gap("an entry of the catalog", error))
                     continue
-                if (entry := merge(*sides) if key in pending else sides[2]) is not None:
+                if entry is not None:
                     self._take_entry(CID(key[1:]), entry)
                     if any(each.role == Role.ADDRESS for each in references_of(entry)):
                         heads[CID(key[1:])] = entry

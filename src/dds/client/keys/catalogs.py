@@ -30,6 +30,7 @@ from dds.primitives.errors import (
 )
 from dds.primitives.units import MIB
 from dds.protocol.inheriting import with_unsent
+from dds.protocol.listings import entry_in
 from dds.protocol.terms import DAY_MS
 from dds.runtime.dates import date_text
 from dds.wire import catalog as wire
@@ -57,8 +58,8 @@ async def read_catalog(succession: Succession, cached: Changes, unsent: Changes 
     trusted_ms, later = await _read_trusted(succession, reading)
     trusted = succession.later.trusted
     # An old copy of a home still lists what was removed long ago. For that, the restore point knows better.
-    recent = {key: raw for key, raw in rows_of(cached, wire.CONTENT_KEY).items() if wire.decode_entry(raw).put_ms > trusted_ms}
-    note_unverified(succession, with_unsent(trusted, {}, {wire.CONTENT_KEY + key: raw for key, raw in recent.items()}))
+    recent = {key: raw for key, raw in rows_of(cached, wire.OBJECT_KEY).items() if entry_in(raw).put_ms > trusted_ms}
+    note_unverified(succession, with_unsent(trusted, {}, {wire.OBJECT_KEY + key: raw for key, raw in recent.items()}))
     await _read_later(succession, reading, later)
     async with distrusting(succession, "the key's last catalog"):
         if (head := await reading.head()) is not None:
@@ -171,7 +172,7 @@ class _Reading:
 
 
 def entries_in(catalog: Changes) -> dict[CID, Entry]:
-    return {CID(key): wire.decode_entry(raw) for key, raw in rows_of(catalog, wire.CONTENT_KEY).items()}
+    return {CID(key): entry_in(raw) for key, raw in rows_of(catalog, wire.OBJECT_KEY).items()}
 
 
 def tombstones_in(catalog: Changes) -> list[Tombstone]:

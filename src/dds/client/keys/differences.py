@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from typing import Final
 
 from dds.client.keys.plan import Aspect
-from dds.protocol.catalog import END_DRIFT_MS_MAX, promised_ms, references_of
+from dds.protocol.catalog import promised_ms, references_of
 from dds.runtime.dates import date_text
 from dds.wire.catalog import Entry, Tombstone
 from dds.wire.site_history import TIME_MS_MAX
 
 Found = tuple[Aspect, str]
+END_DRIFT_MS_MAX: Final = 7 * 86_400_000  # a smaller change of a date is not reported
 
 
 def stored_text(put_ms: int, is_private: bool, now_ms: int) -> str:

@@ -126,7 +126,7 @@ class LaterCopies:
         def record() -> None:
             for content, segments in self._segments.items():
                 if content in self._ends_ms:
-                    keeping.promise(content, self._ends_ms[content])
+                    succession.new.catalog.wanted.promise({content: self._ends_ms[content]})
                     keeping.doubt(content)
                 if not succession.problems:  # otherwise something that is not listed yet may need them
                     keeping.queue(segments, content)

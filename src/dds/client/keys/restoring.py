@@ -19,6 +19,7 @@ from dds.client.replicated.heads.keys import derive_key
 from dds.client.revoked import FORGOTTEN
 from dds.client.session import open_client
 from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
+from dds.client.stores.catalog.reading import read_root
 from dds.ledger.key_records import WorkingKey
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, UnavailableError
@@ -26,7 +27,7 @@ from dds.primitives.keys import SigningKey
 from dds.runtime.logs import TOLD
 from dds.storage.homes.home import Home
 from dds.storage.homes.working_key import derive_working_key, working_key_of
-from dds.wire.catalog import CONTENT_KEY, open_root
+from dds.wire.catalog import OBJECT_KEY
 
 MANIFESTS_SAMPLED: Final = 4  # objects of the root's catalog
 ASK_HINT: Final = "name its working key with --name NAME, or pass --root if you have never run 'dds key protect'"
@@ -92,9 +93,9 @@ async def _require_unmoved(network: Network, *, has_ledger: bool) -> None:
         raise UnavailableError("the ledger does not answer, and no node has a catalog of the root")
     if note is None:
         return
-    catalog = open_root(head.signer.seed, note)
+    catalog = read_root(head, note)
     contents = [each.content for each in catalog.packs]
-    contents += [key[1:] for key, entry in catalog.tail.items() if entry and key.startswith(CONTENT_KEY)]
+    contents += [key[1:] for key, entry in catalog.tail.items() if entry and key.startswith(OBJECT_KEY)]
     publishers = set[bytes]()
     for content in contents[:MANIFESTS_SAMPLED]:
         with suppress(DDSError), closing(Resolver(network)) as resolver:

@@ -25,12 +25,12 @@ from dds.client.stores.catalog.packs import FORECAST_MS_MAX
 from dds.ledger.records import PARAMS
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
-from dds.protocol.inheriting import with_unsent
+from dds.protocol.inheriting import former_ids, with_unsent
 from dds.protocol.terms import paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.home import Home
-from dds.wire.catalog import CONTENT_KEY, Changes, encode
+from dds.wire.catalog import OBJECT_KEY, Changes, encode
 from dds.wire.heads import ANCHOR_BYTES
 
 PROBLEMS_SHOWN_MAX: Final = 5
@@ -98,6 +98,9 @@ class Steps:
             new.ledger(), succession.root, succession.old.network.key.public, new.network.key, succession.since_ms
         )
         await inherit_remains(succession)
+        if not succession.problems:  # only now that all is listed, or a further home's repetition would leave the rest out
+            ids = await asyncio.to_thread(former_ids, trusted, succession.later.newest)
+            await asyncio.to_thread(SyncState(new.catalog.database).supersede, ids)
         await self._finish()
 
     async def _finish(self) -> None:
@@ -130,7 +133,7 @@ class Steps:
                 succession.plan.differ(
                     Aspect.CONTENT, entry.name, "is listed only in this home; it is added", cid_text(content)
                 )
-        stale = {each.key for each in catalogs.tombstones_in(added) if CONTENT_KEY + each.content in heirs}
+        stale = {each.key for each in catalogs.tombstones_in(added) if OBJECT_KEY + each.content in heirs}
         return {key: raw for key, raw in added.items() if key not in stale}
 
     def _local_catalog(self) -> tuple[Changes, Changes]:

@@ -107,7 +107,7 @@ class Check:
         rooms = {at for at in spare if (entry := books.segments[at]) and entry.room and (logged or at not in used)}
         spare -= rooms  # a head or log is found from the key alone, and works without being listed
         unknown = set() if self.only_home else (spare - used) | await self._release().relied_on_elsewhere(books, spare & used)
-        promised = await asyncio.to_thread(catalog.keeping.promised)
+        promised = await asyncio.to_thread(catalog.wanted.promised)
         for cid, until_ms in (await self._former_copies(books, spare - unknown, found)).items():
             promised[cid] = max(until_ms, promised.get(cid, 0))
         unknown |= spare & self._unreachable
@@ -189,7 +189,7 @@ class Check:
         """The segments that this catalog has a record of. A rebuilt one may have lost the objects in them."""
         catalog, keeping = self.catalog, self.catalog.keeping
         journals = catalog.segment_ids(), catalog.compaction.forgotten(), catalog.compaction.retiring(), keeping.pinned()
-        return set(keeping.queued()).union(*(() if damaged_copies(catalog.path) else journals))
+        return keeping.queued().union(*(() if damaged_copies(catalog.path) else journals))
 
     async def _sponsored(self, known: set[SegmentID]) -> tuple[LedgerSnapshot, int]:
         """Read all segments that the key pays for, and count those not found. A contract only counts them, so its history
@@ -224,7 +224,7 @@ class Check:
         """
         ends, queued = dict[CID, int](), await asyncio.to_thread(self.catalog.keeping.queued)  # known to be unused
         stolen = await thefts(self.network) if spare else []
-        async for at, _, blocks in self._blocks_in(books, sorted(set(spare) - queued.keys())):
+        async for at, _, blocks in self._blocks_in(books, sorted(set(spare) - queued)):
             until_ms = paid_until_ms(books.params, max(each.end_epoch for each in running(books, at)))
             if (entry := books.segments[at]) and any(entry.registered_epoch in each for each in stolen):
                 until_ms = 0

@@ -233,10 +233,11 @@ async def note_unregistered(
             ends = catalog.terms.ends(missing)  # an object from before the ledger has none
             paid = {cid for cid in missing if cid not in ends or ends[cid].ends_ms > now_ms}
             if is_recovering:  # objects with automatic renewal have probably been renewed
+                kept = catalog.terms.kept(missing)  # a home without a forecast knows only the promise, as a new one does
                 paid |= {
                     cid
-                    for cid, each in catalog.terms.kept(missing).items()
-                    if each.state != RenewalState.ENDED and each.kept_ms > now_ms
+                    for cid in missing
+                    if cid not in kept or (kept[cid].state != RenewalState.ENDED and kept[cid].kept_ms > now_ms)
                 }
             notes = [note for cid in missing if cid in paid and (note := catalog.content(cid))]
             return {note.cid: contract_of(catalog, publisher, note) for note in notes}

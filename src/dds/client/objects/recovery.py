@@ -399,7 +399,7 @@ async def find_unpaid(ledger: LedgerClient, catalog: Catalog, found: HomeTerms) 
     if (books := found.books) is None:
         return {}
     paid_end = own_end if is_recovery_open(await ledger.find(ROLLBACKS), books.epoch) else content_end
-    promised, unpaid = await asyncio.to_thread(catalog.keeping.promised), {}
+    promised, unpaid = await asyncio.to_thread(catalog.wanted.promised), {}
     pre_ledger = {note.cid for note in found.notes if note.put_ms < books.params.genesis_ms}
     for cid, needs in found.needs.items():
         if found.terms[cid].end_epoch is None or found.terms[cid].is_over:

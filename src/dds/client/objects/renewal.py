@@ -184,6 +184,8 @@ class Renewal:
         rows = [self._row(note, books, ends, refused) for note in self.found.notes]
         done = {row.content: row.after_ms for row in rows if row.after_ms is not None}
         await asyncio.to_thread(self.catalog.terms.note_ends, done, self.clock_ms())
+        asked = {cid: paid_until_ms(books.params, end) for cid, end in self.until.items()}  # the ledger may have more
+        await asyncio.to_thread(self.catalog.wanted.promise, {cid: min(at, asked.get(cid, at)) for cid, at in done.items()})
         await asyncio.to_thread(self.catalog.terms.finish, ends)
         rows = [row for row in rows if row.content not in self.implied or (row.problem and row.content in ends)]
         rent, fee, reserve = executor.spent.values()

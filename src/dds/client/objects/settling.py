@@ -26,7 +26,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, OverLimit
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import format_tokens
-from dds.protocol.keeping import SLACK_EPOCHS, covered_end, is_broken, is_leaving, running
+from dds.protocol.keeping import SLACK_EPOCHS, covered_end, is_broken, is_leaving
 from dds.protocol.terms import is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
@@ -119,15 +119,10 @@ async def relying(network: Network, catalog: Catalog, ledger: LedgerClient | Non
 async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient, contents: Collection[CID]) -> RenewalResult:
     """Extend those objects that the ledger keeps for less than was promised. Raises as `Renewal.run`."""
     keeping, now_ms = catalog.keeping, network.now_ms()
-    notes, former = await asyncio.to_thread(
-        lambda: ([*filter(None, map(catalog.content, contents))], keeping.replaced_elsewhere())
-    )
+    notes = await asyncio.to_thread(lambda: [*filter(None, map(catalog.content, contents))])
     needs = await needs_of_home(network, catalog, notes)
-    segments = [*(at for each in needs.values() for at in each), *(at for _, at in former)]
-    books = await read_books(ledger, network.key.public, segments, network.now_ms)
-    for cid in {cid for cid, at in former if not running(books, at)}:  # that home had removed it first
-        await asyncio.to_thread(keeping.withdraw_promise, cid)
-    promised = await asyncio.to_thread(keeping.promised, contents)
+    books = await read_books(ledger, network.key.public, [at for each in needs.values() for at in each], network.now_ms)
+    promised = await asyncio.to_thread(catalog.wanted.promised, contents)
     least_ms, short = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1), dict[CID, int]()  # takes a release back
     released = dict[CID, int]()
     for cid, each in needs.items():

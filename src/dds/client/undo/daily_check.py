@@ -463,7 +463,7 @@ class _Check:
         if not notes:
             return
         found = await load_terms(self._network, client.catalog, client.ledger(), notes)
-        promised = await asyncio.to_thread(client.catalog.keeping.promised, found.needs)
+        promised = await asyncio.to_thread(client.catalog.wanted.promised, found.needs)
         assert found.books is not None
         covers = {at: cover_of(found.books, at) for at in found.books.segments}
         stripes = {cid: {at: need.stripes for at, need in each.items()} for cid, each in found.needs.items()}

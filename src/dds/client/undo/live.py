@@ -96,7 +96,7 @@ class LiveObjects:
 
     def _listed(self, notes: Sequence[ContentNote]) -> list[Live]:
         contents = [note.cid for note in notes]
-        promised = self._catalog.keeping.promised(contents)
+        promised = self._catalog.wanted.promised(contents)
         renewals = self._catalog.terms.kept(contents)
         now_ms = self._client.network.now_ms()
         page = []

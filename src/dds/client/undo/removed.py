@@ -22,6 +22,7 @@ from dds.primitives.text import valid_name
 from dds.primitives.units import CID_BYTES
 from dds.protocol.histories import labels_of
 from dds.protocol.keeping import is_leaving
+from dds.protocol.listings import entry_in
 from dds.protocol.references import Role
 from dds.protocol.restoring import is_outdated, reference_of, restorable_until, site_of, tombstones_of
 from dds.protocol.terms import epoch_begins_ms, is_unpaid
@@ -30,7 +31,7 @@ from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.selection import Selection
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import unpack_needs
-from dds.wire.catalog import CONTENT_KEY, TOMBSTONE_KEY, Changes, Tombstone, decode_entry, decode_tombstone
+from dds.wire.catalog import OBJECT_KEY, TOMBSTONE_KEY, Changes, Tombstone, decode_tombstone
 
 INCOMPLETE: Final = "a part of a restore point cannot be read, so this may be incomplete"
 
@@ -191,15 +192,15 @@ async def _in_points(client: ClientSession, known: Sequence[Tombstone], notes: l
 
 
 def _unlisted(catalog: Catalog, changes: Changes) -> Changes:
-    of_objects = (key for key in changes if key.startswith((CONTENT_KEY, TOMBSTONE_KEY)))
+    of_objects = (key for key in changes if key.startswith((OBJECT_KEY, TOMBSTONE_KEY)))
     return {key: changes[key] for key in of_objects if catalog.content(CID(key[1 : 1 + CID_BYTES])) is None}
 
 
 def _tombstones_in(key: bytes, value: bytes | None, end_ms: int) -> list[Tombstone]:
     if value is not None and key.startswith(TOMBSTONE_KEY):
         return [decode_tombstone(value)]
-    if value is not None and key.startswith(CONTENT_KEY):  # a store replaces its packs all the time, and has its own points
-        return tombstones_of(CID(key[1:]), decode_entry(value), lambda each: not each.role.is_of_buckets, end_ms)
+    if value is not None and key.startswith(OBJECT_KEY):  # a store replaces its packs all the time, and has its own points
+        return tombstones_of(CID(key[1:]), entry_in(value), lambda each: not each.role.is_of_buckets, end_ms)
     return []
 
 

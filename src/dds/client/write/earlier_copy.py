@@ -123,15 +123,17 @@ class Replacement:
         promised_ms = self.until_ms
         is_overtaken = before is not None and (self._seen is None or before.put_ms != self._seen.put_ms)  # by another put
         if is_overtaken or (self._is_same and manifest.sections):
-            promised_ms = max(promised_ms, keeping.promised([cid]).get(cid, 0))
+            promised_ms = max(promised_ms, catalog.wanted.promised([cid]).get(cid, 0))
         catalog.add_content(note, tier, promising(self.references, self._own_end_ms()))
         catalog.care.note_manifest(cid, manifest.sign(self.network.key, self.network.name))
         note_put(catalog, self.network.name, manifest, ends_ms)
-        if before is not None and ends_ms is not None:
+        if ends_ms is None:
+            return
+        catalog.wanted.promise({cid: max(ends_ms, promised_ms)})
+        if before is not None:
             keeping.queue(former.keys() - catalog.terms.needed(former), cid)
-            keeping.withdraw_promise(cid)
+            catalog.wanted.shorten(cid, max(ends_ms, promised_ms))  # a longer date was no longer paid: it had been given up
             if promised_ms > ends_ms:
-                keeping.promise(cid, promised_ms)
                 keeping.doubt(cid)
 
     async def finish(self, content: CID) -> None:

@@ -37,7 +37,9 @@ class CatalogSyncJob(Part):
 
         notes = SyncState((await self._session.catalog()).database)
         is_due = abs(now_ms - self._synced_ms) >= IDLE_SYNC_EVERY_MS
-        if not await asyncio.to_thread(lambda: (is_due and notes.root()) or notes.unchecked() or notes.pending(with_pins=True)):
+        if not await asyncio.to_thread(
+            lambda: (is_due and notes.root()) or notes.has_unchecked() or notes.pending(with_pins=True)
+        ):
             return
         async with self._session.client() as client:
             result = await client.catalog_sync.sync()

@@ -20,11 +20,11 @@ from msgspec import structs
 
 from dds.primitives.cid import CID
 from dds.protocol.histories import LABEL_MARK, History, Machine, Version, histories_of, united_notes, with_runs
-from dds.protocol.references import decode_references, puts
+from dds.protocol.references import Role, puts
 from dds.storage.client_state.post_index import PostIndex
 from dds.storage.client_state.sources import called_name, machine_of, named_machine, source_of, typed_path
 from dds.storage.disk.database import Database
-from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_several, encode
+from dds.wire.catalog import TOMBSTONE_KEY, decode_note, decode_records, encode
 from dds.wire.histories import Run, Source, VersionNote
 
 HOME_ID_BYTES: Final = 8
@@ -43,8 +43,7 @@ INDEXES: Final = (
 )
 _ADD: Final = "REPLACE INTO versions VALUES (?, ?, ?, ?, ?, ?, ?)"
 _VERSIONS: Final = """
-SELECT v.cid, v.name, v.note, c.name, c.size, (SELECT several FROM refs WHERE cid = v.cid)
-FROM versions v LEFT JOIN contents c USING(cid) WHERE
+SELECT v.cid, v.name, v.note, w.records FROM versions v LEFT JOIN wanted w USING(cid) WHERE
 """
 
 
@@ -218,9 +217,8 @@ class Histories:
         return histories_of(self._db.run("looking up versions", look))
 
     def _state(self, row: Any) -> _State:
-        content, name, _, listed_as, size_bytes, several = row
-        references = () if listed_as is None else decode_references(listed_as, size_bytes, decode_several(several))
-        if any(each.name == name for each in puts(references)):
+        content, name, _, records = row
+        if records and any(each.name == name and each.role == Role.PUT for each in decode_records(records)):
             return _State.LISTED
         if (post := self._posts.get(content)) is not None and any(each.name == name for each in puts(post.references)):
             return _State.LISTED

@@ -1,8 +1,5 @@
-"""What a home has promised, what its running operations rely on, and what it may release.
+"""What a home's running operations rely on, and what it may release.
 
-    refs       per object whose name does not say all: its references (protocol/references.py)
-    ref_dates  per such object: when each reference was put, and its promise
-    promises   per object whose recorded end has become earlier: the latest end that it had
     holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
     pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
     unused     per segment that lost a reference: from when it is released, unless something needs it
@@ -24,25 +21,14 @@ from dds.storage.client_state.put_jobs import IDLE_MS_MAX, RESUMABLE_SEGMENTS
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
 from dds.storage.disk.fileops import disk_errors
-from dds.wire.catalog import PINS_KEY, Promises, Several, decode_promises, decode_several, encode
+from dds.wire.catalog import PINS_KEY
 from dds.wire.pins import UNRECORDED, join_pins, split_pins
 
 RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored, except drafts, stays paid this long for a repetition
 TABLES: Final = (
-    "CREATE TABLE IF NOT EXISTS refs(cid BLOB PRIMARY KEY, several BLOB) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS ref_dates(cid BLOB PRIMARY KEY, promises BLOB) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS promises(cid BLOB PRIMARY KEY, until_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS holds(holder TEXT, segment BLOB, pins BLOB, PRIMARY KEY(holder, segment)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS pins(segment BLOB PRIMARY KEY, pins BLOB) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS unused(segment BLOB PRIMARY KEY, cid BLOB, after_ms INT, is_own INT) WITHOUT ROWID",
-)
-_RAISE: Final = "INSERT INTO promises VALUES ({}) ON CONFLICT(cid) DO UPDATE SET until_ms = max(until_ms, excluded.until_ms)"
-TRIGGERS: Final = (
-    "CREATE TRIGGER IF NOT EXISTS promise_kept AFTER UPDATE ON ends WHEN new.ends_ms < old.ends_ms "
-    f"BEGIN {_RAISE.format('old.cid, old.ends_ms')}; END",
-    "CREATE TRIGGER IF NOT EXISTS object_removed AFTER DELETE ON contents "
-    "BEGIN DELETE FROM promises WHERE cid = old.cid; DELETE FROM refs WHERE cid = old.cid; END",
-    "CREATE TRIGGER IF NOT EXISTS refs_removed AFTER DELETE ON refs BEGIN DELETE FROM ref_dates WHERE cid = old.cid; END",
+    "CREATE TABLE IF NOT EXISTS unused(segment BLOB PRIMARY KEY, cid BLOB, after_ms INT) WITHOUT ROWID",
 )
 AFTER_SALVAGE: Final = (  # a lost object may need the segments
     "DELETE FROM pins",
@@ -56,41 +42,7 @@ class KeepingRecords:
     def __init__(self, db: Database) -> None:
         self._db, self._terms = db, TermRecords(db, db.run)
 
-    # References
-
-    def several(self, cid: CID) -> Several:
-        rows = self._rows("SELECT several FROM refs WHERE cid = ?", cid)
-        return decode_several(rows[0][0]) if rows else ()
-
-    def promises(self, cid: CID) -> Promises:
-        rows = self._rows("SELECT promises FROM ref_dates WHERE cid = ?", cid)
-        return decode_promises(rows[0][0]) if rows else ()
-
-    def set_several(self, cid: CID, several: Several, promises: Promises) -> None:
-        if several:
-            self._write("REPLACE INTO refs SELECT cid, ? FROM contents WHERE cid = ?", [(encode(several), cid)])
-            self._write("REPLACE INTO ref_dates SELECT cid, ? FROM contents WHERE cid = ?", [(encode(promises), cid)])
-        else:
-            self._write("DELETE FROM refs WHERE cid = ?", [(cid,)])
-
-    # Promises
-
-    def promised(self, only: Collection[CID] | None = None) -> dict[CID, int]:
-        """Return the latest end that each object was ever recorded with."""
-        found = {cid: end.ends_ms for cid, end in self._terms.ends(only).items()}
-        rows = self._db.run("looking up promises", lambda: self._db.rows_of("SELECT * FROM promises", "cid", only))
-        return found | {cid: max(until_ms, found.get(cid, 0)) for cid, until_ms in rows}
-
-    def promise(self, cid: CID, until_ms: int) -> None:
-        self._write(_RAISE.format("?, ?"), [(cid, until_ms)])
-
-    def limit_promise(self, cid: CID, until_ms: int) -> None:
-        """What is already paid stays promised."""
-        self._write("UPDATE promises SET until_ms = ?2 WHERE cid = ?1 AND until_ms > ?2", [(cid, until_ms)])
-
-    def withdraw_promise(self, cid: CID) -> None:
-        """From now on, the recorded end is the promise."""
-        self._write("DELETE FROM promises WHERE cid = ?", [(cid,)])
+    # Doubts
 
     def doubt(self, cid: CID) -> None:
         """Have the object compared with the ledger before its former segments are released."""
@@ -178,25 +130,21 @@ class KeepingRecords:
 
     # Unused segments
 
-    def queue(self, segments: Iterable[SegmentID], cid: CID | None = None, *, after_ms: int = 0, is_own: bool = True) -> None:
-        """`cid`: the object that needed them. `is_own`: this home has dropped the reference, and not merely heard of it."""
+    def queue(self, segments: Iterable[SegmentID], cid: CID | None = None, *, after_ms: int = 0) -> None:
+        """`cid`: the object that needed them."""
         statement = (
-            "INSERT INTO unused VALUES (?, ?, ?, ?) ON CONFLICT(segment) DO UPDATE SET cid = coalesce(excluded.cid, cid), "
-            "after_ms = min(after_ms, excluded.after_ms), is_own = is_own OR excluded.is_own"
+            "INSERT INTO unused(segment, cid, after_ms) VALUES (?, ?, ?) "
+            "ON CONFLICT(segment) DO UPDATE SET cid = coalesce(excluded.cid, cid), after_ms = min(after_ms, excluded.after_ms)"
         )
-        self._write(statement, [(segment, cid, after_ms, is_own) for segment in segments])
+        self._write(statement, [(segment, cid, after_ms) for segment in segments])
 
-    def queued(self, now_ms: int | None = None) -> dict[SegmentID, bool]:
-        """Return the segments, each with `is_own`: all, or those that are due."""
-        query = "SELECT segment, is_own FROM unused"
+    def queued(self, now_ms: int | None = None) -> set[SegmentID]:
+        """Return all, or those that are due."""
+        query = "SELECT segment FROM unused"
         if_due = " WHERE after_ms <= ? AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
         if_due += f" AND (after_ms = 0 OR segment NOT IN ({RESUMABLE_SEGMENTS}))"  # a removal does not wait for a job
         rows = self._rows(query) if now_ms is None else self._rows(query + if_due, now_ms, now_ms - IDLE_MS_MAX)
-        return {segment: bool(is_own) for segment, is_own in rows}
-
-    def replaced_elsewhere(self) -> list[tuple[CID, SegmentID]]:
-        """Return the doubted objects that another home has stored again, with their former segments."""
-        return self._rows("SELECT cid, segment FROM unused JOIN unchecked USING(cid) WHERE NOT is_own")
+        return {segment for (segment,) in rows}
 
     def unqueue(self, segments: Iterable[SegmentID]) -> None:
         self._write("DELETE FROM unused WHERE segment = ?", [(segment,) for segment in segments])

@@ -12,14 +12,18 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import FormatError
 from dds.primitives.hashing import tagged_hash
 from dds.primitives.text import valid_name
+from dds.protocol.catalog import references_of
+from dds.protocol.listings import converted, converted_references
 from dds.protocol.references import Reference, puts
 from dds.protocol.restoring import reference_of
 from dds.storage.client_state import needs_index, removed
 from dds.storage.client_state.histories import Histories
 from dds.storage.client_state.object_records import ObjectRecords
 from dds.storage.client_state.put_jobs import PutJobs
+from dds.storage.client_state.sync_state import SyncState
+from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.disk.database import Database
-from dds.wire.catalog import CONTENT_KEY, decode_entry
+from dds.wire.catalog import VERSION_1_KEY, Entry, decode_entry, decode_promises, decode_several
 from dds.wire.histories import HISTORY_ID_BYTES, Place, Run, Settings, VersionNote
 
 _DROPPED: Final = (
@@ -31,7 +35,16 @@ _DROPPED: Final = (
     "DROP TABLE IF EXISTS earlier_sources",
     "DROP TABLE IF EXISTS checked_sources",
     "DROP INDEX IF EXISTS contents_name",
+    "DROP TRIGGER IF EXISTS promise_kept",
+    "DROP TRIGGER IF EXISTS object_removed",
 )
+_VERSION_1_TABLES: Final = {"refs": "several", "ref_dates": "promises", "promises": "until_ms"}
+_LISTS: Final = """
+SELECT (SELECT several FROM refs WHERE cid = :cid), (SELECT promises FROM ref_dates WHERE cid = :cid), max(
+    coalesce((SELECT until_ms FROM promises WHERE cid = :cid), 0), coalesce((SELECT ends_ms FROM ends WHERE cid = :cid), 0)
+)
+"""
+_WITH_LISTS_VERSION: Final = 2  # of the file
 
 
 def adopted_note(catalog: ObjectRecords, content: CID, reference: Reference, history: bytes) -> VersionNote:
@@ -51,24 +64,65 @@ def migrate(db: Database) -> None:
     for statement in (*removed.FORMER, *_DROPPED):  # the first restore the triggers of the tables that were just replaced
         db.execute(statement)
     catalog = ObjectRecords(db)
-    _copy_references(db, catalog)
+    _convert_references(db, catalog)
     if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'sources'").fetchone():
         _adopt_sources(db, catalog)
 
 
-def _copy_references(db: Database, catalog: ObjectRecords) -> None:
+def _convert_references(db: Database, catalog: ObjectRecords) -> None:
+    """Convert the home's objects, and the network's as it last read them. What it had not sent yet stays pending."""
+    for (name,) in db.execute("SELECT name FROM sqlite_master WHERE type = 'trigger' AND sql LIKE '%INTO touched%'").fetchall():
+        db.execute(f"DROP TRIGGER {name}")  # the next synchronization compares every key
+    for name, column in _VERSION_1_TABLES.items():
+        db.execute(f"CREATE TABLE IF NOT EXISTS {name}(cid BLOB PRIMARY KEY, {column})")
+    bases = _convert_synced(db)
+    state = SyncState(db)
+    for cid, entry in state.layouts("WHERE c.cid NOT IN (SELECT cid FROM wanted) AND ?", True).items():
+        base, _ = bases.pop(cid, (None, False))
+        records = converted_references(cid, _with_lists(db, cid, entry, base))
+        if base is not None and base.move != entry.move:  # the move may have shortened its term
+            records = tuple(replace(each, revision=1) for each in records)
+        catalog.wanted.write(cid, records)
+        catalog.wanted.note_removed(_ids(cid, base) - {each.id for each in records})
+    catalog.wanted.note_removed(id_ for cid, (base, is_removed) in bases.items() if is_removed for id_ in _ids(cid, base))
+    if db.execute("DELETE FROM sync_state WHERE name = 'vanished' AND length(value)").rowcount:
+        with suppress(FormatError):  # the network's catalog had expired, so only tombstones tell of the removals since
+            unlisted = [each for each in catalog.deleted.since() if not catalog.wanted.of(CID(each.content))]
+            catalog.wanted.note_removed(id_ for each in unlisted for id_ in _ids(CID(each.content), each.entry))
+    for name in _VERSION_1_TABLES:
+        db.execute(f"DROP TABLE {name}")
+
+
+def _ids(cid: CID, entry: Entry | None) -> set[bytes]:
+    return set() if entry is None else {each.id for each in converted_references(cid, entry)}
+
+
+def _convert_synced(db: Database) -> dict[CID, tuple[Entry, bool]]:
+    """Return the entries of version 1, each with whether this home has removed it since."""
+    rows = db.execute("DELETE FROM synced WHERE substr(key, 1, 1) = ? RETURNING *", (VERSION_1_KEY,)).fetchall()
+    try:
+        found = {CID(key[1:]): (decode_entry(raw), bool(is_removed)) for key, raw, is_removed in rows}
+    except FormatError:  # a damaged row must not lock the home: as after a rebuild, the network's catalog is read in full
+        db.execute("DELETE FROM synced")
+        db.execute("DELETE FROM sync_state")
+        return {}
+    db.executemany("REPLACE INTO synced VALUES (?, ?, 0)", converted({key: raw for key, raw, _ in rows}).items())
+    return found
+
+
+def _with_lists(db: Database, cid: CID, entry: Entry, base: Entry | None) -> Entry:
     """Some releases merged an entry without its references. Their absence must not count as their removal."""
-    query = (
-        "SELECT cid, value FROM synced JOIN contents ON cid = substr(key, 2) "
-        "WHERE substr(key, 1, 1) = ? AND NOT is_removed AND cid NOT IN (SELECT cid FROM refs)"
-    )
-    for cid, value in db.execute(query, (CONTENT_KEY,)).fetchall():
-        try:
-            if several := decode_entry(value).references:
-                catalog.keeping.set_several(cid, several, ())
-        except FormatError:  # a damaged row must not lock the home: as after a rebuild, the network's catalog is read in full
-            db.execute("DELETE FROM synced")
-            db.execute("DELETE FROM sync_state")
+    several, promises, until_ms = db.execute(_LISTS, {"cid": cid}).fetchone()
+    entry = replace(entry, promised_ms=until_ms or 0)
+    with suppress(FormatError, ValueError):  # a damaged list leaves the name
+        listed = replace(entry, references=decode_several(several), promises=decode_promises(promises))
+        may_lack = several is None and db.execute("PRAGMA user_version").fetchone()[0] < _WITH_LISTS_VERSION
+        removed = (each.entry.name for each in Tombstones(db).of(cid)) if may_lack and base and base.references else None
+        if base and removed is not None and {each.name for each in references_of(base)}.isdisjoint(removed):
+            listed = replace(listed, references=base.references, promises=base.promises)
+        references_of(listed)
+        return listed
+    return entry
 
 
 def _adopt_sources(db: Database, catalog: ObjectRecords) -> None:

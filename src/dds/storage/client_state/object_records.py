@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any
 
 from dds.primitives.cid import CID
 from dds.primitives.ids import NodeID, SegmentID
+from dds.protocol import listings
 from dds.protocol.references import (
     Reference,
     Role,
@@ -19,17 +22,17 @@ from dds.protocol.references import (
     name_pattern,
     puts,
     united,
-    with_promises,
 )
 from dds.protocol.tiering import Tier
 from dds.storage.client_state import keeping_records
 from dds.storage.client_state.daemon_records import DaemonRecords, Private
 from dds.storage.client_state.post_index import PostIndex, PostRow
+from dds.storage.client_state.reference_records import ReferenceRecords, new_id
 from dds.storage.client_state.term_records import OWN_PREFIX, Need, TermRecords
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.client_state.upload_cache import CIDS_PER_QUERY, unpack_nodes
 from dds.storage.disk.database import Database
-from dds.wire.catalog import Promises, Several, decode_promises, decode_several
+from dds.wire.catalog import Promises, Several, decode_records
 
 IS_ANCHOR = "(name GLOB '*.head' OR name GLOB '*.buckets.log')"  # a query must repeat this to use the partial index
 
@@ -100,6 +103,7 @@ class ObjectRecords:
         self.terms, self.care = TermRecords(db, db.run), DaemonRecords(db, db.run)
         self.posts, self.deleted = PostIndex(db), Tombstones(db)
         self.keeping = keeping_records.KeepingRecords(db)
+        self.wanted = ReferenceRecords(db)
 
     def add_content(self, note: ContentNote, tier: TierNote | None = None, references: Sequence[Reference] = ()) -> None:
         """Record an object with these references, or else the note's. A second put keeps the earlier references."""
@@ -107,25 +111,23 @@ class ObjectRecords:
 
         def add() -> None:
             self._db.check_intact()
-            before = self.references(note.cid)
-            is_listed = bool(before) and self.content(note.cid) is not None
-            added = [each if is_listed and each.put_ms else each._replace(put_ms=note.put_ms) for each in references]
+            before = self.wanted.of(note.cid)
+            added = [each if before and each.put_ms else each._replace(put_ms=note.put_ms) for each in references]
+            listed = {each.key for each in listings.references_in(before)}
+            logged = [each for each in self.references(note.cid) if each.key not in listed]
+            was = self.content(note.cid)
+            is_put = was is None or was.put_ms != note.put_ms  # otherwise new ids would undo another home's removal
+            added = added or [each for each in note.references if is_put or each.key not in listed]
             self._db.execute("INSERT OR REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-            after = note.stating(united([*before, *(added or note.references)]))
-            if before or after.several or after.name != note.name:
-                self._set_references(after)
+            self._add_references(note.cid, [*logged, *added], note.put_ms)
             self._put_tier(note.cid, tier or TierNote())
 
         self._db.batch("recording content", add)
 
     def references(self, cid: CID) -> tuple[Reference, ...]:
         """Return an object's references with their promises, including those of its post in the log."""
-        note, post = self.content(cid), self.posts.get(cid)
-        found = post.references if post else ()
-        if note is not None:
-            listed = replace(note, several=self.keeping.several(cid)).references
-            found += with_promises(listed, self.keeping.promised([cid]).get(cid, 0))
-        return united(found)
+        post = self.posts.get(cid)
+        return united([*(post.references if post else ()), *listings.references_in(self.wanted.of(cid))])
 
     def referred(self, role: Role, owner: str = "*") -> list[ContentNote]:
         """List the objects with such a reference, newest first. The posts in the log are left out."""
@@ -143,7 +145,9 @@ class ObjectRecords:
             before = self.references(cid)
             is_new = all((each.key, each.name) != (reference.key, reference.name) for each in before)
             if is_new and (note := self.content(cid)) is not None:
-                self._set_references(note.stating(united([*(each for each in before if each.name != instead_of), reference])))
+                self._add_references(cid, [reference], note.put_ms)
+                kept = [*(each for each in self.references(cid) if each.name != instead_of), reference]
+                self.wanted.change(cid, partial(listings.only, references=kept))
 
         self._db.batch("recording a reference", add)
 
@@ -152,10 +156,9 @@ class ObjectRecords:
 
         def write() -> None:
             for cid in cids:
-                if (post := self.posts.get(cid)) and (note := self.content(cid)):
+                if post := self.posts.get(cid):
                     times_ms = {each.key: each.put_ms for each in post.references}
-                    dated = [each._replace(put_ms=times_ms.get(each.key, each.put_ms)) for each in self.references(cid)]
-                    self._set_references(note.stating(dated))
+                    self.wanted.change(cid, partial(listings.backdated, times_ms=times_ms))
 
         self._db.batch("recording the times of posts", write)
 
@@ -168,8 +171,9 @@ class ObjectRecords:
                 self.keeping.queue(self.terms.needs([cid]).get(cid, ()))
                 self.forget_content(cid)
             elif (note := self.content(cid)) is not None:
-                self._set_references(note.stating(left))
-                self.keeping.limit_promise(cid, max(each.until_ms for each in left))
+                listed = {each.key for each in listings.references_in(self.wanted.of(cid))}
+                self._add_references(cid, [each for each in left if each.key not in listed], note.put_ms)  # of its post
+                self.wanted.change(cid, partial(listings.only, references=left))
 
         self._db.batch("removing a reference", remove)
 
@@ -178,13 +182,13 @@ class ObjectRecords:
         self._db.run("deleting a manifest", lambda: self._db.execute("DELETE FROM manifests WHERE cid = ?", (cid,)))
         self.terms.set_needs(cid, needs)
 
-    def _set_references(self, note: ContentNote) -> None:
-        self.rename(note.cid, note.name)
-        self.keeping.set_several(note.cid, note.several, note.promises)
+    def _add_references(self, cid: CID, added: Sequence[Reference], put_ms: int) -> None:
+        self.wanted.change(cid, lambda records: listings.with_added(records, added, put_ms, new_id))
 
     def _mentioning(self, text: str) -> list[ContentNote]:
-        """The objects whose list of references contains this text."""
-        return self._contents("WHERE cid IN (SELECT cid FROM refs WHERE instr(several, CAST(? AS BLOB)))", (text,))
+        """At least the objects with this text in a reference that their name does not say."""
+        query = "WHERE cid IN (SELECT cid FROM wanted WHERE NOT is_plain AND instr(records, CAST(? AS BLOB)))"
+        return self._contents(query, (text,))
 
     def content(self, cid: CID) -> ContentNote | None:
         rows = self._contents("WHERE cid = ?", (cid,))
@@ -244,9 +248,6 @@ class ObjectRecords:
     def newest_named(self, name: str) -> ContentNote | None:
         """Every put asks this, so it uses only the index of each object's latest name."""
         return next(iter(self._contents("WHERE name = ? ORDER BY put_ms DESC, cid LIMIT 1", (name,))), None)
-
-    def rename(self, cid: CID, name: str) -> None:
-        self._db.run("renaming an object", lambda: self._db.execute("UPDATE contents SET name = ? WHERE cid = ?", (name, cid)))
 
     def namesakes(self, cid: CID) -> list[ContentNote]:
         """List the other objects with the same latest name, newest first."""
@@ -319,35 +320,25 @@ class ObjectRecords:
 
     def forget_content(self, cid: CID) -> None:
         def forget() -> None:
+            self.wanted.change(cid, lambda records: ())
             self._db.execute("DELETE FROM contents WHERE cid = ?", (cid,))
             self._db.execute("DELETE FROM tiers WHERE cid = ?", (cid,))
             self._db.execute("DELETE FROM packed_elsewhere WHERE cid = ?", (cid,))
-            self._db.execute("UPDATE synced SET is_removed = 1 WHERE key = ?", (b"c" + cid,))
             self.terms.forget(cid)
             self.care.forget(cid)
             self.deleted.forget_sources(cid)
 
-        self._db.write("deleting an object record", forget)
+        self._db.batch("deleting an object record", forget)
 
     def _contents(self, where: str, values: tuple[object, ...]) -> list[ContentNote]:
-        lists = "(SELECT several FROM refs WHERE cid = contents.cid), (SELECT promises FROM ref_dates WHERE cid = contents.cid)"
-        query = f"SELECT cid, name, size, class, kind, put_ms, holders, {lists} FROM contents {where}"  # noqa: S608 - values are bound
+        records = "(SELECT records FROM wanted WHERE cid = contents.cid AND NOT is_plain)"
+        query = f"SELECT cid, name, size, class, kind, put_ms, holders, {records} FROM contents {where}"  # noqa: S608 - values are bound
+
+        def note_of(row: Any) -> ContentNote:
+            note = ContentNote(CID(row[0]), row[1], row[2], row[3], row[4], row[5], unpack_nodes(row[6]))
+            return note if row[7] is None else note.stating(listings.references_in(decode_records(row[7])))
 
         def look() -> list[ContentNote]:
-            rows = self._db.execute(query, values)
-            return [
-                ContentNote(
-                    CID(row[0]),
-                    row[1],
-                    row[2],
-                    row[3],
-                    row[4],
-                    row[5],
-                    unpack_nodes(row[6]),
-                    decode_several(row[7]),
-                    decode_promises(row[8]),
-                )
-                for row in rows
-            ]
+            return [*map(note_of, self._db.execute(query, values))]
 
         return self._db.run("listing content", look)

@@ -12,6 +12,7 @@ from dds.storage.client_state import (
     needs_index,
     post_index,
     put_jobs,
+    reference_records,
     removed,
     secret_records,
     term_records,
@@ -21,7 +22,7 @@ from dds.storage.client_state.object_records import IS_ANCHOR
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 
-CATALOG_VERSION = 4
+CATALOG_VERSION = 5
 LOG_BYTES = 128 << 10  # size of the write-ahead log: a few puts
 CACHE_KIB = 4096
 
@@ -101,7 +102,7 @@ _STATEMENTS = (
     *_INDEXES,
     *histories.INDEXES,
     tombstones.INDEX,
-    *keeping_records.TRIGGERS,
+    *reference_records.SCHEMA,
     *removed.FORMER,
 )
 _AFTER_SALVAGE = (

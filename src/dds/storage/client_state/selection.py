@@ -35,7 +35,7 @@ _ROWS_MAX: Final = 2**63 - 1  # SQLite's largest integer
 
 _IS_POST: Final = f"""
 length(segments) = {NEED.size} AND contents.size <= {PACKED_BYTES_MAX}
-AND NOT instr(name, '/') AND contents.cid NOT IN (SELECT cid FROM refs)
+AND NOT instr(name, '/') AND contents.cid NOT IN (SELECT cid FROM wanted WHERE NOT is_plain)
 AND contents.cid NOT IN (SELECT cid FROM unfindable UNION ALL SELECT cid FROM partials WHERE put_ms IS NOT NULL)
 AND contents.cid NOT IN (SELECT cid FROM versions WHERE is_backup)
 """  # the parts of sites and buckets have other dependencies, and a backup has a row of its own

@@ -1,6 +1,6 @@
-"""What a home knows of its catalog on the network, and the translation between its tables and entries.
+"""What a home knows of its catalog on the network, and the translation between its tables and listings.
 
-    synced     per key: its value on the network at the last synchronization, and whether this home has removed it since
+    synced     per key: its value on the network at the last synchronization, and whether it is a tombstone dropped since
     sync_state the last root, this home's id as a writer, and whether an update of its own is unconfirmed
     unchecked  per object whose segments another home may have released before it learned of the object
 
@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -19,37 +20,49 @@ from msgspec.structs import replace
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.primitives.cid import CID
 from dds.primitives.ids import ID_BYTES, SegmentID
-from dds.protocol.catalog import (
-    descends,
+from dds.protocol.catalog import descends, merge_pins, merge_tombstones, with_notes, with_references
+from dds.protocol.erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
+from dds.protocol.listings import (
+    Records,
+    converted_references,
+    entry_in,
+    entry_of,
+    ids_of,
     is_changed,
     is_stored_again,
+    listing_in,
+    listing_of,
     merge,
-    merge_pins,
-    merge_tombstones,
-    references_of,
-    with_notes,
+    misread_ids,
+    references_in,
+    restated,
+    union,
+    until_of,
 )
-from dds.protocol.erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
-from dds.protocol.references import Role
+from dds.protocol.references import Role, puts
 from dds.protocol.restoring import as_erased, is_outdated, lost_names
 from dds.storage.client_state.histories import Histories
 from dds.storage.client_state.keeping_records import KeepingRecords
+from dds.storage.client_state.reference_records import ReferenceRecords, new_id
 from dds.storage.client_state.removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.client_state.touched_keys import set_touched, touched_keys
 from dds.storage.disk.database import Database
 from dds.wire.catalog import (
-    CONTENT_KEY,
+    OBJECT_KEY,
     PINS_KEY,
     PRIVATE_NAME_KEY,
+    REMOVED_KEY,
     SECRET_KEY,
     TOMBSTONE_KEY,
     Changes,
     Entry,
+    Listing,
     Root,
     Tombstone,
-    decode_entry,
+    decode_listing,
+    decode_records,
     decode_root,
     decode_tombstone,
     encode,
@@ -61,8 +74,7 @@ WRITER_BYTES: Final = 8
 _ENTRIES: Final = f"""
 SELECT c.cid, c.name, c.size, c.class, c.kind, c.put_ms, substr(c.holders, 1, {HOLDERS_SHARED_MAX * ID_BYTES}), n.segments,
     e.ends_ms, k.term, p.salt, p.kind, p.size, a.cid IS NOT NULL, m.class, m.moved_ms,
-    t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m,
-    (SELECT until_ms FROM promises WHERE cid = c.cid)
+    t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m
 FROM contents c LEFT JOIN moves m ON m.cid = c.cid
 LEFT JOIN needs n ON n.cid = c.cid AND n.put_ms = c.put_ms AND n.moved_ms = coalesce(m.moved_ms, 0)
 LEFT JOIN ends e ON e.cid = n.cid LEFT JOIN keeps k ON k.cid = c.cid LEFT JOIN privates p ON p.cid = c.cid
@@ -84,13 +96,20 @@ _OTHER_CLASSES: Final = """(SELECT * FROM aheads WHERE cid IN (
     UNION ALL SELECT cid FROM own CROSS JOIN tiers t WHERE t.k IS NOT own.k OR t.m IS NOT own.m
 ))"""
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
-_ROWS: Final = ("contents", "tiers", "moves", "needs", "ends", "privates", "partials")  # the tables that an entry replaces
-_FINDINGS: Final = ("aheads", "begun", "unregistered", "keeps", "manifests", "unfindable")
+_ROWS: Final = ("contents", "tiers", "moves", "needs", "privates", "partials")  # the tables that an entry replaces
+_FINDINGS: Final = ("ends", "aheads", "begun", "unregistered", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
     | {"removed", "erasures", "withdrawals", "withdrawn", "erased", "folded", "preserved", "versions"}
     | {"own_runs", "forks", "checked_parity"}
 )
+
+
+@dataclass(frozen=True, slots=True)
+class _Merging:
+    now_ms: int
+    released: set[SegmentID]  # by this home
+    overruled: dict[CID, Entry] = field(default_factory=dict)  # the repacks of objects that turn out to be removed
 
 
 class SyncState:
@@ -101,6 +120,7 @@ class SyncState:
         self._tombstones = Tombstones(db)
         self._removed = RemovedRecords(db)
         self._histories = Histories(db)
+        self._wanted = ReferenceRecords(db)
 
     def root(self) -> Root | None:
         """Return None if this home has never read or written a root."""
@@ -119,16 +139,20 @@ class SyncState:
 
     def own(self) -> dict[CID, Entry]:
         """List the objects that store the catalog itself."""
-        return self._db.run("listing the catalog's packs", lambda: self._entries("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
+        return self._db.run("listing the catalog's packs", lambda: self.layouts("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
 
     def pending(self, *, with_pins: bool = False) -> Changes:
-        """Return the changes that the network does not have yet. Deleted pins and tombstones wait for another change."""
+        """Return the changes that the network does not have yet. Removed ids, and deletions of pins and tombstones, wait
+        for another change.
+        """
 
         def look() -> Changes:
             self._db.check_intact()
             with self._db.snapshot():  # a pin must not be seen without the object that it was set for
                 changes = self._differences()[0]
-            others = {key: value for key, value in changes.items() if not key.startswith((PINS_KEY, TOMBSTONE_KEY))}
+            others = {
+                key: value for key, value in changes.items() if not key.startswith((PINS_KEY, TOMBSTONE_KEY, REMOVED_KEY))
+            }
             return changes if with_pins and (others or any(changes.values())) else others
 
         return self._db.run("comparing the catalog with the network's", look)
@@ -143,8 +167,8 @@ class SyncState:
         def look() -> list[Tombstone]:
             found = []
             for key, value in changes.items():
-                if key.startswith(CONTENT_KEY) and (base := self._synced(key)[0]):
-                    found += lost_names(CID(key[1:]), decode_entry(base), decode_entry(value) if value else None, now_ms)
+                if key.startswith(OBJECT_KEY) and (base := self._synced(key)[0]):
+                    found += lost_names(CID(key[1:]), entry_in(base), entry_in(value) if value else None, now_ms)
             return [*filter(is_missing, found)]
 
         if missing := self._db.run("looking for removed names", look):
@@ -152,18 +176,15 @@ class SyncState:
         return changes | {each.key: encode(each) for each in missing}
 
     def count_missing(self) -> int:
-        """Count the pending changes that other homes cannot learn from the ledger. A later end alone is not one: a listing
-        finds it whenever the ledger or a put of shared data has extended an object. Nor is a private name: a post's log
-        has it, and no read needs it. An unconfirmed update counts as at least one.
+        """Count the pending changes that other homes cannot learn from the ledger. A later date alone is not one. Nor is a
+        private name: a post's log has it, and no read needs it. An unconfirmed update counts as at least one.
         """
 
         def is_missing(key: bytes, raw: bytes | None) -> bool:
             base_raw = self._synced(key)[0]
-            if not (raw and base_raw and key.startswith(CONTENT_KEY)):
+            if not (raw and base_raw and key.startswith(OBJECT_KEY)):
                 return True
-            base = decode_entry(base_raw)
-            ours = decode_entry(raw)
-            return is_changed(replace(base, ends_ms=max(base.ends_ms or 0, ours.ends_ms or 0)), ours)
+            return is_changed(decode_listing(base_raw), decode_listing(raw), with_dates=False)
 
         changes = [(key, raw) for key, raw in self.pending().items() if not key.startswith(PRIVATE_NAME_KEY)]
         count = self._db.run("counting pending changes", lambda: sum(is_missing(*each) for each in changes))
@@ -173,32 +194,30 @@ class SyncState:
         """Merge changes from the network, and return how many objects changed. `is_complete` marks a full catalog."""
 
         def write() -> int:
-            # Only these are news. A home that knew of an erasure, and lists the object, has restored it.
+            # Only these are news. A home that knew of a removal, and lists the object, has restored it.
             removals = [raw for key, raw in changes.items() if key.startswith(TOMBSTONE_KEY) and raw != self._synced(key)[0]]
-            if not descends(root, self._root()):  # absence then proves nothing, so take the union
+            if not descends(root, self._root()):
                 self._db.execute("DELETE FROM synced")
-                if encode(root) == self._state("vanished"):
-                    self._keep_removals(changes)
-            self._set("vanished", b"")
+            self._wanted.note_removed(key[1:] for key, raw in changes.items() if key.startswith(REMOVED_KEY) and raw == b"")
             theirs = Changes.fromkeys(key for (key,) in self._db.execute("SELECT key FROM synced")) if is_complete else {}
-            released = {segment for (segment,) in self._db.execute(_RELEASED)}
+            merging = _Merging(now_ms, {segment for (segment,) in self._db.execute(_RELEASED)})
             pins_first = sorted((theirs | changes).items(), key=lambda each: not each[0].startswith(PINS_KEY))
             pins_first.sort(key=lambda each: each[0].startswith(TOMBSTONE_KEY))  # last, so a restored object keeps its notes
-            overruled = dict[CID, Entry]()
-            count = sum(self._receive(key, value, released, now_ms, overruled) for key, value in pins_first)
-            for cid, entry in overruled.items():
-                self._extend_removal(cid, entry, now_ms)
+            count = sum(self._receive(key, value, merging) for key, value in pins_first)
             for raw in filter(None, removals):
-                self._drop_if_erased(decode_tombstone(raw))
-            pending, lost = self._differences()
-            set_touched(self._db, [*pending, *lost])
-            for key in [key for key in lost if key.startswith(TOMBSTONE_KEY)]:
-                self._tombstones.set_value(key, lost.pop(key))
-            for cid, entry in [*((CID(key[1:]), decode_entry(value)) for key, value in lost.items()), *own.items()]:
-                if self._entry(cid) is None:
-                    self._write(cid, None, entry)
+                self._drop_if_converted(decode_tombstone(raw))
+            pending, stale = self._differences()
+            set_touched(self._db, [*(pending | stale)])
+            for key, value in stale.items():
+                if key.startswith(TOMBSTONE_KEY):
+                    self._tombstones.set_value(key, value)
+                else:
+                    count += self._merge_object(CID(key[1:]), value, value, merging)
+            for cid, entry in merging.overruled.items():
+                self._extend_removal(cid, entry, now_ms)
+            self.adopt(own)
             self._set("root", encode(root))
-            return count + len(lost)
+            return count
 
         return self._db.batch("merging the network's catalog", write)
 
@@ -208,7 +227,7 @@ class SyncState:
         def write() -> None:
             for cid, entry in entries.items():
                 if self._entry(cid) is None:
-                    self._write(cid, None, entry)
+                    self._restate(cid, entry)
 
         self._db.batch("recording another home's objects", write)
 
@@ -224,6 +243,15 @@ class SyncState:
 
         self._db.batch("recording inherited pins", write)
 
+    def supersede(self, ids: set[bytes]) -> None:
+        """Record a former key's ids as removed, except those that are in use: converted ones are the same under any key."""
+
+        def write() -> None:
+            rows = self._db.execute("SELECT records FROM wanted").fetchall()
+            self._wanted.note_removed(sorted(ids - {each.id for (raw,) in rows for each in decode_records(raw)}))
+
+        self._db.batch("recording a former key's references", write)
+
     def synchronized(self) -> Changes:
         """The catalog as the network last had it."""
         return self._db.run("reading the network's catalog", lambda: dict(self._db.execute("SELECT key, value FROM synced")))
@@ -234,16 +262,17 @@ class SyncState:
         def write() -> None:
             changes = self._differences()[0] if keeps_unsent else {}
             unsent = [
-                (key, raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY) and not self._synced(key)[0]
+                (CID(key[1:]), decode_listing(raw))
+                for key, raw in changes.items()
+                if raw and key.startswith(OBJECT_KEY) and not self._synced(key)[0]
             ]
             names = {name for (name,) in self._db.execute("SELECT name FROM sqlite_master WHERE type = 'table'")}
             for table in 2 * sorted(names - _OF_ANY_IDENTITY):  # twice, because triggers record deletions
                 self._db.execute(f"DELETE FROM {table}")  # noqa: S608 - our own names
-            for key, raw in unsent:
-                entry = decode_entry(raw)
-                if any(each.role == Role.PUT for each in references_of(entry)):
-                    self._write(CID(key[1:]), None, entry)
-                    self._keeping.doubt(CID(key[1:]))
+            for cid, listing in unsent:  # with their ids, by which the heir's catalog may know them as removed
+                if puts(references_in(listing.references)):
+                    self._write_listing(cid, listing)
+                    self._keeping.doubt(cid)
 
         self._db.batch("emptying the catalog", write)
 
@@ -259,8 +288,7 @@ class SyncState:
 
         def write() -> None:
             for cid, entry in entries.items():
-                self._db.execute("UPDATE synced SET is_removed = 0 WHERE key = ?", (CONTENT_KEY + cid,))
-                self._write(cid, self._entry(cid), entry)
+                self._restate(cid, entry)
                 self._keeping.doubt(cid)
 
         self._db.batch("recording restored objects", write)
@@ -270,7 +298,6 @@ class SyncState:
 
         def write() -> None:
             self._db.execute("DELETE FROM synced")
-            self._set("vanished", self._state("root") or self._state("vanished"))
             self._set("root", b"")
 
         self._db.write("resetting the network's catalog", write)
@@ -283,9 +310,9 @@ class SyncState:
             if not self._state("root"):  # no other home takes part yet
                 return
             for key, value in changes.items():
-                if value is not None and key.startswith(CONTENT_KEY):
+                if value is not None and key.startswith(OBJECT_KEY):
                     base = self._synced(key)[0]
-                    if base is None or is_stored_again(decode_entry(base), decode_entry(value)):
+                    if base is None or is_stored_again(decode_listing(base).layout, decode_listing(value).layout):
                         self._db.execute("REPLACE INTO unchecked VALUES (?)", (key[1:],))
 
         self._db.write("recording a catalog update", write)
@@ -297,19 +324,18 @@ class SyncState:
             for key, value in changes.items():
                 self._note(key, value)
             self._set("root", encode(root))
-            self._set("vanished", b"")
             self._set("unconfirmed", b"")
-            pending, lost = self._differences()
-            set_touched(self._db, [*pending, *lost])
+            pending, stale = self._differences()
+            set_touched(self._db, [*(pending | stale)])
 
         self._db.write("recording a catalog update", write)
 
-    def unchecked(self) -> dict[CID, Entry]:
-        """Return the network's entries, since a listing may have recorded a shorter term locally."""
+    def has_unchecked(self) -> bool:
+        """Whether an object in the network's catalog is in doubt."""
 
-        def look() -> dict[CID, Entry]:
+        def look() -> bool:
             cids = self._db.execute("SELECT cid FROM unchecked CROSS JOIN contents USING(cid)").fetchall()
-            return {CID(cid): decode_entry(raw) for (cid,) in cids if (raw := self._synced(CONTENT_KEY + cid)[0])}
+            return any(self._synced(OBJECT_KEY + cid)[0] for (cid,) in cids)
 
         return self._db.run("looking up new objects", look)
 
@@ -335,15 +361,15 @@ class SyncState:
 
     # -- inside an operation ----------------------------------------------------------------------------------------------
 
-    def _differences(self) -> tuple[Changes, dict[bytes, bytes]]:
-        """Return the pending changes, and the network's entries that are missing here without having been removed."""
-        changes, lost = Changes(), dict[bytes, bytes]()
+    def _differences(self) -> tuple[Changes, Changes]:
+        """Return the pending changes, and the network's values of the keys that are stale here: an object has lost a
+        reference without a removal or still has a removed one, or a tombstone is missing.
+        """
+        changes, stale = Changes(), Changes()
         for key in touched_keys(self._db):
             base, is_removed = self._synced(key)
-            entry = self._entry(CID(key[1:])) if key.startswith(CONTENT_KEY) else None
-            if entry is not None and not entry.name.startswith(OWN_PREFIX):
-                if base is None or (base != encode(entry) and is_changed(decode_entry(base), entry)):
-                    changes[key] = encode(self._with_former(CID(key[1:]), entry))
+            if key.startswith(OBJECT_KEY):
+                self._compare_object(key, base, changes, stale)
             elif key.startswith(PINS_KEY):
                 rows = self._db.execute("SELECT pins FROM pins WHERE segment = ?", (key[1:],)).fetchall()
                 changes.update((key, pins or None) for (pins,) in rows if (pins or None) != base)
@@ -354,15 +380,31 @@ class SyncState:
                 changes.update((key, value) for (value,) in rows if value != base)
             elif is_removed:
                 changes[key] = None
-            elif key.startswith((CONTENT_KEY, TOMBSTONE_KEY)) and entry is None and base is not None:
-                lost[key] = base
+            elif key.startswith(TOMBSTONE_KEY) and base is not None:
+                stale[key] = base
+            elif key.startswith(REMOVED_KEY) and base is None:
+                changes.update((key, b"") for _ in self._wanted.removed([key[1:]]))
             elif key.startswith(PRIVATE_NAME_KEY) and base is None:
                 changes.update((key, b"") for _ in self._db.execute("SELECT 1 FROM guarded WHERE name = ?", (key[1:],)))
-        return changes, lost
+        return changes, stale
 
-    def _receive(self, key: bytes, value: bytes | None, released: set[bytes], now_ms: int, overruled: dict[CID, Entry]) -> bool:
-        """Adds to `overruled` the entry of a repack that has lost against a removal."""
-        base_raw, is_removed = self._synced(key)
+    def _compare_object(self, key: bytes, base_raw: bytes | None, changes: Changes, stale: Changes) -> None:
+        cid, base = CID(key[1:]), listing_in(base_raw)
+        ours = self._listing(cid)
+        sides = [each for each in (None if _is_own(ours) else ours, base) if each is not None]
+        references = union((one for each in sides for one in each.references), self._wanted.removed(ids_of(sides)))
+        if not _is_own(ours) and references != (ours.references if ours else ()):
+            stale[key] = base_raw
+        if not references:
+            changes.update({key: None} if base else {})
+            return
+        listing = replace(sides[0], references=references)
+        if base is None or is_changed(base, listing):
+            changes[key] = encode(replace(listing, layout=replace(listing.layout, former=self._removed.former(cid))))
+
+    def _receive(self, key: bytes, value: bytes | None, merging: _Merging) -> bool:
+        """Return whether an object has changed."""
+        base_raw = self._synced(key)[0]
         if value == base_raw:
             return False
         if key.startswith(PINS_KEY):
@@ -373,46 +415,44 @@ class SyncState:
             return False
         if key.startswith(TOMBSTONE_KEY):
             self._tombstones.set_value(key, merge_tombstones(base_raw, self._tombstones.value(key), value))
-        if not key.startswith(CONTENT_KEY):
-            if value is not None and key.startswith(PRIVATE_NAME_KEY):
-                self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))
-            if value is not None and key.startswith(SECRET_KEY):
-                self._db.execute("REPLACE INTO secrets VALUES (?, ?)", (key[1:], value))
-            self._note(key, value)
+        if value is not None and key.startswith(PRIVATE_NAME_KEY):
+            self._db.execute("REPLACE INTO guarded VALUES (?)", (key[1:],))
+        if value is not None and key.startswith(SECRET_KEY):
+            self._db.execute("REPLACE INTO secrets VALUES (?, ?)", (key[1:], value))
+        self._note(key, value)
+        return key.startswith(OBJECT_KEY) and self._merge_object(CID(key[1:]), base_raw, value, merging)
+
+    def _merge_object(self, cid: CID, base_raw: bytes | None, raw: bytes | None, merging: _Merging) -> bool:
+        base, ours, theirs = listing_in(base_raw), self._listing(cid), listing_in(raw)
+        if _is_own(ours):
             return False
-        cid = CID(key[1:])
-        base, theirs = (None if raw is None else decode_entry(raw) for raw in (base_raw, value))
-        if theirs is not None and theirs.former:
-            self._removed.learn_former(cid, theirs.former, now_ms + NOTICE_MS_MAX + EXPIRED_MS)
-        base, theirs = (each and replace(each, former=()) for each in (base, theirs))
-        ours = self._entry(cid)
-        merged = merge(base, ours, theirs) if ours is not None or is_removed else theirs
-        self._note(key, value, is_removed=merged is None)
-        self._queue_replaced(cid, base, ours, theirs, merged)
-        if merged is None and base is not None and (left := ours or theirs) and left.needs not in (None, base.needs):
-            overruled[cid] = left
+        if theirs is not None:
+            self._removed.learn_former(cid, theirs.layout.former, merging.now_ms + NOTICE_MS_MAX + EXPIRED_MS)
+            theirs = replace(theirs, layout=replace(theirs.layout, former=()))
+        self._wanted.note_removed(misread_ids(ours, theirs))
+        merged = merge(base, ours, theirs, self._wanted.removed(ids_of([ours, theirs])))
+        self._queue_replaced(cid, ours, theirs, merged)
+        if merged is None and base is not None and (left := ours or theirs):
+            is_repacked = left.layout.needs not in (None, base.layout.needs)
+            merging.overruled.update({cid: entry_of(left)} if is_repacked else {})
         if merged == ours:
             return False
-        self._write(cid, ours, merged)
-        if merged is None and ours is not None and any(each.role in (Role.PUT, Role.UPLOAD) for each in references_of(ours)):
-            self._removed.add(cid, unpack_needs(ours.needs or b""), now_ms + PURGE_AFTER_MS)
-        if released and merged is not None and not released.isdisjoint(unpack_needs(merged.needs or b"")):
-            self._db.execute("REPLACE INTO unchecked VALUES (?)", (cid,))
+        self._write_listing(cid, merged)
+        if merged is None and ours is not None and any(each.role in (Role.PUT, Role.UPLOAD) for each in ours.references):
+            self._removed.add(cid, _segments(ours), merging.now_ms + PURGE_AFTER_MS)
+            if theirs is not None:  # each home has removed what the other one had left, so neither has taken it offline
+                self._removed.begin_withdrawal(cid, max(merging.now_ms, ours.layout.put_ms + REPACKS_MS_MAX))
+        if not merging.released.isdisjoint(_segments(merged)):
+            self._keeping.doubt(cid)
         return True
 
-    def _keep_removals(self, changes: Changes) -> None:
-        """Nodes still had the expired catalog, just as this home last read it. So every removal here is later than it."""
-        for key, value in changes.items():
-            if value and key.startswith(CONTENT_KEY) and self._entry(cid := CID(key[1:])) is None and self._tombstones.of(cid):
-                self._note(key, value, is_removed=True)
-
-    def _drop_if_erased(self, removal: Tombstone) -> None:
-        """A disk image may have a put as unsent that was sent and erased later. A new put has a later date."""
+    def _drop_if_converted(self, removal: Tombstone) -> None:
+        """A disk image of version 1 may have a put as unsent that was sent and removed in that version, which left no id."""
         cid = CID(removal.content)
-        if removal.is_erased and self._synced(CONTENT_KEY + cid)[0] is None:
-            ours = self._entry(cid)
-            if ours is not None and ours.put_ms == removal.entry.put_ms and ours.name == removal.entry.name:
-                self._write(cid, ours, None)
+        gone = {each.id for each in converted_references(cid, removal.entry)}
+        gone -= ids_of([listing_in(self._synced(OBJECT_KEY + cid)[0])])
+        if (ours := self._listing(cid)) is not None and gone & ids_of([ours]):
+            self._write_listing(cid, merge(None, ours, None, gone))
 
     def _extend_removal(self, cid: CID, repacked: Entry, now_ms: int) -> None:
         """Nodes now serve the repack's manifest. So that is withdrawn too, and a restore or an erasure needs its segments."""
@@ -429,23 +469,35 @@ class SyncState:
         elif tombstones:
             self._removed.begin_withdrawal(cid, repacked.put_ms + REPACKS_MS_MAX)
 
-    def _queue_replaced(
-        self, cid: CID, base: Entry | None, ours: Entry | None, theirs: Entry | None, merged: Entry | None
-    ) -> None:
+    def _queue_replaced(self, cid: CID, ours: Listing | None, theirs: Listing | None, merged: Listing | None) -> None:
         """Queue the segments that a merge leaves behind. If it is unclear which copy counts, they stay until a check."""
-        is_conflict = ours is not None and (base is None or is_changed(base, ours))
-        copies = {each.needs or b"" for each in (ours, theirs) if each is not None}
-        if merged is not None:
-            if (is_conflict or merged.promised_ms) and len(copies) > 1:
-                self._keeping.doubt(cid)
+        if merged is not None and ours is not None and theirs is not None:
+            if (ours.layout.needs or b"") != (theirs.layout.needs or b""):
+                self._keeping.doubt(cid)  # the copy that stays must first be paid as long as was promised
             # A large object's segments are unknown until its manifest has been read, which a release does first.
-            is_own_put = ours is not None and theirs is not None and ours.needs is None and ours.put_ms > theirs.put_ms
-            if merged.needs is None and not is_own_put:
+            is_own_put = ours.layout.needs is None and ours.layout.put_ms > theirs.layout.put_ms
+            if merged.layout.needs is None and not is_own_put:
                 return
-        left = unpack_needs(b"".join(copies)).keys() - unpack_needs((merged and merged.needs) or b"").keys()
-        self._keeping.queue(sorted(left), cid, is_own=is_conflict)
+        self._keeping.queue(sorted((_segments(ours) | _segments(theirs)) - _segments(merged)), cid)
 
-    def _write(self, cid: CID, before: Entry | None, entry: Entry | None) -> None:
+    def _restate(self, cid: CID, entry: Entry) -> None:
+        """List an entry. The references that this home does not have are new ones."""
+        before = self._wanted.of(cid)
+        records = restated(before, entry, new_id)
+        self._wanted.note_removed({each.id for each in before} - {each.id for each in records})
+        self._write(cid, entry, records)
+
+    def _write_listing(self, cid: CID, listing: Listing | None) -> None:
+        """What this home has read from the ledger stays, unless the object has got a later promise or was stored again."""
+        if listing is None:
+            return self._write(cid, None, ())
+        entry, before = entry_of(listing), self._entry(cid)
+        if before is not None and before.ends_ms and (before.put_ms, before.move) == (entry.put_ms, entry.move):
+            entry = replace(entry, ends_ms=max(before.ends_ms, entry.promised_ms * (entry.promised_ms > before.promised_ms)))
+        return self._write(cid, entry, listing.references)
+
+    def _write(self, cid: CID, entry: Entry | None, records: Records) -> None:
+        before = self._entry(cid)
         run = self._db.execute
         if before is not None and (entry is None or (entry.put_ms, entry.needs) != (before.put_ms, before.needs)):
             run("DELETE FROM manifests WHERE cid = ?", (cid,))  # another home has signed a later one
@@ -459,19 +511,19 @@ class SyncState:
         row = cid, entry.name, entry.size_bytes, entry.class_name, entry.kind, entry.put_ms, entry.holders
         run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
         run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
-        self._keeping.set_several(cid, entry.references or (), entry.promises or ())
+        self._wanted.write(cid, records)
         self._histories.replace(cid, entry.versions)
         if entry.former:
             self._removed.learn_former(cid, entry.former)
-        if entry.promised_ms:
-            self._keeping.promise(cid, entry.promised_ms)
         if entry.move is None:
             run("DELETE FROM moves WHERE cid = ?", (cid,))  # it outlives a removal
         else:
             run("REPLACE INTO moves VALUES (?, ?, ?)", (cid, *entry.move))
         if entry.needs is not None:
             run("REPLACE INTO needs VALUES (?, ?, ?, ?)", (cid, entry.put_ms, entry.move[1] if entry.move else 0, entry.needs))
-        if entry.ends_ms is not None:
+        if entry.ends_ms is None:
+            run("DELETE FROM ends WHERE cid = ?", (cid,))
+        else:
             run("REPLACE INTO ends VALUES (?, ?, ?)", (cid, entry.put_ms, entry.ends_ms))
         if entry.private is not None:
             run("REPLACE INTO privates VALUES (?, ?, ?, ?)", (cid, *entry.private))
@@ -484,29 +536,36 @@ class SyncState:
             run("DELETE FROM keeps WHERE cid = ?", (cid,))
 
     def _entry(self, cid: CID) -> Entry | None:
-        entry = self._entries("WHERE c.cid = ?", cid).get(cid)
-        if entry is None:
-            return None
-        if several := self._keeping.several(cid):
-            entry = replace(entry, references=several, promises=self._keeping.promises(cid))
-        return with_notes(entry, self._histories.in_entry(cid))
+        """With the end at the last ledger query."""
+        return self._look_up(cid)[0]
+
+    def _listing(self, cid: CID) -> Listing | None:
+        entry, records = self._look_up(cid)
+        return listing_of(entry, records) if entry else None
+
+    def _look_up(self, cid: CID) -> tuple[Entry | None, Records]:
+        if not (records := self._wanted.of(cid)) or (entry := self.layouts("WHERE c.cid = ?", cid).get(cid)) is None:
+            return None, ()
+        entry = with_references(replace(entry, promised_ms=until_of(records)), references_in(records))
+        return with_notes(entry, self._histories.in_entry(cid)), records
 
     def _with_former(self, cid: CID, entry: Entry) -> Entry:
         return replace(entry, former=self._removed.former(cid))
 
-    def _entries(self, where: str, value: object) -> dict[CID, Entry]:
+    def layouts(self, where: str, value: object) -> dict[CID, Entry]:
+        """Entries with only a name for their references, and without notes."""
         return {CID(row[0]): _entry_of(row) for row in self._db.execute(_ENTRIES + where, (value,))}
 
     def _synced(self, key: bytes) -> tuple[bytes | None, bool]:
         row = self._db.execute("SELECT value, is_removed FROM synced WHERE key = ?", (key,)).fetchone()
         return (None, False) if row is None else (row[0], bool(row[1]))
 
-    def _note(self, key: bytes, value: bytes | None, *, is_removed: bool = False) -> None:
+    def _note(self, key: bytes, value: bytes | None) -> None:
         if value is None:
             self._db.execute("DELETE FROM synced WHERE key = ?", (key,))
             self._db.execute("DELETE FROM pins WHERE segment = ? AND NOT length(pins)", (key[1:],))
         else:
-            self._db.execute("REPLACE INTO synced VALUES (?, ?, ?)", (key, value, is_removed))
+            self._db.execute("REPLACE INTO synced VALUES (?, ?, 0)", (key, value))
 
     def _root(self) -> Root | None:
         return decode_root(raw) if (raw := self._state("root")) else None
@@ -517,6 +576,15 @@ class SyncState:
 
     def _set(self, name: str, value: bytes) -> None:
         self._db.execute("REPLACE INTO sync_state VALUES (?, ?)", (name, value))
+
+
+def _is_own(listing: Listing | None) -> bool:
+    """Whether it stores the catalog itself. The root lists those."""
+    return listing is not None and any(each.role == Role.CATALOG for each in listing.references)
+
+
+def _segments(listing: Listing | None) -> set[SegmentID]:
+    return set() if listing is None else set(unpack_needs(listing.layout.needs or b""))
 
 
 def _entry_of(row: Any) -> Entry:
@@ -537,5 +605,4 @@ def _entry_of(row: Any) -> Entry:
         tier=row[16:22],
         references=(),
         promises=(),
-        promised_ms=row[22] if (row[22] or 0) > (row[8] or 0) else 0,
     )

@@ -9,12 +9,13 @@ from __future__ import annotations
 from typing import Final
 
 from dds.storage.disk.database import Database
-from dds.wire.catalog import CONTENT_KEY, PINS_KEY, PRIVATE_NAME_KEY, SECRET_KEY
+from dds.wire.catalog import OBJECT_KEY, PINS_KEY, PRIVATE_NAME_KEY, REMOVED_KEY, SECRET_KEY
 
-_CONTENT, _NAME = f"x'{CONTENT_KEY.hex()}', {{row}}.cid", f"x'{PRIVATE_NAME_KEY.hex()}', {{row}}.name"
-_KEYS: Final = {  # for each table that an entry depends on, the kind and the rest of a row's key
-    **dict.fromkeys(("contents", "tiers", "moves", "needs", "ends", "keeps", "privates", "partials"), _CONTENT),
-    **dict.fromkeys(("refs", "promises", "versions"), _CONTENT),
+_CONTENT, _NAME = f"x'{OBJECT_KEY.hex()}', {{row}}.cid", f"x'{PRIVATE_NAME_KEY.hex()}', {{row}}.name"
+_KEYS: Final = {  # for each table that a value depends on, the kind and the rest of a row's key
+    **dict.fromkeys(("contents", "tiers", "moves", "needs", "keeps", "privates", "partials"), _CONTENT),
+    **dict.fromkeys(("wanted", "versions"), _CONTENT),
+    "removed_ids": f"x'{REMOVED_KEY.hex()}', {{row}}.id",
     "pins": f"x'{PINS_KEY.hex()}', {{row}}.segment",
     "guarded": _NAME,
     "secrets": f"x'{SECRET_KEY.hex()}', {{row}}.name",
@@ -22,7 +23,7 @@ _KEYS: Final = {  # for each table that an entry depends on, the kind and the re
 }
 _ALL: Final = " UNION ".join(
     f"SELECT {_KEYS[table].format(row=table)} FROM {table}"  # noqa: S608 - our own names
-    for table in ("contents", "guarded", "synced", "pins", "tombstones", "secrets")
+    for table in ("contents", "guarded", "synced", "pins", "tombstones", "secrets", "removed_ids")
 )
 
 

@@ -241,7 +241,7 @@ async def with_sizes(network: Network, catalog: Catalog, found: HomeTerms, liste
 
 def needed_ends(catalog: Catalog, books: LedgerSnapshot, needs: HomeNeeds) -> dict[CID, int]:
     """Return each object's `needed_end`."""
-    promised = catalog.keeping.promised(needs)
+    promised = catalog.wanted.promised(needs)
     return {
         cid: needed_end(books, {at: need.stripes for at, need in each.items()}, promised.get(cid, 0))
         for cid, each in needs.items()

@@ -1,4 +1,4 @@
-"""The one reader of a catalog on the network: at its head or at a restore point, for any key.
+"""The one reader of a catalog on the network: at its head or at a restore point, for any key. It converts version 1.
 
 Where a pack is unreadable, the value lacks its changes, so it may also show entries that this pack removes.
 Source: docs/spec/catalog.md, "Format".
@@ -10,12 +10,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
+from msgspec.structs import replace
+
 from dds.client.replicated.heads.heads import Heads
 from dds.client.replicated.heads.keys import HeadKey
 from dds.client.stores.state import Gap, State
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, FormatError
 from dds.protocol.catalog import overlay
+from dds.protocol.listings import converted
 from dds.wire.catalog import Changes, Pack, Root, decode_pointers, open_pack, open_root
 
 LABEL: Final = "catalog"
@@ -23,6 +26,12 @@ WHOLE: Final = "the catalog"
 PART: Final = "a part of the catalog"
 
 Fetch = Callable[[CID, bytes], Awaitable[bytes]]  # a pack's bytes, given the concatenated NodeIDs of likely holders
+
+
+def read_root(key: HeadKey, note: bytes) -> Root:
+    """Raises as `open_root`."""
+    root = open_root(key.signer.seed, note)
+    return replace(root, tail=converted(root.tail))
 
 
 class CatalogReader:
@@ -39,7 +48,7 @@ class CatalogReader:
         """
         try:
             found = await self._heads.look_up(self._key.name, allow_stale=True, thorough=thorough)
-            root = None if found.seen is None else open_root(self._key.signer.seed, found.seen.note)
+            root = None if found.seen is None else read_root(self._key, found.seen.note)
         except DDSError as error:
             return State(None, unreadable=[Gap(WHOLE, error)])
         gaps = [] if found.doubt is None else [Gap(WHOLE, found.doubt)]
@@ -73,9 +82,12 @@ class CatalogReader:
         for content, holders in dict(pointers).items():
             try:
                 sealed = await self._fetch(CID(content), holders)
-                state.value.append(await asyncio.to_thread(open_pack, self._key.signer.seed, sealed))
+                state.value.append(await asyncio.to_thread(self._open_pack, sealed))
             except DDSError as error:
                 state.unreadable.append(Gap(PART, error))
             else:
                 state.needs[CID(content)] = PART  # only now: a forged point may name any object
         return state
+
+    def _open_pack(self, sealed: bytes) -> Changes:
+        return converted(open_pack(self._key.signer.seed, sealed))

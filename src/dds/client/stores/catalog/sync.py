@@ -31,7 +31,7 @@ from dds.client.replicated.heads.heads import NOTE_BYTES_MAX, Heads
 from dds.client.stores.catalog.finding import is_catalog_on, look_for_catalog
 from dds.client.stores.catalog.packs import ANCHOR_REFERENCE, CatalogPacks
 from dds.client.stores.catalog.points import CatalogPoints
-from dds.client.stores.catalog.reading import LABEL, CatalogReader
+from dds.client.stores.catalog.reading import LABEL, CatalogReader, read_root
 from dds.client.write.storing import Storing
 from dds.ledger_client.spending import counting, separately
 from dds.ledger_client.unattended import unattended
@@ -39,7 +39,7 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError, DDSError, HeadConflict, NotFoundError, OverLimit, RemoteError, UnavailableError
 from dds.primitives.money import format_tokens
 from dds.primitives.text import and_more
-from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs
+from dds.protocol.catalog import next_root, overlay, packs_kept, unread_packs, weight
 from dds.protocol.references import Role
 from dds.protocol.restoring import reference_of
 from dds.runtime.logs import TOLD
@@ -49,8 +49,9 @@ from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalo
 from dds.storage.homes.home import Home
 from dds.storage.homes.working_key import working_key_of
 from dds.wire.catalog import (
-    CONTENT_KEY,
+    OBJECT_KEY,
     PINS_KEY,
+    REMOVED_KEY,
     SALT_BYTES,
     SECRET_KEY,
     TOMBSTONE_KEY,
@@ -58,9 +59,8 @@ from dds.wire.catalog import (
     Pack,
     Root,
     Tombstone,
-    decode_entry,
+    decode_listing,
     decode_tombstone,
-    open_root,
     seal,
 )
 from dds.wire.ipns import Record
@@ -225,7 +225,7 @@ class CatalogSync:
         if record is None:  # it certainly was never stored, or has expired
             await asyncio.to_thread(self._notes.reset)
         else:
-            await self._merge(open_root(self._key.signer.seed, record.note), skip_unreadable=skip_unreadable)
+            await self._merge(read_root(self._key, record.note), skip_unreadable=skip_unreadable)
         if catalog_mode(self._home) == CatalogMode.RESTORING:
             await asyncio.to_thread(set_catalog_mode, self._home, CatalogMode.ON)
         return record
@@ -336,7 +336,7 @@ class CatalogSync:
             if is_working:
                 await self.points.mark_before_release(root)
             await self._packs.release(unused)
-        return sum(not key.startswith((PINS_KEY, SECRET_KEY, TOMBSTONE_KEY)) for key in changes)
+        return sum(not key.startswith((PINS_KEY, REMOVED_KEY, SECRET_KEY, TOMBSTONE_KEY)) for key in changes)
 
     def _with_tombstones(self, changes: Changes) -> Changes:
         """A user's removal leaves its own. So an object that goes without one may be the victim of a bug, which the daily
@@ -345,7 +345,7 @@ class CatalogSync:
         now_ms = self._network.now_ms()
         buried = self._notes.bury_lost_names(changes, now_ms)
         added = [decode_tombstone(raw) for key, raw in buried.items() if raw and raw != changes.get(key)]
-        if lost := [each for each in added if buried.get(CONTENT_KEY + each.content) is None]:
+        if lost := [each for each in added if buried.get(OBJECT_KEY + each.content) is None]:
             found = f"{and_more(lost[0].entry.name, len(lost))} left the list without 'dds rm'"
             todo = f"if that was not intended, run: dds restore {cid_text(CID(lost[0].content))}"
             todo = "'dds list --removed' shows all; " * (len(lost) > 1) + todo
@@ -369,8 +369,8 @@ class CatalogSync:
         """Return the pending changes, with each object's segments if its manifest is readable: releases elsewhere need them."""
         await asyncio.to_thread(self._catalog.keeping.end_dead_holds, self._network.now_ms())  # adds their pins
         changes = await asyncio.to_thread(self._notes.pending, with_pins=True)
-        entries = ((CID(key[1:]), raw) for key, raw in changes.items() if raw and key.startswith(CONTENT_KEY))
-        unknown = [cid for cid, raw in entries if decode_entry(raw).needs is None]
+        entries = ((CID(key[1:]), raw) for key, raw in changes.items() if raw and key.startswith(OBJECT_KEY))
+        unknown = [cid for cid, raw in entries if decode_listing(raw).layout.needs is None]
         if not unknown:
             return changes
         notes = await asyncio.to_thread(lambda: [note for cid in unknown if (note := self._catalog.content(cid))])
@@ -395,12 +395,12 @@ class CatalogSync:
 
     async def _pack_tail(self, root: Root) -> Root:
         packs = root.packs
-        kept = packs_kept(packs, len(root.tail))
+        kept = packs_kept(packs, weight(root.tail))
         merged = overlay([*await self._read(packs[kept:]), root.tail], is_complete=not kept)
         packs = packs[:kept]
         if merged:
             content = await self._packs.store(await self._seal(merged))
-            packs.append(Pack(content, len(merged), (await asyncio.to_thread(self._notes.own))[content]))
+            packs.append(Pack(content, weight(merged), (await asyncio.to_thread(self._notes.own))[content]))
         return replace(root, packs=packs, tail={})
 
     async def _seal(self, value: Root | Changes) -> bytes:
