@@ -438,3 +438,16 @@ def test_an_object_with_a_new_reference_and_a_removed_one_is_synchronized():
         home.catalog.database.write("removing an id", lambda: home.catalog.wanted.note_removed(removed))
         home.sync()
         assert home.listed() == {(PHOTO, "two"): 20} and not home.state.pending()
+
+
+def test_an_object_goes_offline_when_each_home_has_removed_one_of_its_names():
+    with two_homes_with_the_photo(10) as homes:
+        homes[0].put(PHOTO, "two", 10)
+        for each in homes:
+            each.sync()
+        for each, name in zip(homes, ("one", "two"), strict=True):
+            each.remove(PHOTO, name)
+        for each in (*homes, *homes):
+            each.sync()
+        assert [each.listed() for each in homes] == [{}, {}]
+        assert PHOTO in homes[1].catalog.removed.to_withdraw() and homes[1].catalog.keeping.queued()

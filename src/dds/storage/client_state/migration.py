@@ -18,9 +18,9 @@ from dds.protocol.references import Reference, puts
 from dds.protocol.restoring import reference_of
 from dds.storage.client_state import needs_index, removed
 from dds.storage.client_state.histories import Histories
+from dds.storage.client_state.listing_rows import ListingRows
 from dds.storage.client_state.object_records import ObjectRecords
 from dds.storage.client_state.put_jobs import PutJobs
-from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.tombstones import Tombstones
 from dds.storage.disk.database import Database
 from dds.wire.catalog import VERSION_1_KEY, Entry, decode_entry, decode_promises, decode_several
@@ -76,8 +76,7 @@ def _convert_references(db: Database, catalog: ObjectRecords) -> None:
     for name, column in _VERSION_1_TABLES.items():
         db.execute(f"CREATE TABLE IF NOT EXISTS {name}(cid BLOB PRIMARY KEY, {column})")
     bases = _convert_synced(db)
-    state = SyncState(db)
-    for cid, entry in state.layouts("WHERE c.cid NOT IN (SELECT cid FROM wanted) AND ?", True).items():
+    for cid, entry in ListingRows(db).layouts("c.cid NOT IN (SELECT cid FROM wanted)").items():
         base, _ = bases.pop(cid, (None, False))
         records = converted_references(cid, _with_lists(db, cid, entry, base))
         if base is not None and base.move != entry.move:  # the move may have shortened its term
@@ -116,13 +115,18 @@ def _with_lists(db: Database, cid: CID, entry: Entry, base: Entry | None) -> Ent
     entry = replace(entry, promised_ms=until_ms or 0)
     with suppress(FormatError, ValueError):  # a damaged list leaves the name
         listed = replace(entry, references=decode_several(several), promises=decode_promises(promises))
-        may_lack = several is None and db.execute("PRAGMA user_version").fetchone()[0] < _WITH_LISTS_VERSION
-        removed = (each.entry.name for each in Tombstones(db).of(cid)) if may_lack and base and base.references else None
-        if base and removed is not None and {each.name for each in references_of(base)}.isdisjoint(removed):
+        if several is None and base is not None and base.references and _has_lost_list(db, cid, base):
             listed = replace(listed, references=base.references, promises=base.promises)
-        references_of(listed)
+        references_of(listed)  # raises if it is damaged
         return listed
     return entry
+
+
+def _has_lost_list(db: Database, cid: CID, base: Entry) -> bool:
+    """Whether the file may be from a release that dropped lists, and no tombstone shows that a name was removed."""
+    if db.execute("PRAGMA user_version").fetchone()[0] >= _WITH_LISTS_VERSION:
+        return False
+    return {each.name for each in references_of(base)}.isdisjoint(each.entry.name for each in Tombstones(db).of(cid))
 
 
 def _adopt_sources(db: Database, catalog: ObjectRecords) -> None:

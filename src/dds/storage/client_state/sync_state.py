@@ -1,4 +1,4 @@
-"""What a home knows of its catalog on the network, and the translation between its tables and listings.
+"""What a home knows of its catalog on the network, and how it merges that with its own.
 
     synced     per key: its value on the network at the last synchronization, and whether it is a tombstone dropped since
     sync_state the last root, this home's id as a writer, and whether an update of its own is unconfirmed
@@ -13,17 +13,16 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Final
 
 from msgspec.structs import replace
 
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.primitives.cid import CID
-from dds.primitives.ids import ID_BYTES, SegmentID
-from dds.protocol.catalog import descends, merge_pins, merge_tombstones, with_notes, with_references
+from dds.primitives.ids import SegmentID
+from dds.protocol.catalog import descends, merge_pins, merge_tombstones
 from dds.protocol.erasure import PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol.listings import (
-    Records,
     converted_references,
     entry_in,
     entry_of,
@@ -31,19 +30,16 @@ from dds.protocol.listings import (
     is_changed,
     is_stored_again,
     listing_in,
-    listing_of,
     merge,
     misread_ids,
     references_in,
-    restated,
     union,
-    until_of,
 )
 from dds.protocol.references import Role, puts
 from dds.protocol.restoring import as_erased, is_outdated, lost_names
-from dds.storage.client_state.histories import Histories
 from dds.storage.client_state.keeping_records import KeepingRecords
-from dds.storage.client_state.reference_records import ReferenceRecords, new_id
+from dds.storage.client_state.listing_rows import ListingRows
+from dds.storage.client_state.reference_records import ReferenceRecords
 from dds.storage.client_state.removed import RemovedRecords
 from dds.storage.client_state.term_records import OWN_PREFIX, unpack_needs
 from dds.storage.client_state.tombstones import Tombstones
@@ -69,17 +65,7 @@ from dds.wire.catalog import (
 )
 from dds.wire.pins import join_pins, split_pins
 
-HOLDERS_SHARED_MAX: Final = 3
 WRITER_BYTES: Final = 8
-_ENTRIES: Final = f"""
-SELECT c.cid, c.name, c.size, c.class, c.kind, c.put_ms, substr(c.holders, 1, {HOLDERS_SHARED_MAX * ID_BYTES}), n.segments,
-    e.ends_ms, k.term, p.salt, p.kind, p.size, a.cid IS NOT NULL, m.class, m.moved_ms,
-    t.k, t.m, t.archive_after_days, t.before_class, t.before_k, t.before_m
-FROM contents c LEFT JOIN moves m ON m.cid = c.cid
-LEFT JOIN needs n ON n.cid = c.cid AND n.put_ms = c.put_ms AND n.moved_ms = coalesce(m.moved_ms, 0)
-LEFT JOIN ends e ON e.cid = n.cid LEFT JOIN keeps k ON k.cid = c.cid LEFT JOIN privates p ON p.cid = c.cid
-LEFT JOIN partials a ON a.cid = c.cid AND a.put_ms = c.put_ms LEFT JOIN tiers t ON t.cid = c.cid
-"""  # noqa: S608 - a constant
 _LAST_END: Final = """
 SELECT ends_ms FROM ends CROSS JOIN contents USING(cid) WHERE name NOT GLOB :own ORDER BY ends_ms DESC LIMIT 1
 """
@@ -96,8 +82,6 @@ _OTHER_CLASSES: Final = """(SELECT * FROM aheads WHERE cid IN (
     UNION ALL SELECT cid FROM own CROSS JOIN tiers t WHERE t.k IS NOT own.k OR t.m IS NOT own.m
 ))"""
 _RELEASED: Final = "SELECT segment FROM forgotten UNION SELECT segment FROM retiring"
-_ROWS: Final = ("contents", "tiers", "moves", "needs", "privates", "partials")  # the tables that an entry replaces
-_FINDINGS: Final = ("ends", "aheads", "begun", "unregistered", "keeps", "manifests", "unfindable")
 _OF_ANY_IDENTITY: Final = frozenset(  # the tables that a home keeps when it gets the heir of its key
     {"segments", "chunks", "hooked", "indexed_rows", "this_home", "guarded", "kept_salts", "retired_salts", "unattended"}
     | {"removed", "erasures", "withdrawals", "withdrawn", "erased", "folded", "preserved", "versions"}
@@ -119,7 +103,7 @@ class SyncState:
         self._db, self._keeping = db, KeepingRecords(db)
         self._tombstones = Tombstones(db)
         self._removed = RemovedRecords(db)
-        self._histories = Histories(db)
+        self._rows = ListingRows(db)
         self._wanted = ReferenceRecords(db)
 
     def root(self) -> Root | None:
@@ -139,7 +123,7 @@ class SyncState:
 
     def own(self) -> dict[CID, Entry]:
         """List the objects that store the catalog itself."""
-        return self._db.run("listing the catalog's packs", lambda: self.layouts("WHERE c.name GLOB ?", OWN_PREFIX + "*"))
+        return self._db.run("listing the catalog's packs", lambda: self._rows.layouts("c.name GLOB ?", OWN_PREFIX + "*"))
 
     def pending(self, *, with_pins: bool = False) -> Changes:
         """Return the changes that the network does not have yet. Removed ids, and deletions of pins and tombstones, wait
@@ -226,8 +210,8 @@ class SyncState:
 
         def write() -> None:
             for cid, entry in entries.items():
-                if self._entry(cid) is None:
-                    self._restate(cid, entry)
+                if self._rows.entry(cid) is None:
+                    self._rows.restate(cid, entry)
 
         self._db.batch("recording another home's objects", write)
 
@@ -271,7 +255,7 @@ class SyncState:
                 self._db.execute(f"DELETE FROM {table}")  # noqa: S608 - our own names
             for cid, listing in unsent:  # with their ids, by which the heir's catalog may know them as removed
                 if puts(references_in(listing.references)):
-                    self._write_listing(cid, listing)
+                    self._rows.write(cid, listing)
                     self._keeping.doubt(cid)
 
         self._db.batch("emptying the catalog", write)
@@ -280,7 +264,7 @@ class SyncState:
         """Omits the objects that are not listed."""
         return self._db.run(
             "looking up objects",
-            lambda: {cid: self._with_former(cid, entry) for cid in contents if (entry := self._entry(cid))},
+            lambda: {cid: self._with_former(cid, entry) for cid in contents if (entry := self._rows.entry(cid))},
         )
 
     def relist(self, entries: Mapping[CID, Entry]) -> None:
@@ -288,7 +272,7 @@ class SyncState:
 
         def write() -> None:
             for cid, entry in entries.items():
-                self._restate(cid, entry)
+                self._rows.restate(cid, entry)
                 self._keeping.doubt(cid)
 
         self._db.batch("recording restored objects", write)
@@ -390,7 +374,7 @@ class SyncState:
 
     def _compare_object(self, key: bytes, base_raw: bytes | None, changes: Changes, stale: Changes) -> None:
         cid, base = CID(key[1:]), listing_in(base_raw)
-        ours = self._listing(cid)
+        ours = self._rows.listing(cid)
         sides = [each for each in (None if _is_own(ours) else ours, base) if each is not None]
         references = union((one for each in sides for one in each.references), self._wanted.removed(ids_of(sides)))
         if not _is_own(ours) and references != (ours.references if ours else ()):
@@ -423,7 +407,7 @@ class SyncState:
         return key.startswith(OBJECT_KEY) and self._merge_object(CID(key[1:]), base_raw, value, merging)
 
     def _merge_object(self, cid: CID, base_raw: bytes | None, raw: bytes | None, merging: _Merging) -> bool:
-        base, ours, theirs = listing_in(base_raw), self._listing(cid), listing_in(raw)
+        base, ours, theirs = listing_in(base_raw), self._rows.listing(cid), listing_in(raw)
         if _is_own(ours):
             return False
         if theirs is not None:
@@ -432,12 +416,11 @@ class SyncState:
         self._wanted.note_removed(misread_ids(ours, theirs))
         merged = merge(base, ours, theirs, self._wanted.removed(ids_of([ours, theirs])))
         self._queue_replaced(cid, ours, theirs, merged)
-        if merged is None and base is not None and (left := ours or theirs):
-            is_repacked = left.layout.needs not in (None, base.layout.needs)
-            merging.overruled.update({cid: entry_of(left)} if is_repacked else {})
+        if merged is None and base and (left := ours or theirs) and left.layout.needs not in (None, base.layout.needs):
+            merging.overruled[cid] = entry_of(left)
         if merged == ours:
             return False
-        self._write_listing(cid, merged)
+        self._rows.write(cid, merged)
         if merged is None and ours is not None and any(each.role in (Role.PUT, Role.UPLOAD) for each in ours.references):
             self._removed.add(cid, _segments(ours), merging.now_ms + PURGE_AFTER_MS)
             if theirs is not None:  # each home has removed what the other one had left, so neither has taken it offline
@@ -451,8 +434,8 @@ class SyncState:
         cid = CID(removal.content)
         gone = {each.id for each in converted_references(cid, removal.entry)}
         gone -= ids_of([listing_in(self._synced(OBJECT_KEY + cid)[0])])
-        if (ours := self._listing(cid)) is not None and gone & ids_of([ours]):
-            self._write_listing(cid, merge(None, ours, None, gone))
+        if (ours := self._rows.listing(cid)) is not None and gone & ids_of([ours]):
+            self._rows.write(cid, merge(None, ours, None, gone))
 
     def _extend_removal(self, cid: CID, repacked: Entry, now_ms: int) -> None:
         """Nodes now serve the repack's manifest. So that is withdrawn too, and a restore or an erasure needs its segments."""
@@ -480,81 +463,8 @@ class SyncState:
                 return
         self._keeping.queue(sorted((_segments(ours) | _segments(theirs)) - _segments(merged)), cid)
 
-    def _restate(self, cid: CID, entry: Entry) -> None:
-        """List an entry. The references that this home does not have are new ones."""
-        before = self._wanted.of(cid)
-        records = restated(before, entry, new_id)
-        self._wanted.note_removed({each.id for each in before} - {each.id for each in records})
-        self._write(cid, entry, records)
-
-    def _write_listing(self, cid: CID, listing: Listing | None) -> None:
-        """What this home has read from the ledger stays, unless the object has got a later promise or was stored again."""
-        if listing is None:
-            return self._write(cid, None, ())
-        entry, before = entry_of(listing), self._entry(cid)
-        if before is not None and before.ends_ms and (before.put_ms, before.move) == (entry.put_ms, entry.move):
-            entry = replace(entry, ends_ms=max(before.ends_ms, entry.promised_ms * (entry.promised_ms > before.promised_ms)))
-        return self._write(cid, entry, listing.references)
-
-    def _write(self, cid: CID, entry: Entry | None, records: Records) -> None:
-        before = self._entry(cid)
-        run = self._db.execute
-        if before is not None and (entry is None or (entry.put_ms, entry.needs) != (before.put_ms, before.needs)):
-            run("DELETE FROM manifests WHERE cid = ?", (cid,))  # another home has signed a later one
-            run("DELETE FROM switching WHERE cid = ?", (cid,))
-            dropped = unpack_needs(before.needs or b"").keys() - unpack_needs((entry and entry.needs) or b"").keys()
-            self._db.executemany("REPLACE INTO forgotten VALUES (?)", [(each,) for each in dropped])
-        for table in () if before is None else _ROWS if entry is not None else (*_ROWS, *_FINDINGS):
-            run(f"DELETE FROM {table} WHERE cid = ?", (cid,))  # noqa: S608 - our own names
-        if entry is None:
-            return
-        row = cid, entry.name, entry.size_bytes, entry.class_name, entry.kind, entry.put_ms, entry.holders
-        run("REPLACE INTO contents VALUES (?, ?, ?, ?, ?, ?, ?)", row)
-        run("REPLACE INTO tiers VALUES (?, ?, ?, ?, ?, ?, ?)", (cid, *entry.tier))
-        self._wanted.write(cid, records)
-        self._histories.replace(cid, entry.versions)
-        if entry.former:
-            self._removed.learn_former(cid, entry.former)
-        if entry.move is None:
-            run("DELETE FROM moves WHERE cid = ?", (cid,))  # it outlives a removal
-        else:
-            run("REPLACE INTO moves VALUES (?, ?, ?)", (cid, *entry.move))
-        if entry.needs is not None:
-            run("REPLACE INTO needs VALUES (?, ?, ?, ?)", (cid, entry.put_ms, entry.move[1] if entry.move else 0, entry.needs))
-        if entry.ends_ms is None:
-            run("DELETE FROM ends WHERE cid = ?", (cid,))
-        else:
-            run("REPLACE INTO ends VALUES (?, ?, ?)", (cid, entry.put_ms, entry.ends_ms))
-        if entry.private is not None:
-            run("REPLACE INTO privates VALUES (?, ?, ?, ?)", (cid, *entry.private))
-        if entry.is_partial:
-            run("REPLACE INTO partials VALUES (?, ?)", (cid, entry.put_ms))
-        if entry.keep_term is not None:
-            statement = "INSERT INTO keeps VALUES (?, ?, 0, '', '') ON CONFLICT(cid) DO UPDATE SET term = excluded.term"
-            run(statement, (cid, entry.keep_term))
-        elif before is not None:
-            run("DELETE FROM keeps WHERE cid = ?", (cid,))
-
-    def _entry(self, cid: CID) -> Entry | None:
-        """With the end at the last ledger query."""
-        return self._look_up(cid)[0]
-
-    def _listing(self, cid: CID) -> Listing | None:
-        entry, records = self._look_up(cid)
-        return listing_of(entry, records) if entry else None
-
-    def _look_up(self, cid: CID) -> tuple[Entry | None, Records]:
-        if not (records := self._wanted.of(cid)) or (entry := self.layouts("WHERE c.cid = ?", cid).get(cid)) is None:
-            return None, ()
-        entry = with_references(replace(entry, promised_ms=until_of(records)), references_in(records))
-        return with_notes(entry, self._histories.in_entry(cid)), records
-
     def _with_former(self, cid: CID, entry: Entry) -> Entry:
         return replace(entry, former=self._removed.former(cid))
-
-    def layouts(self, where: str, value: object) -> dict[CID, Entry]:
-        """Entries with only a name for their references, and without notes."""
-        return {CID(row[0]): _entry_of(row) for row in self._db.execute(_ENTRIES + where, (value,))}
 
     def _synced(self, key: bytes) -> tuple[bytes | None, bool]:
         row = self._db.execute("SELECT value, is_removed FROM synced WHERE key = ?", (key,)).fetchone()
@@ -585,24 +495,3 @@ def _is_own(listing: Listing | None) -> bool:
 
 def _segments(listing: Listing | None) -> set[SegmentID]:
     return set() if listing is None else set(unpack_needs(listing.layout.needs or b""))
-
-
-def _entry_of(row: Any) -> Entry:
-    """Build an entry from a row of `_ENTRIES`."""
-    return Entry(
-        name=row[1],
-        size_bytes=row[2],
-        class_name=row[3],
-        kind=row[4],
-        put_ms=row[5],
-        holders=row[6] or b"",
-        needs=row[7],
-        ends_ms=row[8],
-        keep_term=row[9],
-        private=None if row[10] is None else row[10:13],
-        is_partial=bool(row[13]),
-        move=None if row[14] is None else row[14:16],
-        tier=row[16:22],
-        references=(),
-        promises=(),
-    )
