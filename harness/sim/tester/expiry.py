@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from dds.client.payment.books import read_books
 from dds.client.session import open_client
+from dds.ledger.notice import NOTICE_MS
 from dds.primitives.ids import SegmentID, id_text, parse_id
 from dds.protocol.keeping import running
 from harness.sim.tester.buckets import Buckets
@@ -34,6 +35,8 @@ class Expiry:
         removed, segments = await self._store(user.homes[0], with_post=is_cancelled)
         await self._stop_paying(user.homes[0], cancel=is_cancelled)
         world.history.note("the owner is away until all terms have ended")
+        if is_cancelled:  # what was paid further ahead lasts for the notice period
+            await world.leap(NOTICE_MS / 1000)
         await world.pass_epochs(AWAY_EPOCHS)
         home = user.homes[0]
         if users.random.random() >= 1 / 2:

@@ -97,8 +97,14 @@ class Payments:
 
         async def reporting(executor: Executor, books: Any, released: Any) -> None:
             """The daily check must not hide a bug. After an interruption, a home may rightly still list what was removed."""
-            if released and any(user.is_tidy and user.account == id_text(executor.key.public) for user in users.all):
-                self._world.history.fail(f"{self._world.scheduler.current.name}: {CANCELLED}")
+            name = self._world.scheduler.current.name
+            is_asked = name.endswith("contract restore") and all(entry.is_cancelled for _, entry in released)
+            if (
+                released
+                and not is_asked
+                and any(user.is_tidy and user.account == id_text(executor.key.public) for user in users.all)
+            ):
+                self._world.history.fail(f"{name}: {CANCELLED}")
             await take_back(executor, books, released)
 
         patch(Executor, take_back=reporting)

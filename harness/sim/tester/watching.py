@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Any, Final
 
 from dds.ledger.params import Params
@@ -88,7 +89,10 @@ class Watching(Objects):
         """An unlimited budget puts every date beyond the horizon, which would hide what a command does to an escrow's."""
         if not self._owner.renews or (await self._list(self._home))["contents"]:  # their promises may count on it
             return False
-        require(await self._world.dds(self._home, "renew", "--auto", "off"))
+        turn_off = partial(self._world.dds, self._home, "renew", "--auto", "off")
+        if self._home in self._owner.outdated_homes():  # it is refused, and its user follows the hint to the current key
+            await turn_off()
+        require(await turn_off())
         return True
 
     # -- watching -----------------------------------------------------------------------------------------------------------
