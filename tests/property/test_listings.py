@@ -21,6 +21,7 @@ from dds.protocol.inheriting import former_ids
 from dds.protocol.listings import converted, converted_references, union
 from dds.protocol.references import Reference, Role, stated, version_of
 from dds.protocol.restoring import lost_names
+from dds.protocol.tiering import Tier
 from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.client_state.term_records import DAY_MS, Need
@@ -451,3 +452,41 @@ def test_an_object_goes_offline_when_each_home_has_removed_one_of_its_names():
             each.sync()
         assert [each.listed() for each in homes] == [{}, {}]
         assert PHOTO in homes[1].catalog.removed.to_withdraw() and homes[1].catalog.keeping.queued()
+
+
+@contextmanager
+def home_of_version_1(days):
+    """It has read one name from a catalog of version 1."""
+    network = Network()
+    send_in_version_1(network, changed(Knowledge(), [(PHOTO, "one", days)], network.clock))
+    with homes_on(network, 1) as (home,):
+        home.read()
+        yield home
+
+
+def reopen_as_version_1(home, script=""):
+    home.catalog.close()
+    rewrite_as_version_1(home.path)
+    with closing(sqlite3.connect(home.path)) as db:
+        db.executescript(script)
+    home.open()
+
+
+def test_an_unsent_move_of_version_1_keeps_its_shorter_term():
+    with home_of_version_1(1800) as home:
+        home.catalog.note_move(PHOTO, Tier("hot"), next(home.network.clock), ())
+        home.catalog.wanted.shorten(PHOTO, 30 * DAY_MS)
+        reopen_as_version_1(home, "DELETE FROM ends")
+        home.sync()
+        assert home.listed() == {(PHOTO, "one"): 30} and not home.state.pending()
+
+
+def test_a_removal_in_version_1_holds_if_the_expired_catalog_returns():
+    with home_of_version_1(10) as home:
+        home.state.reset()
+        (entry,) = home.state.entries([PHOTO]).values()
+        home.catalog.deleted.add(lost_names(PHOTO, entry, None, next(home.network.clock)))
+        home.remove(PHOTO, "one")
+        reopen_as_version_1(home, "REPLACE INTO sync_state VALUES ('vanished', x'01')")
+        home.sync()
+        assert home.listed() == {}

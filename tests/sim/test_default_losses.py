@@ -271,3 +271,19 @@ async def key_backup_with_an_own_passphrase(world):
 
 def test_a_key_backup_from_setup_counts_once_its_owner_has_copied_it(tmp_path):
     play(key_backup_with_an_own_passphrase, tmp_path)
+
+
+async def a_new_home_recovers_what_was_renewed_beyond_its_promise(world):
+    it = await village(world, 4, with_content=False)
+    await put(it, "earlier", 200_000, "--term", "1y")
+    snapshot = world.snapshot(world.ledger)
+    photo = await put(it, "photo", 200_000, "--term", "3d")
+    await world.leap(5 * DAY_S)
+    assert (await it.dds(world.founder, "stat", photo["content"]))["term"] == "paid"
+    await roll_back(world, snapshot)
+    await it.dds(await it.users.restore(it.owner), "recover", "--yes")
+    assert (await it.dds(world.founder, "stat", photo["content"]))["term"] == "paid"
+
+
+def test_a_new_home_recovers_what_was_renewed_beyond_its_promise(tmp_path):
+    play(a_new_home_recovers_what_was_renewed_beyond_its_promise, tmp_path)
