@@ -5,8 +5,12 @@ from unittest.mock import patch
 
 import pytest
 
+from dds.client.replicated.heads.heads import Heads
+from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import open_client
 from dds.primitives.cid import cid_text, parse_cid
+from dds.primitives.errors import UnavailableError
+from dds.protocol.lookup import Lookup
 from dds.wire import site_history
 from dds.wire.codec import decode_versioned, encode
 from tests.sim.test_carrying_over import begin, say
@@ -45,9 +49,9 @@ async def listed(it, site, home):
     return [each["content"] for each in (await it.dds(home, "versions", site["address"]))["versions"]]
 
 
-async def build_server(it, *backup):
+async def build_server(it, *backup, name="blog"):
     builder = it.world.new_host(f"builder-{len(it.world.network.machines)}")
-    await it.dds(it.home, "site key blog --out", builder.home.root, "--budget", 1, *backup)
+    await it.dds(it.home, f"site key {name} --out", builder.home.root, "--budget", 1, *backup)
     return builder
 
 
@@ -145,6 +149,74 @@ async def keys_change(world):
 
 def test_the_owner_keeps_every_version_through_working_keys_a_theft_and_a_build_key(tmp_path):
     play(keys_change, tmp_path)
+
+
+async def rescue(it, out, *words, **options):
+    """The pages that `get --all` writes for each version, the live versions, and what is uncertain."""
+    result, rows, files = await get_all(it, *words, out=out, **options)
+    pages = {path.split("/")[2]: raw.decode() for path, raw in files.items() if path.startswith("sites/")}
+    return pages, [each["version"] for each in rows.values() if each.get("live")], result["uncertain"]
+
+
+async def former_build_keys(world, is_protected):
+    it, _ = await begin(world)
+    address = (await publish(it, "first", name="notes"))["address"]
+    backup = await protect(it) if is_protected else ()
+    head = None
+    while head is None or f"/ipns/{head.name}" > address:  # heads are read in the order of their names
+        builder = await build_server(it, *backup, name="notes")
+        head = derive_key(builder.home.identity(), builder.home.client_config().network, "notes.site")
+        await publish(it, "built", name="notes", home=builder)
+        await it.dds(it.home, "site revoke notes --yes", *backup)
+    number = (await publish(it, "own", "--keep", 1, name="notes"))["version"]
+    pages, live, uncertain = await rescue(it, "revoked", "--all-versions")
+    assert (live, uncertain) == ([number], []), (live, uncertain)
+    assert {version: text for version, text in pages.items() if version.isdigit()} == {str(number): "own"}
+
+    async def mislead():  # a revoked key can still sign its head
+        async with open_client(builder.home) as client:
+            await client.heads.update(head, await client.heads.resolve(head.name), elsewhere["address"])
+
+    elsewhere = await publish(it, "elsewhere", name="other")
+    await world.embed(builder, "script").call(mislead())
+    _, rows, files = await get_all(it, out="misled")
+    assert rows[f"sites/notes/{number}"]["live"] and files[f"sites/notes/{number}/a"] == b"own"
+
+
+@pytest.mark.parametrize("is_protected", [False, True], ids=["root", "working"])
+def test_get_all_follows_the_address_and_not_a_former_build_key(tmp_path, is_protected):
+    play(former_build_keys, tmp_path, is_protected)
+
+
+@contextmanager
+def silent(head):
+    """None of its holders answers."""
+    look_up = Heads.look_up
+
+    async def looking_up(self, name, **options):
+        return Lookup(None, UnavailableError("silence")) if name == head else await look_up(self, name, **options)
+
+    with patch.object(Heads, "look_up", looking_up):
+        yield
+
+
+async def silent_heads(world):
+    it, _ = await begin(world)
+    address = (await publish(it, "one"))["address"].removeprefix("/ipns/")
+    builder = await build_server(it)
+    await publish(it, "two", home=builder)
+    with silent(address):
+        pages, live, uncertain = await rescue(it, "by-the-build-key")
+    assert (pages["2"], live) == ("two", [2]) and "the site blog" in [each["what"] for each in uncertain], uncertain
+    await it.dds(it.home, "site revoke blog --yes")
+    await publish(it, "three")
+    with silent(address):
+        pages, live, _ = await rescue(it, "by-the-catalog", status=4)
+    assert (sorted(pages.values()), live) == (["one", "three", "two"], [])
+
+
+def test_get_all_says_when_it_has_not_read_a_sites_address(tmp_path):
+    play(silent_heads, tmp_path)
 
 
 async def an_earlier_site(world, is_protected, has_build_key):

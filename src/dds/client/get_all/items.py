@@ -26,8 +26,8 @@ from dds.client.replicated.heads.holders import Poll, ledger_group
 from dds.client.replicated.log.keys import LogKey
 from dds.client.results import LeftOut, Progress
 from dds.client.session import ClientSession
-from dds.client.sites.history_access import unseal_own_site
-from dds.client.sites.reading import Site, site_at
+from dds.client.sites.history_access import possible_labels, unseal_own_site
+from dds.client.sites.reading import Site, site_among
 from dds.client.sites.site_head import is_site_name, label_of
 from dds.client.stores.posts.reading import WHOLE as POSTS_LOG
 from dds.client.stores.posts.reading import read_posts
@@ -267,16 +267,18 @@ class Holdings:
         )
 
     async def _read_site(self, name: str, heads: dict[CID, Entry]) -> None:
-        """A site has up to three heads, and its address leads through the others."""
+        """The catalog lists a site's address and the heads behind it, also those that it no longer leads to."""
+        accounts = formers_among(self.secrets)
+        labels = possible_labels(name, [self.client.network.key.public, *accounts]) if is_site_name(name) else []
+        trusted = {self.client.heads.key(each).name for each in labels}
         names = {name.removeprefix(ADDRESS_PREFIX)} if name.startswith(ADDRESS_PREFIX) else set()
+        trusted |= names
         for content, entry in heads.items():
             if any(each.key == (Role.ADDRESS, name) for each in references_of(entry)):
                 names.update(await self._head_names(name, content, entry))
-        states = [await site_at(self.client.heads, each, name) for each in sorted(names)]
-        best = max(states, key=lambda each: (each.value.live is not None, len(each.value.names)), default=State(Site()))
+        best = await site_among(self.client.heads, names, trusted, name)
         self.sites[name] = self._noting(best)
         if not name.startswith(ADDRESS_PREFIX):
-            accounts = formers_among(self.secrets)
             try:
                 self.sites[name] = await unseal_own_site(self.client, name, best.value, self.formers, accounts, self.home)
             except FormatError as error:

@@ -70,6 +70,11 @@ async def seal_or_note(client: ClientSession, name: str, head: SiteHead) -> list
     return []
 
 
+def possible_labels(name: str, accounts: Sequence[bytes]) -> list[str]:
+    """The labels that a site's heads can have, if the root or one of these working keys has started it."""
+    return [label_of(name), *(spare_label(each, number) for each in dict.fromkeys(accounts) for number in range(SPARES))]
+
+
 async def unseal_own_site(
     client: ClientSession, name: str, site: Site, others: Sequence[SigningKey], formers: Sequence[bytes], home: Home | None
 ) -> Site:
@@ -87,8 +92,7 @@ async def unseal_own_site(
     network = client.network.name
 
     def derived(keys: Sequence[SigningKey]) -> Iterator[SigningKey]:
-        accounts = dict.fromkeys([*(each.public for each in keys), *formers])
-        labels = [label_of(name), *(spare_label(each, number) for each in accounts for number in range(SPARES))]
+        labels = possible_labels(name, [*(each.public for each in keys), *formers])
         for key in keys:
             yield derive_key(derive_working_key(key, name, site.build_salt), network, label_of(name)).signer
             yield from (derive_key(key, network, label).signer for label in labels)

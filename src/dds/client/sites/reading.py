@@ -6,7 +6,7 @@ If too few holders answer, the value is the newest that any of them shows, with 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
@@ -17,7 +17,7 @@ from dds.client.session import ClientSession
 from dds.client.sites.site_head import SiteHead, find_site, head_of, recall_head
 from dds.client.stores.state import Gap, State
 from dds.primitives.cid import CID, parse_cid
-from dds.primitives.errors import DDSError, FormatError
+from dds.primitives.errors import DDSError, FormatError, UnavailableError
 from dds.primitives.ipns_names import ed25519_public
 from dds.primitives.keys import SigningKey
 from dds.protocol.references import ADDRESS_PREFIX, Role
@@ -69,6 +69,33 @@ async def site_at(heads: Heads, address: str, name: str) -> State[Site]:
     except DDSError as error:
         found.unreadable.append(Gap(f"the site {name}", error))
         return _state(Site(names=tuple(names)), name, found)
+
+
+async def site_among(heads: Heads, names: Iterable[str], trusted: Collection[str], name: str) -> State[Site]:
+    """As `site_at`, for whoever knows only some heads that a site has had. Those of former keys are out of date, and a thief
+    may still sign them, so the `trusted` ones say which is the address. If that has no record, another stands in, with a doubt.
+    """
+
+    def has_record(site: Site) -> bool:
+        return site.live is not None or len(site.names) > 1
+
+    def rank(site: Site) -> tuple[bool, int, int]:
+        return not site.history.is_revoked, len(site.names), site.sequence
+
+    states = {each: await site_at(heads, each, name) for each in sorted(names)}
+    if not states:
+        return State(Site())
+    first = max(states, key=lambda each: (has_record(states[each].value), each in trusted, rank(states[each].value)))
+    guide = states[first].value
+    address = guide.history.parent if guide.history.parent and len(guide.names) == 1 else first
+    found = states[address] if address in states else await site_at(heads, address, name)
+    is_sure = first in trusted or not any(state.gaps for each, state in states.items() if each in trusted)
+    if not has_record(found.value):
+        usable = [each for each in states.values() if each.value.live is not None and not each.value.history.is_revoked]
+        found, is_sure = max(usable, key=lambda each: rank(each.value), default=found), not usable
+    if not is_sure:
+        found.doubts.append(Gap(f"the site {name}", UnavailableError("its address was not confirmed")))
+    return found
 
 
 def unseal_site(site: Site, signers: Iterable[SigningKey]) -> Site:
