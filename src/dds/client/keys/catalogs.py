@@ -16,6 +16,7 @@ from dds.client.objects.restore_points import Point, RestorePoints, undo_period
 from dds.client.stores.catalog.points import SCOPE
 from dds.client.stores.catalog.reading import LABEL, CatalogReader
 from dds.client.stores.packs import InternalPacks
+from dds.content.private import Keys, bequest
 from dds.primitives.cid import CID
 from dds.primitives.errors import (
     DDSError,
@@ -29,10 +30,12 @@ from dds.primitives.errors import (
     StorageError,
 )
 from dds.primitives.units import MIB
-from dds.protocol.inheriting import with_unsent
-from dds.protocol.listings import entry_in
+from dds.protocol.catalog import references_of
+from dds.protocol.inheriting import former_ids, with_unsent
+from dds.protocol.listings import ID_BYTES, entry_in
 from dds.protocol.terms import DAY_MS
 from dds.runtime.dates import date_text
+from dds.storage.client_state.sync_state import SyncState
 from dds.wire import catalog as wire
 from dds.wire.catalog import Changes, Entry, Tombstone
 
@@ -121,6 +124,19 @@ def note_entries(succession: Succession, trusted: Changes) -> None:
     erased = [each for each in tombstones_in(trusted) if each.is_erased and each.content not in entries]
     succession.entries = succession.later.kept(entries, erased, succession.since_ms or 0, succession.new.network.now_ms())
     succession.unverified = succession.entries.keys() - entries.keys()
+
+
+def heirs_catalog_bytes(succession: Succession, trusted: Changes) -> int:
+    """The size of the heir's whole catalog before compression: a new pack may absorb the earlier ones. It blocks."""
+    later = succession.later
+    rows = SyncState(succession.new.catalog.database).synchronized() | trusted | later.private_names
+    rows |= {wire.REMOVED_KEY + each: b"" for each in former_ids(trusted, later.newest)}
+    changed = {cid: entry for cid, entry in succession.entries.items() if cid in later.entries}
+    removals = [*tombstones_in(trusted), *later.tombstones.values()]
+    named = [*succession.entries.values(), *(each.entry for each in removals)]
+    keys = bequest(Keys(succession.root.seed), {each.private[0] for each in named if each.private}, is_exposed=False)
+    new_ids = sum(len(references_of(each)) for each in changed.values())
+    return len(wire.encode((rows, changed, later.tombstones, keys))) + new_ids * ID_BYTES
 
 
 @asynccontextmanager

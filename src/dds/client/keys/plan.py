@@ -37,6 +37,7 @@ class Plan:
     erased: list[str] = field(default_factory=list)  # since the chosen time; the owner chooses whether they return
     cost: int = 0  # base units, at most, for the new heads, logs, indexes and packs
     problems: list[str] = field(default_factory=list)  # what cannot be read now
+    until_ms: int = 0  # the latest date that `cost` pays for
 
     def differ(self, aspect: Aspect, name: str, text: str, content: str = "") -> None:
         self.differences.append(Difference(aspect, name, text, content))
@@ -44,3 +45,4 @@ class Plan:
     async def add_cost(self, heir: ClientSession, size_bytes: int, until_ms: int, like: Sequence[Geometry] = ()) -> None:
         """Add an object that the heir will store, in a default geometry or one of `like`. Raises as `LedgerClient.find`."""
         self.cost += await pack_cost_max(heir, size_bytes, until_ms, like)
+        self.until_ms = max(self.until_ms, until_ms)

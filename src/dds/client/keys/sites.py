@@ -42,9 +42,11 @@ from dds.wire.site_history import History
 UNVERIFIED_MS_MAX: Final = 20 * 365 * DAY_MS  # how far the heir matches a date that a thief or a stranger may have bought
 
 
-async def quote_sites(succession: Succession) -> None:
-    """Each site gets a new head, which lasts as long as its address."""
+async def quote_sites(succession: Succession, *, is_finished: bool = False) -> None:
+    """Each site gets a new head, which lasts as long as its address. `is_finished`: as for `prepare_sites`."""
     for name, label in (await inherited_labels(succession)).items():
+        if is_finished and await find_delegation(succession.new, name) is not None:
+            continue
         anchor = site_key(succession.new, succession.root, name, label).anchor
         ends_ms = [await anchor_ends_ms(each.network, anchor.segment) for each in (succession.old, succession.new)]
         stored = await succession.new.ledger().find(SEGMENTS, anchor.segment)

@@ -30,7 +30,7 @@ from dds.protocol.terms import paid_until_ms
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.home import Home
-from dds.wire.catalog import OBJECT_KEY, Changes, encode
+from dds.wire.catalog import OBJECT_KEY, Changes
 from dds.wire.heads import ANCHOR_BYTES
 
 PROBLEMS_SHOWN_MAX: Final = 5
@@ -62,9 +62,10 @@ class Steps:
         """From the home's own catalog, while the root still works. Raises InputError if the owner declines."""
         succession = self.succession
         cached, unsent = await asyncio.to_thread(self._local_catalog)
-        catalogs.note_entries(succession, cached | unsent)
+        trusted = cached | unsent
+        catalogs.note_entries(succession, trusted)
         planned = await stores.plan_stores(succession, self.stack)
-        await self._confirm(succession.old)
+        await self._confirm(succession.old, trusted)
         self._stores = planned
 
     async def run(self) -> None:
@@ -82,7 +83,7 @@ class Steps:
         await objects.plan_revivals(succession, kept)
         handovers = await sites.prepare_sites(succession, is_finished=self.is_late)
         if self._stores is None:
-            await self._confirm(new)
+            await self._confirm(new, trusted)
         if not succession.is_revocation or any(each.public == succession.root.public for each in succession.former_keys):
             await asyncio.to_thread(new.catalog.secrets.put, {ROOT_HEIR: b"1"})
         if not self.is_late:
@@ -152,21 +153,21 @@ class Steps:
         if succession.plan.erased:
             succession.with_erased = self.options.with_erased(succession.plan.erased)
 
-    async def _confirm(self, owner: ClientSession) -> None:
+    async def _confirm(self, owner: ClientSession, trusted: Changes) -> None:
         """`owner`: the key that pays for the objects now."""
         succession = self.succession
         new = succession.new
         if not self.is_late:
             await posts.plan_posts(succession)
-            await sites.quote_sites(succession)
+        await sites.quote_sites(succession, is_finished=self.is_late)
         await owner.dates()
         until_ms = await asyncio.to_thread(SyncState(owner.catalog.database).last_end_ms, 0)
         until_ms = max(until_ms, new.network.now_ms() + FORECAST_MS_MAX)  # posts may be packed under an escrow
         (params,) = await new.ledger().find_many([(PARAMS, b"")])
         ends = (each.prepaid_end for segment in succession.estate.entries.values() for each in segment.sponsors)
         until_ms = max(until_ms, paid_until_ms(params, max(ends, default=0)))
-        tombstones = [*await asyncio.to_thread(owner.catalog.deleted.since), *succession.later.tombstones.values()]
-        size_bytes = sum(map(len, [*map(encode, succession.entries.values()), *map(encode, tombstones)]))
+        until_ms = max(until_ms, succession.plan.until_ms)  # the catalog also outlasts what the heir stores itself
+        size_bytes = await asyncio.to_thread(catalogs.heirs_catalog_bytes, succession, trusted)
         for part_bytes in (ANCHOR_BYTES, *[size_bytes] * CATALOG_PACKS):
             await succession.plan.add_cost(new, part_bytes, until_ms)
         if (
