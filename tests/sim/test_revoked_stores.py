@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import aclosing
+from unittest.mock import patch
 
 import pytest
 
@@ -14,10 +15,12 @@ from dds.gateway.blobs import Blobs
 from dds.gateway.errors import Refusal
 from dds.gateway.interfaces import nothing_refused
 from dds.primitives.cid import CID, RAW, cid_from_digest, cid_text
+from dds.primitives.errors import NotEnoughNodes
 from dds.primitives.hashing import sha256
 from dds.primitives.units import CHUNK_BYTES
 from dds.protocol.uploads import Access, charged_bytes
 from dds.runtime.dates import iso_text
+from dds.s3.hosting import Stores
 from harness.sim.tester.uploads import KEYS
 from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import LATE, PACKED, RESTORE, write
@@ -295,3 +298,23 @@ async def a_replica_outlives_its_key(world):
 
 def test_a_replica_stops_serving_when_its_key_is_revoked(tmp_path):
     play(a_replica_outlives_its_key, tmp_path)
+
+
+async def a_server_that_cannot_write_outlives_its_key(world):
+    it, _ = await begin(world, 3)
+    store, call = await start(it)
+    await call(store.create_bucket("media"))
+    await it.buckets.stop()
+    other = await it.users.restore(it.owner)
+    with patch.object(Stores, "writer", side_effect=NotEnoughNodes("a holder of the log is away")):
+        waiting = await it.buckets.start(other)
+        await asyncio.sleep(60)
+        assert waiting.program.is_alive and not waiting.hosted.store.is_writer
+        await protect(it)
+        await asyncio.sleep(60)
+        assert not waiting.program.is_alive and "has moved" in world.answer_of(waiting.program).stderr
+        assert await it.buckets.start(other) is None
+
+
+def test_a_server_that_waits_to_write_does_not_serve_a_former_keys_buckets(tmp_path):
+    play(a_server_that_cannot_write_outlives_its_key, tmp_path)

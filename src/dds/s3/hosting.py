@@ -85,15 +85,20 @@ class Stores:
     async def first(self) -> tuple[Store, DDSError | None]:
         """Opens the store as its writer, or else a snapshot with the reason why that failed."""
         if self.settings.is_replica:
-            if note := await self.revocation_note():
-                raise ConfigError(note)
+            await self._require_current_key()
             return await self.snapshot(_no_buckets()), None
         if (obstacle := await _ledger_failure(self._client)) is not None:
             return await self._snapshot(obstacle, ask_ledger=False), obstacle
         try:
             return await self.writer(), None
         except TRANSIENT as error:
+            await self._require_current_key()
             return await self._snapshot(error, ask_ledger=True), error
+
+    async def _require_current_key(self) -> None:
+        """A former key's log stays readable, but lacks all that the heir has written or deleted since."""
+        if note := await self.revocation_note():
+            raise ConfigError(note)
 
     def now_ms(self) -> int:
         return self._client.network.now_ms()
@@ -264,6 +269,8 @@ class Hosted:
                 await asyncio.sleep(DAMAGED_EVERY_S if isinstance(obstacle, Damaged) else TAKE_OVER_EVERY_S)
             reported = reason
             await self._try_writing()
+            if self.obstacle is not None and (note := await self.stores.revocation_note()):
+                raise Fenced(note)
         _log.warning("accepting writes")
 
     async def _try_writing(self) -> None:
