@@ -69,6 +69,21 @@ def test_a_shorter_put_of_the_live_version_does_not_shorten_the_next(tmp_path):
     play(shorter_copy_of_the_live_version, tmp_path)
 
 
+async def owners_longer_copy(world):
+    it, builder, _ = await built_site(world, "1y", "30d")
+    files = {"a": Random(0).randbytes(200_000)}
+    await it.dds(builder, "publish", it.users.write(files, "v3"), "--name", "blog")
+    await it.dds(builder, "publish", path := it.users.write({**files, "b": b"more"}, "v4"), "--name", "blog")
+    await it.dds(it.home, "put", path, "--dedup", "off", "--yes")
+    rows = (await it.dds(it.home, "site renew", "blog", "--term", "2y", "--yes"))["contents"]
+    following = await it.dds(builder, "publish", it.users.write({"a": b"five"}, "v5"), "--name", "blog")
+    assert following["stored"]["payment"]["until_ms"] >= min(row["after_ms"] for row in rows)
+
+
+def test_a_build_server_keeps_the_date_of_the_owners_copy_of_its_version(tmp_path):
+    play(owners_longer_copy, tmp_path)
+
+
 async def rollback_that_no_node_notices(world, is_restored):
     it = await village(world, 18, with_content=False)
     await it.dds(it.home, "put", it.users.write({"": b"diary"}, "diary"), "--term", "2y", "--yes")

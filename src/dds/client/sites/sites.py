@@ -150,7 +150,8 @@ async def _dates(client: ClientSession, head: SiteHead) -> tuple[int, int]:
     end, anchor = end_of(books), head.key.anchor.segment
     references = await asyncio.to_thread(catalog.references, live)
     is_published_here = any(each.key == (Role.VERSION, head.key.label.removesuffix(LABEL_ENDING)) for each in references)
-    if not is_published_here and end < end_of(replace(books, segments={anchor: books.segments[anchor]})):
+    may_have_longer_copy = head.has_build_key or not is_published_here  # the owner and a build key each renew their own
+    if may_have_longer_copy and end < end_of(replace(books, segments={anchor: books.segments[anchor]})):
         for copy in await _copies(network, live):  # the one above may be of a shorter put of the same files
             if copy and copy != set(needs):
                 end = max(end, end_of(await read_books(ledger, network.key.public, [anchor, *sorted(copy)], network.now_ms)))
