@@ -13,7 +13,7 @@ PAYING = ("client/payment/executor.py",)
 
 
 def calls_in(source):
-    """The names that this code calls, under whatever name it has imported them. Methods count with their arity too."""
+    """The names that this code calls, under whatever name it has imported them."""
     nodes = list(ast.walk(ast.parse(source)))
     names = {each.asname: each.name for node in nodes if isinstance(node, ast.ImportFrom) for each in node.names}
     found = set()
@@ -22,7 +22,7 @@ def calls_in(source):
             if isinstance(each, ast.Name):
                 found.add(names.get(each.id, each.id))
             elif isinstance(each, ast.Attribute):
-                found |= {each.attr, f"{each.attr}/{len(call.args)}"}
+                found.add(each.attr)
     return found
 
 
@@ -36,9 +36,9 @@ def callers(*names):
     return {name for name, calls in product().items() if calls & {*names}}
 
 
-def test_only_release_has_the_executor_end_a_rent():
-    ending = callers("unsponsor", "end_rent") | (callers("release/2") & callers("Executor", "executor_for"))
-    assert {name for name in ending if not name.startswith(PAYING)} == {"client/objects/removal.py"}
+def test_only_the_planner_has_the_executor_end_a_rent():
+    ending = callers("unsponsor", "end_rent", "release_pins")
+    assert {name for name in ending if not name.startswith(PAYING)} == {"client/objects/planner.py"}
 
 
 def test_a_client_sends_manifests_from_one_place():

@@ -451,7 +451,7 @@ def test_an_object_goes_offline_when_each_home_has_removed_one_of_its_names():
         for each in (*homes, *homes):
             each.sync()
         assert [each.listed() for each in homes] == [{}, {}]
-        assert PHOTO in homes[1].catalog.removed.to_withdraw() and homes[1].catalog.keeping.queued()
+        assert PHOTO in homes[1].catalog.removed.to_withdraw() and homes[1].catalog.keeping.vacated()
 
 
 @contextmanager

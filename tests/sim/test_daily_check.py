@@ -7,7 +7,7 @@ import pytest
 
 from dds.api.client import Client
 from dds.client.alerts import channels
-from dds.client.objects.removal import Release
+from dds.client.objects.planner import Planner
 from dds.client.session import open_client
 from dds.client.stores.catalog import sync
 from dds.client.stores.catalog.sync import CatalogSync
@@ -131,7 +131,7 @@ async def the_bug_cannot_release_again_but_the_owner_can(world):
 
     async def bug(client):
         client.catalog.terms.set_needs(parse_cid(photo), {})
-        return await Release(client.ledger(), client.network.key, client.catalog, exclusive=segments).run(segments)
+        return await Planner(client.ledger(), client.network.key, client.catalog, exclusive=segments).release(segments)
 
     assert await it.script(bug)
     assert (await it.doctor())["detail"]["cancelled"] == 1

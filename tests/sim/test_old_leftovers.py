@@ -7,7 +7,7 @@ import pytest
 from msgspec import structs
 
 from dds.client.discovery.annotations import annotate
-from dds.client.objects import removal
+from dds.client.objects import planner
 from dds.client.payment import put_payment
 from dds.client.payment.books import active_holders, read_books
 from dds.client.session import open_client
@@ -30,7 +30,7 @@ def register_without_pins():
     """New segments are recorded like those from before the ledger had pins."""
     patch(segments, with_pins=lambda segment, *_: structs.replace(segment, pins=()))
     patch(put_payment, first_pin=lambda _: UNRECORDED)
-    patch(removal, may_be_claimed=lambda books, at: may_be_claimed(replace(books, rules_epoch=books.epoch + 1), at))
+    patch(planner, may_be_claimed=lambda books, at: may_be_claimed(replace(books, rules_epoch=books.epoch + 1), at))
 
 
 async def put(it, home, data, *words):

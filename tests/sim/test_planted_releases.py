@@ -39,6 +39,7 @@ RELEASING = [each for each in read_list() if each.undo not in ("", "none")]
 MAY_RELEASE = (  # files below src/dds
     *("client/removing", "client/buckets/upkeep", "client/buckets/packs", "client/maintenance/compaction/"),
     *("client/maintenance/tiering/", "client/objects/removal", "client/objects/settling", "client/payment/executor"),
+    *("client/objects/planner", "protocol/keeping_plan"),
     *("client/payment/holds", "client/payment/put_payment", "client/sites/sites", "client/stores/", "client/uploads/"),
     *("client/write/earlier_copy", "ledger/pins", "protocol/catalog", "protocol/listings", "protocol/uploads"),
     "storage/client_state/",

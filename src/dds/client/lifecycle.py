@@ -14,8 +14,9 @@ from dds.client.objects.adoption import Adoption, find_adopted
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.erased_segments import note_taking_back
 from dds.client.objects.home_terms import all_contents, count_sharing, load_terms
+from dds.client.objects.planner import Which, every
 from dds.client.objects.recovery import Recovering, RecoveryResult, find_unpaid, pin_listed
-from dds.client.objects.removal import Removal, RemovalPlan, Which, every
+from dds.client.objects.removal import Removal, RemovalPlan
 from dds.client.objects.renewal import Renewal, RenewalOffer, RenewalResult
 from dds.client.objects.segment_lock import using_segments
 from dds.client.objects.settling import relying

@@ -355,7 +355,7 @@ async def test_what_a_failed_put_has_stored_stays_for_a_repetition_and_no_longer
             await a.put(album(tmp_path / "album", 2))
         await a.compact()
         (left,) = (await check_catalog(a)).unused
-        assert list(a.catalog.keeping.queued(a.network.now_ms() + RESUMABLE_MS + 1)) == [left]
+        assert list(a.catalog.keeping.due(a.network.now_ms() + RESUMABLE_MS + 1)) == [left]
         assert (await check_catalog(a, repair=True)).released == 1 and not is_paid(paid, left)
 
 

@@ -32,7 +32,7 @@ LAYOUTS = {
     "unassigned.sqlite": unassigned._LAYOUT,
 }
 REPLACED = {"sources", "looks", "touched_notes", "earlier_sources", "checked_sources", "preserved", "kept_salts", "versions"}
-CONVERTED = {"refs", "ref_dates", "promises", "synced"}  # of a catalog
+CONVERTED = {"refs", "ref_dates", "promises", "synced", "unused"}  # of a catalog
 
 
 def rows(path, query):
@@ -92,6 +92,22 @@ def test_each_object_keeps_its_references_and_no_date_gets_earlier(archive: Path
                 assert [each._replace(until_ms=0) for each in found] == [each._replace(until_ms=0) for each in expected]
                 assert all(now.until_ms >= was.until_ms for now, was in zip(found, expected, strict=True))
                 assert catalog.wanted.promised([cid]).get(cid, 0) >= promised_ms(old)
+
+
+def test_the_unused_segments_of_release_0_4_are_vacated(tmp_path):
+    extract(ROOT / "tests/homes/68cee4a2.tar.xz", tmp_path)
+    path = tmp_path / "home/catalog.sqlite"
+    replaced = b"r" * 32
+    unlisted = b"u" * 32
+    content = cid_of(b"put again")
+    with closing(sqlite3.connect(path)) as db, db:
+        db.execute("DELETE FROM unused")
+        db.executemany("INSERT INTO unused VALUES (?, ?, ?, 1)", [(replaced, content, 0), (unlisted, None, 5000)])
+    with Catalog(path) as catalog:
+        assert catalog.keeping.vacated() == {replaced: {content}, unlisted: set()}
+        assert catalog.keeping.due(4999) == {replaced}
+        assert catalog.keeping.due(5000) == {replaced, unlisted}
+    assert "unused" not in tables(path)
 
 
 def test_a_migration_that_is_interrupted_at_any_statement_changes_nothing(old_catalog, monkeypatch):

@@ -111,13 +111,12 @@ def test_the_last_forecast_of_another_class_than_the_catalogs_is_found_among_man
         assert SyncState(catalog.database).last_end_ms(1000) == 600
 
 
-@pytest.mark.parametrize(("put_ms", "queued"), [(3, SEGMENTS[3:]), (2, [])])
-def test_a_later_put_with_unknown_needs_queues_the_other_homes_copy_for_release(path, put_ms, queued):
+@pytest.mark.parametrize(("put_ms", "vacated"), [(3, SEGMENTS[3:]), (2, [])])
+def test_a_later_put_with_unknown_needs_vacates_the_other_homes_copy(path, put_ms, vacated):
     theirs = Entry("name", 1, "standard", "file", 2, needs=pack_needs(dict.fromkeys(SEGMENTS[3:], NEED)))
     with Catalog(path) as catalog:
         put(catalog, b"b", None, put_ms)
         SyncState(catalog.database).apply(
             Root(bytes(8)), converted({VERSION_1_KEY + b"b": encode(theirs)}), {}, is_complete=True
         )
-        assert sorted(catalog.keeping.queued()) == queued
-        assert not catalog.keeping.queued(now_ms=4)  # not before its own promise is checked
+        assert catalog.keeping.vacated() == {each: {b"b"} for each in vacated}  # they wait until that object is paid for

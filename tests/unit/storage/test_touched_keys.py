@@ -31,7 +31,7 @@ def synchronize(catalog):
     state.begin(changes := state.pending())
     state.commit(ROOT, changes)
     state.has_unchecked()
-    state.note_checked(key[1:] for key in changes)
+    catalog.keeping.note_checked(key[1:] for key in changes)
     state.own(), state.last_end_ms(1000)
     return changes
 

@@ -129,7 +129,7 @@ class LaterCopies:
                     succession.new.catalog.wanted.promise({content: self._ends_ms[content]})
                     keeping.doubt(content)
                 if not succession.problems:  # otherwise something that is not listed yet may need them
-                    keeping.queue(segments, content)
+                    keeping.vacate(segments, content)
 
         await asyncio.to_thread(succession.new.catalog.database.batch, "recording later copies", record)
         new = succession.new

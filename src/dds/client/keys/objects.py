@@ -24,7 +24,7 @@ from dds.client.keys.differences import changes_of_live, removed_text, stored_te
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
-from dds.client.objects.removal import Release
+from dds.client.objects.planner import Planner
 from dds.client.objects.revival import Reviver
 from dds.client.stores.catalog.reading import LABEL
 from dds.primitives.cid import CID, cid_text
@@ -258,7 +258,7 @@ async def release_obsolete(succession: Succession) -> None:
     segments = succession.obsolete_rooms.union(*(unpack_needs(each.needs or b"") for each in found.values()))
     segments -= await asyncio.to_thread(new.catalog.terms.needed, segments)
     await succession.move(segments, take_back=False)
-    await Release(new.ledger(), new.network.key, new.catalog, new.network, exclusive=segments).run(segments)
+    await Planner(new.ledger(), new.network.key, new.catalog, new.network, exclusive=segments).release(segments)
 
 
 async def purge_erased(succession: Succession) -> None:

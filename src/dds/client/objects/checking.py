@@ -22,7 +22,7 @@ from dds.client.discovery.survival import segment_survival
 from dds.client.objects.adoption import find_foreign
 from dds.client.objects.dependencies import Dependencies
 from dds.client.objects.home_terms import HomeTerms, all_contents, contract_of, load_terms, remembered_segment
-from dds.client.objects.removal import Release, holders_of
+from dds.client.objects.planner import Planner, holders_of, listed_as, unread_names
 from dds.client.objects.renewal import RenewalOffer, keep_until
 from dds.client.objects.revival import Reviver
 from dds.client.payment.books import find_all, read_books
@@ -36,12 +36,13 @@ from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, InputError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.text import counted
-from dds.protocol.keeping import SLACK_EPOCHS, is_broken, own_sponsors, running
+from dds.protocol.keeping import SLACK_EPOCHS, own_sponsors, running
+from dds.protocol.keeping_plan import Pins, Records, plan
 from dds.protocol.lookup import Presence
 from dds.protocol.references import Role
 from dds.protocol.terms import LedgerSnapshot, is_unpaid, own_end, paid_until_ms
 from dds.runtime.logs import TOLD
-from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.catalog import Catalog, ContentNote
 from dds.storage.disk.database import damaged_copies
 from dds.wire.manifest import SegmentRow
 from dds.wire.rooms import Room
@@ -85,7 +86,7 @@ class CheckResult:
 
 @dataclass(slots=True)
 class Check:
-    """`is_shared`, `only_home`: as in `Release`. The methods raise RemoteError if the ledger is unreachable."""
+    """`is_shared`, `only_home`: as in `Planner`. The methods raise RemoteError if the ledger is unreachable."""
 
     network: Network
     catalog: Catalog
@@ -93,7 +94,7 @@ class Check:
     is_shared: bool = False
     only_home: bool = False
     _unreachable: set[SegmentID] = field(default_factory=set)  # what these hold is unknown, so they stay
-    _copies: set[CID] = field(default_factory=set)  # listed objects that a segment which nothing needs may hold
+    _kept: set[SegmentID] = field(default_factory=set)  # unused, but an object that is short or unread may need them
 
     async def run(self) -> CheckResult:
         catalog, now_ms = self.catalog, self.network.now_ms()
@@ -106,15 +107,22 @@ class Check:
         logged = await asyncio.to_thread(catalog.posts.unpacked)
         rooms = {at for at in spare if (entry := books.segments[at]) and entry.room and (logged or at not in used)}
         spare -= rooms  # a head or log is found from the key alone, and works without being listed
-        unknown = set() if self.only_home else (spare - used) | await self._release().relied_on_elsewhere(books, spare & used)
+        unknown = set() if self.only_home else (spare - used) | await self._planner().relied_on_elsewhere(books, spare & used)
         promised = await asyncio.to_thread(catalog.wanted.promised)
-        for cid, until_ms in (await self._former_copies(books, spare - unknown, found)).items():
+        left = await asyncio.to_thread(catalog.keeping.vacated, spare)
+        copies = await self._former_copies(books, spare - unknown - left.keys(), found)
+        for cid, until_ms in copies.items():
             promised[cid] = max(until_ms, promised.get(cid, 0))
         unknown |= spare & self._unreachable
-        unread = [
-            each.name for each in found.notes if each.cid not in found.needs and not found.terms[each.cid].has_ended(now_ms)
-        ]
-        short = [each for each in _shortfalls(found, promised) if not await self._was_cancelled(each)]
+        unread = unread_names(found, now_ms)
+        assert found.books is not None
+        objects = listed_as(found.notes, found.needs, _with_dependencies(found, promised), found.books)
+        vacated = {at: {*left.get(at, ()), *copies} for at in spare - unknown}  # a copy may lie in several
+        records = Records(objects, vacated, Pins(self.network.key.public, {}, vacated), unread=set(vacated if unread else ()))
+        planned = plan(records, _united(books, found.books))
+        self._kept = set(planned.staying)
+        short = [_shortfall(note, found, planned.payments[note.cid]) for note in found.notes if note.cid in planned.payments]
+        short = [each for each in short if not await self._was_cancelled(each)]
         return CheckResult(
             sum(not each.holds_catalog for each in found.notes),
             len(needed),
@@ -149,16 +157,16 @@ class Check:
         if unreachable := self._unreachable.intersection(found.unknown):
             problems.append(f"kept {counted(len(unreachable), 'segment')} that holders may still have; try again later")
         released = set[SegmentID]()
-        if found.unused and (found.unread or any(each.content in self._copies for each in found.short)):
+        if self._kept:
             problems.append(
                 "the unused data stays paid, because one of these objects may need it; put them again, or remove them"
             )
-        elif found.unused:
+        if releasable := [at for at in found.unused if at not in self._kept]:
             for each in found.unlisted if self.only_home else ():
                 told.warning("this gives up an object that is not listed here; to keep it: dds renew %s", cid_text(each))
-            if not confirm_release(len(found.unused)):
+            if not confirm_release(len(releasable)):
                 raise InputError("no payment was stopped", hint="pass --yes to confirm")
-            released = await self._release().run(found.unused)
+            released = await self._planner().release(releasable)
         unused, extended = [at for at in found.unused if at not in released], max(0, len(first.short) - len(found.short))
         found = replace(found, unlisted=[]) if self.only_home and not unused else found
         return replace(found, unused=unused, extended=extended, released=len(released), cost=cost, problems=problems)
@@ -182,14 +190,14 @@ class Check:
         contract = await asyncio.to_thread(contract_of, self.catalog, self.network.key.public, note)
         return bool(await cancelled(self.ledger, self.network.key.public, [contract]))
 
-    def _release(self) -> Release:
-        return Release(self.ledger, self.network.key, self.catalog, self.network, self.is_shared, self.only_home)
+    def _planner(self) -> Planner:
+        return Planner(self.ledger, self.network.key, self.catalog, self.network, self.is_shared, self.only_home)
 
     def _used(self) -> set[SegmentID]:
         """The segments that this catalog has a record of. A rebuilt one may have lost the objects in them."""
         catalog, keeping = self.catalog, self.catalog.keeping
         journals = catalog.segment_ids(), catalog.compaction.forgotten(), catalog.compaction.retiring(), keeping.pinned()
-        return keeping.queued().union(*(() if damaged_copies(catalog.path) else journals))
+        return set(keeping.vacated()).union(*(() if damaged_copies(catalog.path) else journals))
 
     async def _sponsored(self, known: set[SegmentID]) -> tuple[LedgerSnapshot, int]:
         """Read all segments that the key pays for, and count those not found. A contract only counts them, so its history
@@ -222,14 +230,13 @@ class Check:
         left the longer paid copy behind when the same content was put again. A segment from the time of a theft gives no
         date: it may be tiny and list blocks that it lacks, and its end would spend the heir's money.
         """
-        ends, queued = dict[CID, int](), await asyncio.to_thread(self.catalog.keeping.queued)  # known to be unused
+        ends = dict[CID, int]()
         stolen = await thefts(self.network) if spare else []
-        async for at, _, blocks in self._blocks_in(books, sorted(set(spare) - queued)):
+        async for at, _, blocks in self._blocks_in(books, sorted(spare)):
             until_ms = paid_until_ms(books.params, max(each.end_epoch for each in running(books, at)))
             if (entry := books.segments[at]) and any(entry.registered_epoch in each for each in stolen):
                 until_ms = 0
             ends |= {cid: max(until_ms, ends.get(cid, 0)) for cid in blocks if cid in found.terms}
-        self._copies = set(ends)
         return ends
 
     async def _blocks_in(
@@ -264,11 +271,8 @@ class Check:
         return False
 
 
-def _shortfalls(found: HomeTerms, promised: dict[CID, int]) -> list[Shortfall]:
+def _with_dependencies(found: HomeTerms, promised: dict[CID, int]) -> dict[CID, int]:
     """A dependency is promised what its dependents are, and may reach that by automatic renewal."""
-    books, short = found.books, list[Shortfall]()
-    assert books is not None
-    least_ms = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1)
     for note, dependents in Dependencies(found.notes).dependents(found.notes).items():
         until_ms = max(promised.get(each, 0) for each in dependents)
         if note.role == Role.ADDRESS:  # a version may share data that is paid for longer than its site
@@ -276,9 +280,13 @@ def _shortfalls(found: HomeTerms, promised: dict[CID, int]) -> list[Shortfall]:
             until_ms = min(until_ms, max(promised.get(each.cid, 0) for each in heads))
         if until_ms > (found.terms[note.cid].last_ms or 0):
             promised[note.cid] = max(until_ms, promised.get(note.cid, 0))
-    for note in found.notes:
-        stripes, term = {at: need.stripes for at, need in found.needs.get(note.cid, {}).items()}, found.terms[note.cid]
-        if stripes and is_broken(books, stripes, until_ms := promised.get(note.cid, 0)):
-            paid_ms = None if term.end_epoch is None else term.ends_ms
-            short.append(Shortfall(note.cid, note.name, max(until_ms, least_ms), paid_ms, term.is_unregistered))
-    return short
+    return promised
+
+
+def _shortfall(note: ContentNote, found: HomeTerms, until_ms: int) -> Shortfall:
+    term = found.terms[note.cid]
+    return Shortfall(note.cid, note.name, until_ms, None if term.end_epoch is None else term.ends_ms, term.is_unregistered)
+
+
+def _united(first: LedgerSnapshot, second: LedgerSnapshot) -> LedgerSnapshot:
+    return replace(second, segments={**first.segments, **second.segments}, contracts={**first.contracts, **second.contracts})

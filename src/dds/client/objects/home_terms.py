@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from itertools import chain
 from typing import Final, TypeVar
 
@@ -117,11 +118,19 @@ async def _read_needs(network: Network, catalog: Catalog, notes: Sequence[Conten
 
     async def read(note: ContentNote) -> None:
         async with room:
+            before = await asyncio.to_thread(layout_of, note.cid)
             try:
                 needs = await read_needs(network, catalog, note)
             except DDSError:
                 return
-            await asyncio.to_thread(catalog.terms.set_needs, note.cid, needs)
+            await asyncio.to_thread(catalog.database.batch, "recording a layout", partial(record, note.cid, before, needs))
+
+    def layout_of(cid: CID) -> object:
+        return (listed := catalog.content(cid)) and (listed.put_ms, catalog.terms.needs([cid]))
+
+    def record(cid: CID, before: object, needs: Mapping[SegmentID, Need]) -> None:
+        if layout_of(cid) == before:  # else a put or a repack has come between, and has the newer layout
+            catalog.terms.set_needs(cid, needs)
 
     tasks = [asyncio.create_task(read(note)) for note in notes]
     try:
@@ -366,8 +375,14 @@ def _following_moves(catalog: Catalog, found: HomeTerms, books: LedgerSnapshot) 
     """Update the needs of segments that their holders have re-encoded since the needs were recorded."""
     needs = found.needs
     present = {cid: {at: present_need(need, books.segments[at]) for at, need in each.items()} for cid, each in needs.items()}
-    for cid, moved in found.spread({cid: each for cid, each in present.items() if each != needs[cid]}).items():
-        catalog.terms.set_needs(cid, moved)
+
+    def record() -> None:
+        for cid, listed in catalog.terms.needs(moved).items():
+            if listed.keys() == moved[cid].keys():  # else a put or a repack has come between
+                catalog.terms.set_needs(cid, moved[cid])
+
+    if moved := found.spread({cid: each for cid, each in present.items() if each != needs[cid]}):
+        catalog.database.batch("recording a layout", record)
     return present
 
 

@@ -13,7 +13,7 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.objects.home_terms import load_terms
-from dds.client.objects.removal import holders_of
+from dds.client.objects.planner import holders_of
 from dds.ledger.records import Course, Holding, Segment
 from dds.primitives.cid import CID
 from dds.protocol.terms import LedgerSnapshot, content_end, paid_until_ms

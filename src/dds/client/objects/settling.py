@@ -1,7 +1,7 @@
-"""Finishes what a change of references has left to do: keeps the promises that are in doubt, then releases unused segments.
+"""Carries out a home's plan: pays for the promises that are not kept, and then releases the vacated segments.
 
 A home that shares its catalog does this after it has uploaded the change, so that the catalog on the network never lists an
-object whose segments are released. Source: docs/spec/catalog.md, "Promises", "Releasing".
+object whose segments are released. Source: docs/spec/catalog.md, "The plan".
 """
 
 from __future__ import annotations
@@ -10,15 +10,15 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
+from itertools import chain
 from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.objects.abandoned import abandoned_drafts
 from dds.client.objects.erased_segments import limit_erased
-from dds.client.objects.home_terms import needs_of_home, present_need
-from dds.client.objects.removal import Release
+from dds.client.objects.planner import Planner
 from dds.client.objects.renewal import RenewalResult, keep_until
-from dds.client.payment.books import read_books
+from dds.client.payment.executor import Executor
 from dds.client.payment.holds import Hold, holding
 from dds.ledger_client.client import LedgerClient
 from dds.ledger_client.unattended import unattended
@@ -26,10 +26,12 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError, InsufficientBalance, OverLimit
 from dds.primitives.ids import SegmentID
 from dds.primitives.money import format_tokens
-from dds.protocol.keeping import SLACK_EPOCHS, covered_end, is_broken, is_leaving
-from dds.protocol.terms import is_unpaid, paid_until_ms
+from dds.protocol.keeping import covered_end, is_leaving, running
+from dds.protocol.keeping_plan import Listed, soonest_end_ms
+from dds.protocol.terms import LedgerSnapshot, is_unpaid, paid_until_ms
 from dds.runtime.logs import TOLD
 from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.term_records import DAY_MS
 from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home
 
@@ -41,9 +43,15 @@ told = logging.getLogger(TOLD)
 async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is_shared: bool) -> list[str]:
     """Return notes for the user. What fails is left for the next time."""
     notes = list[str]()
+    keeping = catalog.keeping
+
+    def touched() -> set[CID]:
+        left = keeping.vacated(keeping.due(network.now_ms()))
+        return {*keeping.doubted(), *(each.cid for each in catalog.contents_of(chain(*left.values())))}
+
     with _noting_failure(notes):
-        if doubted := await asyncio.to_thread(catalog.keeping.doubted):
-            kept = await keep_promises(network, catalog, ledger, doubted)
+        if contents := await asyncio.to_thread(touched):
+            kept = await keep_promises(network, catalog, ledger, contents)
             notes += [
                 f"{row.name} shares data with an object that another home removed or stored again, and "
                 + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
@@ -53,8 +61,8 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
                 included = ", which the catalog's cost includes; a copy that was replaced is refunded" if is_shared else ""
                 notes.append(f"keeping the promised dates cost {format_tokens(kept.rent + kept.fee + kept.reserve)}{included}")
     with _noting_failure(notes):
-        if due := await asyncio.to_thread(catalog.keeping.queued, network.now_ms()):
-            await Release(ledger, network.key, catalog, network, is_shared).run(due)
+        if due := await asyncio.to_thread(keeping.due, network.now_ms()):
+            await Planner(ledger, network.key, catalog, network, is_shared).release(due)
             await limit_erased(network, catalog, ledger)
     with _noting_failure(notes):
         await release_abandoned(network, catalog, ledger)
@@ -62,13 +70,13 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
 
 
 async def release_abandoned(network: Network, catalog: Catalog, ledger: LedgerClient) -> set[SegmentID]:
-    """Release the drafts of failed puts, and return those whose rent has ended. Raises as `Release`.
+    """Release the drafts of failed puts, and return those whose rent has ended. Raises as `Planner.release`.
 
     It is safe with a stale catalog too: whatever finishes a draft sets a pin, which a catalog learns only with the object.
     """
     if not (drafts := await asyncio.to_thread(abandoned_drafts, catalog, network.now_ms())):
         return set()
-    released = await Release(ledger, network.key, catalog, network, may_be_reused=True).run(drafts)
+    released = await Planner(ledger, network.key, catalog, network).release(drafts, may_be_reused=True)
     await asyncio.to_thread(lambda: catalog.drafts.forget(drafts & abandoned_drafts(catalog, network.now_ms())))
     return released
 
@@ -117,29 +125,52 @@ async def relying(network: Network, catalog: Catalog, ledger: LedgerClient | Non
 
 
 async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient, contents: Collection[CID]) -> RenewalResult:
-    """Extend those objects that the ledger keeps for less than was promised. Raises as `Renewal.run`."""
-    keeping, now_ms = catalog.keeping, network.now_ms()
-    notes = await asyncio.to_thread(lambda: [*filter(None, map(catalog.content, contents))])
-    needs = await needs_of_home(network, catalog, notes)
-    books = await read_books(ledger, network.key.public, [at for each in needs.values() for at in each], network.now_ms)
-    promised = await asyncio.to_thread(catalog.wanted.promised, contents)
-    least_ms, short = paid_until_ms(books.params, books.epoch + SLACK_EPOCHS + 1), dict[CID, int]()  # takes a release back
+    """Carry out the payments and pins of these objects' plan. Raises as `Renewal.run`."""
+    planned = await Planner(ledger, network.key, catalog, network).for_objects(contents)
+    books, objects, short = planned.books, planned.records.objects, planned.plan.payments
     released = dict[CID, int]()
-    for cid, each in needs.items():
-        stripes = {at: present_need(need, books.segments[at]).stripes for at, need in each.items()}
-        if is_broken(books, stripes, promised.get(cid, 0)):
-            short[cid] = max(promised.get(cid, 0), least_ms)
-            if is_leaving(books, stripes):
-                end = covered_end(books, stripes, books.params.epoch_of(short[cid]))
-                released[cid] = max(least_ms, paid_until_ms(books.params, end))
+    for cid, until_ms in short.items():
+        if is_leaving(books, needs := objects[cid].needs or {}):
+            end = covered_end(books, needs, books.params.epoch_of(until_ms))
+            released[cid] = max(soonest_end_ms(books), paid_until_ms(books.params, end))
     result, waiting = await _extend(network, catalog, ledger, short, released)
-    broken = {*(row.content for row in result.contents if row.problem), *(each.cid for each in notes if each.cid not in needs)}
-    again = {
-        cid for cid in broken if promised.get(cid, 0) > now_ms and not any(is_unpaid(books, at) for at in needs.get(cid, ()))
-    }
-    again |= waiting  # the former segments of an object in doubt are not released
-    await asyncio.to_thread(keeping.note_checked, set(contents) - again, broken - again)
+    if planned.plan.pins:
+        async with holding(catalog, is_complete=True) as hold:
+            await Executor(ledger, network.key).pin(hold, planned.plan.pins, only_unpinned=True)
+    failed = {row.content for row in result.contents if row.problem} | {cid for cid in objects if objects[cid].needs is None}
+    again = waiting | {cid for cid in failed if objects[cid].until_ms > network.now_ms() and _is_paid(books, objects[cid])}
+    beyond_help = (failed | (planned.plan.unsafe - short.keys())) - again
+
+    def record() -> None:
+        catalog.keeping.note_checked(contents)
+        catalog.keeping.doubt(*again)
+        catalog.keeping.postpone(beyond_help, network.now_ms() + DAY_MS)  # or every command would try again
+
+    await asyncio.to_thread(catalog.database.batch, "recording a plan", record)
     return result
+
+
+async def doubt_unkept(network: Network, catalog: Catalog, ledger: LedgerClient) -> bool:
+    """Plan for all objects, and leave those that need a payment or a pin to the next `settle`. Returns whether it has work.
+
+    It never resumes a payment that has stopped: the user may have removed the object elsewhere, or cancelled its contract.
+    """
+    planner, after = Planner(ledger, network.key, catalog, network), None
+    while page := await asyncio.to_thread(catalog.contents, after=after):
+        planned = await planner.for_objects([each.cid for each in page], only_stated=True)
+        unkept = [
+            cid
+            for cid, each in planned.records.objects.items()
+            if each.needs and (cid in planned.plan.payments or not planned.plan.pins.isdisjoint(each.needs))
+            if _is_paid(planned.books, each) and all(running(planned.books, at) for at in each.needs)
+        ]
+        await asyncio.to_thread(catalog.keeping.doubt, *unkept)
+        after = page[-1]
+    return await asyncio.to_thread(catalog.keeping.has_work, network.now_ms())
+
+
+def _is_paid(books: LedgerSnapshot, listed: Listed) -> bool:
+    return not any(is_unpaid(books, at) for at in listed.needs or ())
 
 
 async def _extend(

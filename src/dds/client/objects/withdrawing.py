@@ -13,7 +13,7 @@ from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.manifest_search import ManifestSearch
 from dds.client.discovery.network import Network
 from dds.client.discovery.resolver import Resolver
-from dds.client.objects.removal import Release, holders_of
+from dds.client.objects.planner import Planner, holders_of
 from dds.client.objects.settling import shares_catalog
 from dds.client.objects.sponsoring import _parts, locate
 from dds.client.payment.books import find_all, read_books
@@ -129,13 +129,12 @@ class Withdrawal:
             lasting = (outlasts_erasure(books, each, network.key.public, is_own=False) for each in books.segments.values())
             if not self.stays and any(lasting):
                 self.stays = "others can still restore a segment that holds it, so nodes keep its bytes until then"
-            held, known = await asyncio.to_thread(
-                lambda: (catalog.keeping.held(network.now_ms()), {*catalog.terms.needed(named), *catalog.keeping.queued()})
-            )
-            release = Release(ledger, network.key, catalog, network, shares_catalog(catalog), is_asked=True)
+            held = await asyncio.to_thread(catalog.keeping.held, network.now_ms())
+            known = await asyncio.to_thread(lambda: {*catalog.terms.needed(named), *catalog.keeping.vacated(named)})
+            planner = Planner(ledger, network.key, catalog, network, shares_catalog(catalog), is_asked=True)
             if named & held:
                 raise UnavailableError("a running put of this home uses its data")
-            if any(running(books, each) for each in named - known) or await release.relied_on_elsewhere(books, named):
+            if any(running(books, each) for each in named - known) or await planner.relied_on_elsewhere(books, named):
                 raise NeededElsewhereError("another home of this key may have stored it too (see 'dds catalog check')")
         return not await asyncio.to_thread(catalog.references, self.content)
 

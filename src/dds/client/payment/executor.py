@@ -31,7 +31,7 @@ from dds.ledger_client.spending import spendable
 from dds.primitives.errors import DDSError, LedgerRefused, UnavailableError
 from dds.primitives.ids import SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.keeping import is_leaving, live_pins, own_sponsors, running
+from dds.protocol.keeping import is_leaving, own_sponsors
 from dds.protocol.quote import parse_term
 from dds.protocol.terms import LedgerSnapshot, Step, Wish, plan_segment
 from dds.storage.disk.clock import wall_clock_ms
@@ -330,12 +330,9 @@ class Executor:
         if any(at in self.problems or not own_sponsors(books, at) for at in segments):
             raise UnavailableError("a part of the upload was removed before it was finished", hint="upload it again")
 
-    async def release(self, books: LedgerSnapshot, known: Mapping[SegmentID, Collection[bytes]]) -> None:
-        """End the rent of these segments, except where the ledger has a pin besides the known ones."""
-        paid = [(at, entry) for at in sorted(known) for entry in running(books, at)]
-        live = {at: live_pins(books, self.key.public, at) for at, _ in paid}
-        ours = (KnownPins(at, sorted(pins.intersection(known[at]))) for at, pins in live.items())
-        await self._in_batches(ReleaseSegments, [each for each in ours if each.pins or not live[SegmentID(each.segment_id)]])
+    async def release_pins(self, pins: Mapping[SegmentID, Collection[bytes]]) -> None:
+        """Remove these pins. The ledger ends a segment's rent if it then has no other."""
+        await self._in_batches(ReleaseSegments, [KnownPins(at, sorted(pins[at])) for at in sorted(pins)])
 
     async def leave(self, contract: bytes, segments: Collection[SegmentID]) -> None:
         """End one contract's rent, where another of this publisher has taken it over."""

@@ -14,7 +14,7 @@ from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.objects.home_terms import HomeTerms, load_terms
-from dds.client.objects.removal import Release
+from dds.client.objects.planner import Planner
 from dds.client.objects.renewal import RenewalResult, Renewed, keep_until
 from dds.client.objects.revival import Reviver
 from dds.client.payment.books import read_books
@@ -72,7 +72,7 @@ class InternalPacks:
         """Stop paying for packs that have `segments` to themselves, and only then forget them."""
         network = self._network
         if (ledger := network.configured_ledger()) is not None:
-            await Release(ledger, network.key, self._catalog, exclusive=segments).run(segments, packs)
+            await Planner(ledger, network.key, self._catalog, exclusive=segments).release(segments, packs)
             return
         for segment in segments:
             await asyncio.to_thread(self._catalog.forget_segment, segment)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
@@ -19,7 +19,7 @@ from dds.client.alerts.notices import leave_notice
 from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.home_terms import load_terms
-from dds.client.objects.settling import settle_unshared
+from dds.client.objects.settling import doubt_unkept, settle_unshared
 from dds.client.payment.books import read_books
 from dds.client.payment.executor import Executor
 from dds.client.payment.holds import holding, releasing_segments
@@ -163,7 +163,7 @@ class _Check:
         if self._suspects:
             await asyncio.sleep(settle_s)
             await self._walk_again()
-        if has_spare or self._is_corrected:
+        if await self._plan_all() or has_spare or self._is_corrected:
             await self._settle()
         await self._tell_short()
         return coverage
@@ -308,7 +308,7 @@ class _Check:
             if spare := self._spare.get(cid):
                 self._records.end_rescue([cid])
                 self._records.rescue(cid, segments - spare)
-                self._client.catalog.keeping.queue(spare)
+                self._client.catalog.keeping.vacate(spare)
 
     # -- cancelling ---------------------------------------------------------------------------------------------------------
 
@@ -457,7 +457,7 @@ class _Check:
             leave_notice(home, NOT_CANCELLED, found, TRY_AGAIN, now_ms)
 
     async def _tell_short(self) -> None:
-        """The owner decides, because extending costs money. A recorded need may be of an earlier encoding, so look again."""
+        """Report what the plan could not pay for. A recorded need may be of an earlier encoding, so look again."""
         client = self._client
         notes = await asyncio.to_thread(client.catalog.contents_of, [each.content for each in self._short])
         if not notes:
@@ -474,6 +474,14 @@ class _Check:
             text = f"{_named(short)} is paid for less time than was promised"
             todo = "to extend it, run: dds catalog check --repair"
             await asyncio.to_thread(leave_notice, client.home, SHORT, text, todo, self._network.now_ms())
+
+    async def _plan_all(self) -> bool:
+        """The daily run of the plan comes after the walks, so that they rely on none of it. Returns whether it has work."""
+        client = self._client
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(self._walk_ends_s):
+                return await doubt_unkept(client.network, client.catalog, client.ledger())
+        return False
 
     async def _settle(self) -> None:
         client = self._client

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager, suppress
 
 from dds.client.discovery.annotations import annotate, own_annotations
 from dds.client.maintenance.compaction.other_homes import for_each
-from dds.client.objects.removal import holders_of
+from dds.client.objects.planner import holders_of
 from dds.client.payment.books import read_books
 from dds.client.session import ClientSession
 from dds.primitives.cid import CID
@@ -33,7 +33,7 @@ async def on_purpose(client: ClientSession, going: Mapping[CID, Sequence[Referen
         catalog.checks.end_rescue(rescued)
         for cid, segments in rescued.items():
             if len(going[cid]) == len(catalog.references(cid)):
-                catalog.keeping.queue(segments)  # its recorded needs may lack them
+                catalog.keeping.vacate(segments, cid)  # its recorded needs may lack them
             else:
                 catalog.checks.rescue(cid, segments)
 

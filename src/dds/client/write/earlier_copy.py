@@ -117,9 +117,10 @@ class Replacement:
             )
 
     def record(self, note: ContentNote, tier: TierNote, manifest: Manifest, ends_ms: int | None) -> None:
-        """List the new copy, and queue the segments of the one that it replaces. Call it in a transaction."""
-        catalog, keeping, cid = self.catalog, self.catalog.keeping, note.cid
-        before, former = catalog.content(cid), catalog.terms.needs([cid]).get(cid, {})
+        """List the new copy. Call it in a transaction."""
+        catalog = self.catalog
+        cid = note.cid
+        before = catalog.content(cid)
         promised_ms = self.until_ms
         is_overtaken = before is not None and (self._seen is None or before.put_ms != self._seen.put_ms)  # by another put
         if is_overtaken or (self._is_same and manifest.sections):
@@ -131,10 +132,9 @@ class Replacement:
             return
         catalog.wanted.promise({cid: max(ends_ms, promised_ms)})
         if before is not None:
-            keeping.queue(former.keys() - catalog.terms.needed(former), cid)
             catalog.wanted.shorten(cid, max(ends_ms, promised_ms))  # a longer date was no longer paid: it had been given up
-            if promised_ms > ends_ms:
-                keeping.doubt(cid)
+            if promised_ms > ends_ms or manifest.sections:  # a large object's layout is recorded when a plan reads it
+                catalog.keeping.doubt(cid)
 
     async def finish(self, content: CID) -> None:
         if self._weakened:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from dds.client.discovery.network import Network
 from dds.client.objects.abandoned import daemons_drafts
-from dds.client.objects.removal import Release
+from dds.client.objects.planner import Planner
 from dds.client.objects.segment_lock import using_segments
 from dds.client.payment.books import find_all
 from dds.client.payment.executor import Executor
@@ -65,7 +65,7 @@ async def abandon_put(network: Network, catalog: Catalog, path: str | Path) -> i
         if (ledger := network.configured_ledger()) is not None:
             segments = await asyncio.to_thread(_only_its_own, catalog, note)
             async with using_segments(catalog):
-                released += len(await Release(ledger, network.key, catalog, network, is_asked=True).run(segments))
+                released += len(await Planner(ledger, network.key, catalog, network, is_asked=True).release(segments))
             await asyncio.to_thread(catalog.drafts.forget, segments)
             made = await asyncio.to_thread(catalog.jobs.reservations, note.id)
             found = zip(made, await find_all(ledger, RESERVATIONS, made), strict=True)

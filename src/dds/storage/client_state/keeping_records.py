@@ -2,14 +2,17 @@
 
     holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
     pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
-    unused     per segment that lost a reference: from when it is released, unless something needs it
+    vacated    per segment and object that has left it, by a removal or for another layout: from when the segment is examined.
+               It is the only evidence for a release, so a segment stays paid if its rows are lost
+    unchecked  the objects that the next plan examines. The daily plan finds them too
 
 Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
 """
+# ruff: noqa: S608 - all statements are built from our own text
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final
@@ -17,6 +20,7 @@ from typing import Any, Final
 from dds.primitives.cid import CID
 from dds.primitives.ids import SegmentID
 from dds.storage.client_state.compaction_journal import try_lock
+from dds.storage.client_state.needs_index import items
 from dds.storage.client_state.put_jobs import IDLE_MS_MAX, RESUMABLE_SEGMENTS
 from dds.storage.client_state.term_records import DAY_MS, TermRecords
 from dds.storage.disk.database import Database
@@ -28,12 +32,24 @@ RESUMABLE_MS: Final = 7 * DAY_MS  # what a failed put has stored, except drafts,
 TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS holds(holder TEXT, segment BLOB, pins BLOB, PRIMARY KEY(holder, segment)) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS pins(segment BLOB PRIMARY KEY, pins BLOB) WITHOUT ROWID",
-    "CREATE TABLE IF NOT EXISTS unused(segment BLOB PRIMARY KEY, cid BLOB, after_ms INT) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS vacated(segment BLOB, cid BLOB, after_ms INT, PRIMARY KEY(segment, cid)) WITHOUT ROWID",
+    "CREATE INDEX IF NOT EXISTS vacated_due ON vacated(after_ms)",
+    "CREATE TABLE IF NOT EXISTS unchecked(cid BLOB PRIMARY KEY) WITHOUT ROWID",
 )
+TRIGGERS: Final = (  # a row that is merely gone, or that was read again from some manifest, is no evidence
+    "CREATE TRIGGER IF NOT EXISTS copy_replaced BEFORE DELETE ON needs "
+    "WHEN old.put_ms != (SELECT put_ms FROM contents WHERE cid = old.cid) "
+    f"BEGIN INSERT OR IGNORE INTO vacated SELECT segment, cid, 0 FROM ({items('old')}); END",
+    "CREATE TRIGGER IF NOT EXISTS copy_repacked BEFORE UPDATE OF segments ON needs "  # the repack has compared both copies
+    f"BEGIN INSERT OR IGNORE INTO vacated SELECT segment, x'', 0 FROM ({items('old')}); END",
+    "CREATE TRIGGER IF NOT EXISTS segment_reused AFTER INSERT ON segment_users "
+    "BEGIN DELETE FROM vacated WHERE segment = new.segment AND cid IN (new.cid, x''); END",
+)
+NO_OBJECT: Final = CID(b"")  # no object has to be paid for elsewhere first
 AFTER_SALVAGE: Final = (  # a lost object may need the segments
     "DELETE FROM pins",
     "DELETE FROM holds",
-    "DELETE FROM unused",
+    "DELETE FROM vacated",
     "DELETE FROM drafts",
 )
 
@@ -44,16 +60,14 @@ class KeepingRecords:
 
     # Doubts
 
-    def doubt(self, cid: CID) -> None:
-        """Have the object compared with the ledger before its former segments are released."""
-        self._write("REPLACE INTO unchecked VALUES (?)", [(cid,)])
+    def doubt(self, *contents: CID) -> None:
+        """Have the next plan compare these objects with the ledger."""
+        self._write("REPLACE INTO unchecked VALUES (?)", [(cid,) for cid in contents])
 
     def doubted(self) -> list[CID]:
         return [cid for (cid,) in self._rows("SELECT cid FROM unchecked")]
 
-    def note_checked(self, contents: Iterable[CID], broken: Iterable[CID] = ()) -> None:
-        """The former segments of the `broken` ones may be all that keeps them, and are not released."""
-        self._write("DELETE FROM unused WHERE cid = ?", [(cid,) for cid in broken])
+    def note_checked(self, contents: Iterable[CID]) -> None:
         self._write("DELETE FROM unchecked WHERE cid = ?", [(cid,) for cid in contents])
 
     # Holds
@@ -77,8 +91,7 @@ class KeepingRecords:
             paid = {segment: pins for segment, pins in rows if pins is not None}
             known, needed = self.pins(paid), self._terms.needed(paid)
             self.set_pins({at: [*split_pins(pins), *known.get(at, ())] for at, pins in paid.items() if pins})
-            self.unqueue(needed)
-            self.queue(paid.keys() - needed, after_ms=after_ms)
+            self.vacate(paid.keys() - needed, after_ms=after_ms)
 
         self._db.batch("ending a hold", end)
         with suppress(OSError):
@@ -128,30 +141,35 @@ class KeepingRecords:
     def pinned(self) -> set[SegmentID]:
         return {segment for (segment,) in self._rows("SELECT segment FROM pins WHERE length(pins)")}
 
-    # Unused segments
+    # Vacated segments
 
-    def queue(self, segments: Iterable[SegmentID], cid: CID | None = None, *, after_ms: int = 0) -> None:
-        """`cid`: the object that needed them."""
-        statement = (
-            "INSERT INTO unused(segment, cid, after_ms) VALUES (?, ?, ?) "
-            "ON CONFLICT(segment) DO UPDATE SET cid = coalesce(excluded.cid, cid), after_ms = min(after_ms, excluded.after_ms)"
-        )
+    def vacate(self, segments: Iterable[SegmentID], cid: CID = NO_OBJECT, *, after_ms: int = 0) -> None:
+        """`cid`: the object that has left them."""
+        statement = "INSERT INTO vacated VALUES (?1, ?2, ?3) ON CONFLICT DO UPDATE SET after_ms = min(after_ms, ?3)"
         self._write(statement, [(segment, cid, after_ms) for segment in segments])
 
-    def queued(self, now_ms: int | None = None) -> set[SegmentID]:
-        """Return all, or those that are due."""
-        query = "SELECT segment FROM unused"
-        if_due = " WHERE after_ms <= ? AND NOT EXISTS (SELECT 1 FROM unchecked WHERE unchecked.cid = unused.cid)"
-        if_due += f" AND (after_ms = 0 OR segment NOT IN ({RESUMABLE_SEGMENTS}))"  # a removal does not wait for a job
-        rows = self._rows(query) if now_ms is None else self._rows(query + if_due, now_ms, now_ms - IDLE_MS_MAX)
-        return {segment for (segment,) in rows}
+    def vacated(self, only: Iterable[SegmentID] | None = None) -> dict[SegmentID, set[CID]]:
+        query, found = "SELECT segment, cid FROM vacated", dict[SegmentID, set[CID]]()
+        for segment, cid in self._db.run("looking up what is kept", lambda: self._db.rows_of(query, "segment", only)):
+            found.setdefault(segment, set()).update([cid] if cid else [])
+        return found
 
-    def unqueue(self, segments: Iterable[SegmentID]) -> None:
-        self._write("DELETE FROM unused WHERE segment = ?", [(segment,) for segment in segments])
+    def due(self, now_ms: int) -> set[SegmentID]:
+        """The vacated segments that the next plan examines. A removal does not wait for a job."""
+        query = f"SELECT segment FROM vacated WHERE after_ms <= ? AND (after_ms = 0 OR segment NOT IN ({RESUMABLE_SEGMENTS}))"
+        return {segment for (segment,) in self._rows(query, now_ms, now_ms - IDLE_MS_MAX)}
+
+    def postpone(self, leavers: Set[CID], until_ms: int) -> None:
+        """For the segments that these objects have left."""
+        rows = [(until_ms, at) for at, left in self.vacated().items() if left & leavers] if leavers else []
+        self._write("UPDATE vacated SET after_ms = max(after_ms, ?) WHERE segment = ?", rows)
+
+    def forget_vacated(self, segments: Iterable[SegmentID]) -> None:
+        self._write("DELETE FROM vacated WHERE segment = ?", [(segment,) for segment in segments])
 
     def has_work(self, now_ms: int) -> bool:
         self.end_dead_holds(now_ms)
-        return bool(self.queued(now_ms) or self._rows("SELECT min(cid) FROM unchecked")[0][0])
+        return bool(self.due(now_ms) or self._rows("SELECT min(cid) FROM unchecked")[0][0])
 
     def _rows(self, query: str, *values: object) -> list[Any]:
         return self._db.run("looking up what is kept", lambda: self._db.execute(query, values).fetchall())

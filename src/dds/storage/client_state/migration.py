@@ -16,7 +16,7 @@ from dds.protocol.catalog import references_of
 from dds.protocol.listings import converted, converted_references
 from dds.protocol.references import Reference, puts
 from dds.protocol.restoring import reference_of
-from dds.storage.client_state import needs_index, removed
+from dds.storage.client_state import keeping_records, needs_index, removed
 from dds.storage.client_state.histories import Histories
 from dds.storage.client_state.listing_rows import ListingRows
 from dds.storage.client_state.object_records import ObjectRecords
@@ -61,8 +61,11 @@ def adopted_note(catalog: ObjectRecords, content: CID, reference: Reference, his
 
 def migrate(db: Database) -> None:
     needs_index.reindex(db)
-    for statement in (*removed.FORMER, *_DROPPED):  # the first restore the triggers of the tables that were just replaced
+    for statement in (*removed.FORMER, *keeping_records.TRIGGERS, *_DROPPED):  # a table that is replaced loses its triggers
         db.execute(statement)
+    if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'unused'").fetchone():
+        db.execute("INSERT OR IGNORE INTO vacated SELECT segment, coalesce(cid, x''), after_ms FROM unused")
+        db.execute("DROP TABLE unused")
     catalog = ObjectRecords(db)
     _convert_references(db, catalog)
     if db.execute("SELECT 1 FROM sqlite_master WHERE name = 'sources'").fetchone():

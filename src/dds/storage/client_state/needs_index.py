@@ -18,7 +18,7 @@ from dds.wire.catalog import NEED
 MOVED: Final = "coalesce((SELECT moved_ms FROM moves WHERE moves.cid = contents.cid), 0)"
 IS_CURRENT: Final = f"needs.cid = contents.cid AND needs.put_ms = contents.put_ms AND needs.moved_ms = {MOVED}"
 
-_ITEM: Final = f"substr({{0}}, at, {ID_BYTES}), substr({{0}}, at + {ID_BYTES}, {NEED.size - ID_BYTES})"
+_ITEM: Final = f"substr({{0}}, at, {ID_BYTES}) AS segment, substr({{0}}, at + {ID_BYTES}, {NEED.size - ID_BYTES})"
 _UNKNOWN: Final = f"SELECT cid FROM contents WHERE NOT EXISTS (SELECT 1 FROM needs WHERE {IS_CURRENT})"
 _USERS: Final = f"""
 WITH RECURSIVE item(cid, at, size) AS (
@@ -38,8 +38,8 @@ def reindex(db: Database) -> None:
 
 
 def _triggers() -> dict[str, tuple[str, str]]:
-    add = f"INSERT OR IGNORE INTO segment_users {_items('new')};"
-    drop = f"DELETE FROM segment_users WHERE (segment, need, cid) IN ({_items('old')});"
+    add = f"INSERT OR IGNORE INTO segment_users {items('new')};"
+    drop = f"DELETE FROM segment_users WHERE (segment, need, cid) IN ({items('old')});"
     triggers = {
         "users_replace": ("BEFORE INSERT ON needs", "DELETE FROM needs WHERE cid = new.cid;"),  # REPLACE fires no trigger
         "users_insert": ("AFTER INSERT ON needs", add),
@@ -53,12 +53,12 @@ def _triggers() -> dict[str, tuple[str, str]]:
     return triggers
 
 
-def _items(row: str) -> str:
+def items(row: str) -> str:
     """Select the rows of `segment_users` for a trigger's row of `needs`."""
     size = f"length({row}.segments)"
     offsets = f"SELECT 1 WHERE {size} UNION ALL SELECT at + {NEED.size} FROM item WHERE at + {NEED.size} < {size}"
     item = _ITEM.format(f"{row}.segments")
-    return f"SELECT {item}, {row}.cid FROM (WITH RECURSIVE item(at) AS ({offsets}) SELECT at FROM item)"
+    return f"SELECT {item}, {row}.cid AS cid FROM (WITH RECURSIVE item(at) AS ({offsets}) SELECT at FROM item)"
 
 
 SCHEMA: Final = (

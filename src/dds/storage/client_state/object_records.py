@@ -163,12 +163,12 @@ class ObjectRecords:
         self._db.batch("recording the times of posts", write)
 
     def remove_references(self, cid: CID, which: Callable[[Reference], bool]) -> None:
-        """With its last reference the object is forgotten, and its segments are queued for release."""
+        """With its last reference the object is forgotten, and its segments are vacated."""
 
         def remove() -> None:
             left = [each for each in self.references(cid) if not which(each)]
             if not left:
-                self.keeping.queue(self.terms.needs([cid]).get(cid, ()))
+                self.keeping.vacate(self.terms.needs([cid]).get(cid, ()), cid)
                 self.forget_content(cid)
             elif (note := self.content(cid)) is not None:
                 listed = {each.key for each in listings.references_in(self.wanted.of(cid))}

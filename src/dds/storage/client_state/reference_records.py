@@ -54,11 +54,15 @@ class ReferenceRecords:
 
         self._db.batch("recording references", write)
 
+    def stated(self, only: Collection[CID] | None = None) -> dict[CID, int]:
+        """Return each object's promise, if it has one."""
+        rows = self._db.run("looking up promises", lambda: self._db.rows_of("SELECT cid, until_ms FROM wanted", "cid", only))
+        return {cid: until_ms for cid, until_ms in rows if until_ms}
+
     def promised(self, only: Collection[CID] | None = None) -> dict[CID, int]:
         """Return until when each object must stay: its promise, or its end at the last ledger query if that is later."""
         found = {cid: end.ends_ms for cid, end in TermRecords(self._db, self._db.run).ends(only).items()}
-        rows = self._db.run("looking up promises", lambda: self._db.rows_of("SELECT cid, until_ms FROM wanted", "cid", only))
-        return found | {cid: max(until_ms, found.get(cid, 0)) for cid, until_ms in rows if until_ms}
+        return found | {cid: max(until_ms, found.get(cid, 0)) for cid, until_ms in self.stated(only).items()}
 
     def promise(self, dates_ms: Mapping[CID, int]) -> None:
         """Record the dates that the user has been told. No promise gets shorter."""

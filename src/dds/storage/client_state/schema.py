@@ -22,7 +22,7 @@ from dds.storage.client_state.object_records import IS_ANCHOR
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 
-CATALOG_VERSION = 5
+CATALOG_VERSION = 6
 LOG_BYTES = 128 << 10  # size of the write-ahead log: a few puts
 CACHE_KIB = 4096
 
@@ -39,7 +39,6 @@ CREATE TABLE IF NOT EXISTS contents(cid BLOB PRIMARY KEY, name TEXT, size INT, c
 _INDEXES = (
     f"CREATE INDEX IF NOT EXISTS contents_anchors ON contents(put_ms DESC, cid) WHERE {IS_ANCHOR}",
     "CREATE INDEX IF NOT EXISTS contents_versions ON contents(name, put_ms DESC)",
-    "CREATE INDEX IF NOT EXISTS unused_due ON unused(after_ms)",
     "CREATE INDEX IF NOT EXISTS tiers_now ON tiers(k, m) WHERE k IS NOT NULL",
     "CREATE INDEX IF NOT EXISTS tiers_before ON tiers(before_k, before_m) WHERE before_k IS NOT NULL",
     "CREATE INDEX IF NOT EXISTS contents_newest ON contents(put_ms DESC, cid)",
@@ -61,7 +60,6 @@ CREATE TABLE IF NOT EXISTS tiers(
 _SYNC_TABLES = (  # used by sync_state.py, which most sessions never load
     "CREATE TABLE IF NOT EXISTS synced(key BLOB PRIMARY KEY, value BLOB, is_removed INT)",
     "CREATE TABLE IF NOT EXISTS sync_state(name TEXT PRIMARY KEY, value BLOB)",
-    "CREATE TABLE IF NOT EXISTS unchecked(cid BLOB PRIMARY KEY) WITHOUT ROWID",
 )
 _CHANNEL_TABLES = (  # payment_channels.py
     "CREATE TABLE IF NOT EXISTS reading_tabs(network TEXT, payer BLOB, node BLOB, promised INT, bytes INT, "
@@ -104,6 +102,7 @@ _STATEMENTS = (
     tombstones.INDEX,
     *reference_records.SCHEMA,
     *removed.FORMER,
+    *keeping_records.TRIGGERS,
 )
 _AFTER_SALVAGE = (
     "DELETE FROM synced",  # forces a full read of the network's catalog

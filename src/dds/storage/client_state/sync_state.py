@@ -2,7 +2,6 @@
 
     synced     per key: its value on the network at the last synchronization, and whether it is a tombstone dropped since
     sync_state the last root, this home's id as a writer, and whether an update of its own is unconfirmed
-    unchecked  per object whose segments another home may have released before it learned of the object
 
 Pending changes are the difference between `synced` and the other tables (see touched_keys.py). A row that is merely
 missing is not a removal, and is restored. Part of the catalog (catalog.py). Source: docs/spec/catalog.md.
@@ -297,9 +296,9 @@ class SyncState:
                 if value is not None and key.startswith(OBJECT_KEY):
                     base = self._synced(key)[0]
                     if base is None or is_stored_again(decode_listing(base).layout, decode_listing(value).layout):
-                        self._db.execute("REPLACE INTO unchecked VALUES (?)", (key[1:],))
+                        self._keeping.doubt(CID(key[1:]))  # another home may release its segments before it learns of it
 
-        self._db.write("recording a catalog update", write)
+        self._db.batch("recording a catalog update", write)
 
     def commit(self, root: Root, changes: Changes) -> None:
         """Record that the update was acknowledged."""
@@ -322,9 +321,6 @@ class SyncState:
             return any(self._synced(OBJECT_KEY + cid)[0] for (cid,) in cids)
 
         return self._db.run("looking up new objects", look)
-
-    def note_checked(self, cids: Iterable[CID]) -> None:
-        self._keeping.note_checked(cids)
 
     def last_end_ms(self, kept_ms_max: int) -> int:
         """Return when the longest-lasting object ends. Renewals from escrow count up to `kept_ms_max`, unless the whole catalog
@@ -415,7 +411,7 @@ class SyncState:
             theirs = replace(theirs, layout=replace(theirs.layout, former=()))
         self._wanted.note_removed(misread_ids(ours, theirs))
         merged = merge(base, ours, theirs, self._wanted.removed(ids_of([ours, theirs])))
-        self._queue_replaced(cid, ours, theirs, merged)
+        self._vacate_replaced(cid, ours, theirs, merged)
         if merged is None and base and (left := ours or theirs) and left.layout.needs not in (None, base.layout.needs):
             merging.overruled[cid] = entry_of(left)
         if merged == ours:
@@ -452,16 +448,16 @@ class SyncState:
         elif tombstones:
             self._removed.begin_withdrawal(cid, repacked.put_ms + REPACKS_MS_MAX)
 
-    def _queue_replaced(self, cid: CID, ours: Listing | None, theirs: Listing | None, merged: Listing | None) -> None:
-        """Queue the segments that a merge leaves behind. If it is unclear which copy counts, they stay until a check."""
+    def _vacate_replaced(self, cid: CID, ours: Listing | None, theirs: Listing | None, merged: Listing | None) -> None:
+        """Record the segments that a merge leaves behind. If it is unclear which copy counts, they stay until a check."""
         if merged is not None and ours is not None and theirs is not None:
             if (ours.layout.needs or b"") != (theirs.layout.needs or b""):
-                self._keeping.doubt(cid)  # the copy that stays must first be paid as long as was promised
+                self._keeping.doubt(cid)
             # A large object's segments are unknown until its manifest has been read, which a release does first.
             is_own_put = ours.layout.needs is None and ours.layout.put_ms > theirs.layout.put_ms
             if merged.layout.needs is None and not is_own_put:
                 return
-        self._keeping.queue(sorted((_segments(ours) | _segments(theirs)) - _segments(merged)), cid)
+        self._keeping.vacate(sorted((_segments(ours) | _segments(theirs)) - _segments(merged)), cid)
 
     def _with_former(self, cid: CID, entry: Entry) -> Entry:
         return replace(entry, former=self._removed.former(cid))

@@ -37,7 +37,7 @@ from dds.client.maintenance.compaction.usage import (
     unmeasured,
 )
 from dds.client.objects.home_terms import MANIFESTS_PATIENCE_S, HomeTerms, all_contents, contents_near, load_terms
-from dds.client.objects.removal import Release, holders_of, needed_segments
+from dds.client.objects.planner import Planner, holders_of, layouts_unknown, unread_names
 from dds.client.objects.segment_lock import changing_segments, only_compaction
 from dds.client.objects.settling import shares_catalog
 from dds.client.payment.books import find_all, read_books
@@ -57,6 +57,7 @@ from dds.primitives.units import GIB, MIB
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.erasure import BATCH_MS
 from dds.protocol.keeping import running
+from dds.protocol.keeping_plan import Stays
 from dds.protocol.replacement import may_replace, paying
 from dds.protocol.terms import LedgerSnapshot
 from dds.storage.client_state.catalog import Catalog, ContentNote
@@ -177,8 +178,8 @@ class Compaction:
                 self._leave(claimed, "another home of this key may rely on the data")
                 seen.live = {each: live for each, live in seen.live.items() if each not in claimed}
                 jobs = await asyncio.to_thread(plan_jobs, found, seen, self.bytes_max, self._to_purge)
-        if jobs:
-            self._needed(found)  # fail before anything is paid
+        if jobs and (unread := unread_names(found, self.network.now_ms())):  # fail before anything is paid
+            raise layouts_unknown(unread, "nothing was repacked")
         return found, jobs
 
     async def _learn(self, found: HomeTerms, seen: Survey, timeout_s: float | None) -> bool:
@@ -204,18 +205,18 @@ class Compaction:
 
     async def _claimed(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
         """Return the segments that another home of this identity relies on, or whose holders do not answer."""
-        found = await (release := self._releasing()).relied_on_elsewhere(books, segments)
-        if release.silent:
-            self._problems.append(
-                f"too few holders of {counted(len(release.silent), 'segment')} say whether another home needs it"
-            )
+        found = await (planner := self._planner()).relied_on_elsewhere(books, segments)
+        self._note_silent(planner)
         return found
 
-    def _releasing(self) -> Release:
-        return Release(self.ledger, self.network.key, self.catalog, self.network, only_home=self.only_home)
+    def _note_silent(self, planner: Planner) -> None:
+        if planner.silent:
+            self._problems.append(
+                f"too few holders of {counted(len(planner.silent), 'segment')} say whether another home needs it"
+            )
 
-    def _needed(self, found: HomeTerms) -> set[SegmentID]:
-        return needed_segments(found, found.notes, self.network.now_ms(), "nothing was repacked")
+    def _planner(self) -> Planner:
+        return Planner(self.ledger, self.network.key, self.catalog, self.network, only_home=self.only_home)
 
     async def _require_only_home(self, found: HomeTerms) -> None:
         """Homes with one key pay from the same contracts, so the ledger cannot tell which of them needs a segment.
@@ -408,20 +409,20 @@ class Compaction:
         journal, now_ms = self.catalog.compaction, self.network.now_ms()
         async with changing_segments(self.catalog, LOCK_WAIT_S):
             retiring = await asyncio.to_thread(journal.retiring)
-            unused = await self._releasing().unused(retiring)
-            needed, books = (
-                retiring.keys() - unused,
-                await read_books(self.ledger, self.network.key.public, unused, self.network.now_ms),
-            )
-            unused -= (claimed := await self._claimed(books, unused))  # a claim may be new
+            planned = await (planner := self._planner()).for_segments(retiring)
+            self._note_silent(planner)
+            books = planned.books
+            needed = planned.records.needed
+            claimed = planned.plan.kept(Stays.ELSEWHERE)  # a claim may be new
+            unused = retiring.keys() - needed - claimed
+            await asyncio.to_thread(self.catalog.keeping.vacate, unused)  # also a new segment that no object has moved to
             if shares_catalog(self.catalog) and not self.only_home:  # its entries on the network still need them
-                await asyncio.to_thread(self.catalog.keeping.queue, unused)
-                ended = {each for each in unused if running(books, each)}
+                ended = {each for each in planned.ending if running(books, each)}
             else:
-                ended = await self._releasing().run(unused)
+                ended = await planner.release(unused)
 
             def note() -> None:
-                late = {each for each in unused if not books.segments[each] and now_ms - retiring[each] < UNREGISTERED_KEPT_MS}
+                late = {at for at in unused if not books.segments.get(at) and now_ms - retiring[at] < UNREGISTERED_KEPT_MS}
                 journal.settle(retiring.keys() - late - claimed - (needed if journal.switching() else set()))
 
             await asyncio.to_thread(note)

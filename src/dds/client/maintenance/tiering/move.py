@@ -29,7 +29,8 @@ from dds.client.maintenance.tiering.holding_proof import check_new_segment
 from dds.client.maintenance.tiering.manifests import copy_manifest, names_segment, note_reencoded
 from dds.client.objects.expiry import UNLISTED_HINT
 from dds.client.objects.home_terms import contents_near, needs_of_home
-from dds.client.objects.removal import Release, unused_rent
+from dds.client.objects.planner import Planner
+from dds.client.objects.removal import unused_rent
 from dds.client.payment.books import read_books
 from dds.client.payment.put_payment import PutPayment
 from dds.client.read.content_blocks import ContentBlocks
@@ -320,8 +321,8 @@ class Move:
         if payment.term:
             segments = [part.row.segment_id for part in parts]
             books = await read_books(payment.ledger, self.network.key.public, segments, self.network.now_ms)
-            release = Release(payment.ledger, self.network.key, self.catalog, self.network)
-            pinned = await release.relied_on_elsewhere(books, segments)
+            planner = Planner(payment.ledger, self.network.key, self.catalog, self.network)
+            pinned = await planner.relied_on_elsewhere(books, segments)
         kept = [
             part.paid
             for part in parts

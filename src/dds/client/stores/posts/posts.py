@@ -19,7 +19,8 @@ from msgspec.structs import replace as replace_fields
 from dds.client.discovery.network import Network
 from dds.client.objects.expiry import RECOVER
 from dds.client.objects.paid import paid_ends
-from dds.client.objects.removal import RemovalPlan, Which, every
+from dds.client.objects.planner import Which, every
+from dds.client.objects.removal import RemovalPlan
 from dds.client.objects.segment_lock import only_packing
 from dds.client.replicated.log.holders import count_denials
 from dds.client.replicated.log.logs import Logs
