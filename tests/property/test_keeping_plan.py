@@ -330,9 +330,7 @@ def test_generated_plans():
             assert_earlier_copies_wait(case, done)
         assert_comes_to_rest(*rounds)
         assert_nothing_is_left_paid(case, third)
-        lost_pins -= {
-            at for at, each in case.segments.items() if UNRECORDED in each.live
-        }  # these rely on claims
+        lost_pins -= {at for at, each in case.segments.items() if UNRECORDED in each.live}  # these rely on claims
         assert_releases_no_more(without_pins(without_vacated(case, lost_vacated), lost_pins), case, first.before)
         seen = {
             "payment": first.plan.payments.keys() - first.refused,

@@ -3,15 +3,18 @@
 import asyncio
 from functools import partial
 from random import Random
+from unittest import mock
 
 import pytest
 
 from dds.apps.cli.content import tier
+from dds.client.maintenance.tiering.move import Move
 from dds.client.payment.put_payment import PutPayment
 from dds.erasure.segment_builder import SegmentBuilder
 from dds.ledger.price_limit import NO_LIMIT
 from dds.ledger_client.client import LedgerClient
 from dds.placement.roles import TERM_OFFERED
+from dds.primitives.errors import UnavailableError
 from harness.sim.tester.changes import Changes
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_erasure import is_readable
@@ -201,6 +204,25 @@ async def transactions_of_a_put(world):
 
 def test_a_put_of_one_segment_takes_two_transactions_whatever_its_term(tmp_path):
     play(transactions_of_a_put, tmp_path)
+
+
+async def interrupted_shortening(world):
+    async def unanswered(*_):
+        raise UnavailableError("no answer")
+
+    it = await village(world, 4, with_content=False, renews=False)
+    photos = await put(it, "photos", "--term", "1y")
+    await world.pass_epochs(2)
+    words = photos["content"], "--to", "custom", "-k", 3, "-m", 1, "--term", "10d", "--yes"
+    with mock.patch.object(Move, "_result", unanswered):
+        assert not (await world.dds(it.home, "tier move", *words)).ok
+    await it.dds(it.home, "tier move", *words)
+    await world.dds(it.home, "doctor")
+    assert (await it.dds(it.home, "stat", photos["content"]))["paid_until_ms"] < world.now_ms() + 20 * 86_400_000
+
+
+def test_the_daily_plan_does_not_undo_the_term_of_a_move_that_had_to_be_repeated(tmp_path):
+    play(interrupted_shortening, tmp_path)
 
 
 async def weakening_move(world):

@@ -51,8 +51,9 @@ if TYPE_CHECKING:
     from dds.client.maintenance.tiering.status import TierStatus
     from dds.client.objects.health import Seen
     from dds.client.objects.listing import ContentRow, HomeList
+    from dds.client.objects.planner import Which
     from dds.client.objects.recovery import RecoveryResult
-    from dds.client.objects.removal import RemovalPlan, Which
+    from dds.client.objects.removal import RemovalPlan
     from dds.client.objects.renewal import RenewalOffer
     from dds.client.payment.renewal_budget import Funded
     from dds.protocol.compaction import CompactionResult
@@ -145,12 +146,12 @@ class ClientSession(ContentWriter):
             moved = await Move(
                 self.network, self._catalog, self._home.spool_dir, note, target, payment, planned, progress
             ).run()
-            if needed is not None and moved.payment is not None:
-                if term:  # it may be shorter than the promise
-                    found = await load_terms(self.network, self._catalog, needed.ledger, [note])
-                    until_ms = found.terms[content].ends_ms or moved.payment.until_ms
+            if needed is not None and term:  # it may be shorter than the promise; also if an interrupted run has moved it all
+                found = await load_terms(self.network, self._catalog, needed.ledger, [note])
+                if until_ms := found.terms[content].ends_ms or (moved.payment and moved.payment.until_ms):
                     await asyncio.to_thread(self._catalog.wanted.promise, {content: until_ms})
                     await asyncio.to_thread(self._catalog.wanted.shorten, content, until_ms)
+            if needed is not None and moved.payment is not None:
                 moved.notes.extend(await needed.extend(moved.payment.until_ms))
         return self._changed(moved)
 
