@@ -122,6 +122,12 @@ class Filling(Objects):
         assert found is not None
         return found
 
+    def _with_returned(self, shown: Layout) -> Layout:
+        """The same disks, with the nodes that have come back since. A put that has run meanwhile may have seen them."""
+        online = {each.number for each in self._shown().disks if each.is_online}
+        disks = [each._replace(is_online=each.is_online or each.number in online) for each in shown.disks]
+        return layout(disks, shown.data_bytes) or shown
+
     def _sure_bytes(self) -> int:
         """The largest put that is well within the free space."""
         return int(WELL_WITHIN_PART * (self._shown().free_bytes - SEGMENT_BYTES))
@@ -171,8 +177,8 @@ class Filling(Objects):
             expect(is_asked, "--yes has accepted the use of the room for repair")
             self._has_repair_room = False
             self._counts["puts into the room for repair"] += 1
-        else:
-            expect(not shown.needs_repair_room, "a put takes the room for repair, and does not say so")
+        elif shown.needs_repair_room:
+            expect(not self._with_returned(shown).needs_repair_room, "a put takes the room for repair, and does not say so")
         if result["parity"] is not None and result["parity"] < shown.usual.m:
             expect(bool(TOOK_WEAKER.search(told)), f"a put gets less parity than {shown.usual}, and does not say so")
             expect(is_asked or shown.fitting == shown.usual, "--yes has accepted lastingly less parity")
