@@ -51,3 +51,10 @@ def test_a_layout_that_is_read_again_vacates_nothing(catalog):
     catalog.replace_copy(b"a", {NEW: NEED})
     assert catalog.terms.needed(SEGMENTS) == {NEW}
     assert not catalog.keeping.vacated()
+
+
+def test_the_daily_plan_examines_the_strongest_promise_of_each_layout(catalog):
+    for cid, segments in (b"b", [OLD, KEPT]), (b"c", [OLD, KEPT]), (b"d", [NEW]), (b"e", None), (b"f", None):
+        put(catalog, cid, segments)
+    catalog.wanted.promise({b"a": 5, b"b": 9, b"c": 7})
+    assert sorted(catalog.wanted.strongest()) == [b"b", b"d", b"e", b"f"]

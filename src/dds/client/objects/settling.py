@@ -10,12 +10,13 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Collection, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager, suppress
-from itertools import chain
+from itertools import batched, chain
 from typing import Final
 
 from dds.client.discovery.network import Network
 from dds.client.objects.abandoned import abandoned_drafts
 from dds.client.objects.erased_segments import limit_erased
+from dds.client.objects.home_terms import CONTENTS_PER_PAGE
 from dds.client.objects.planner import Planner
 from dds.client.objects.renewal import RenewalResult, keep_until
 from dds.client.payment.executor import Executor
@@ -155,9 +156,9 @@ async def doubt_unkept(network: Network, catalog: Catalog, ledger: LedgerClient)
 
     It never resumes a payment that has stopped: the user may have removed the object elsewhere, or cancelled its contract.
     """
-    planner, after = Planner(ledger, network.key, catalog, network), None
-    while page := await asyncio.to_thread(catalog.contents, after=after):
-        planned = await planner.for_objects([each.cid for each in page], only_stated=True)
+    planner = Planner(ledger, network.key, catalog, network)
+    for page in batched(await asyncio.to_thread(catalog.wanted.strongest), CONTENTS_PER_PAGE, strict=False):
+        planned = await planner.for_objects(page, only_stated=True)
         unkept = [
             cid
             for cid, each in planned.records.objects.items()
@@ -165,7 +166,6 @@ async def doubt_unkept(network: Network, catalog: Catalog, ledger: LedgerClient)
             if _is_paid(planned.books, each) and all(running(planned.books, at) for at in each.needs)
         ]
         await asyncio.to_thread(catalog.keeping.doubt, *unkept)
-        after = page[-1]
     return await asyncio.to_thread(catalog.keeping.has_work, network.now_ms())
 
 

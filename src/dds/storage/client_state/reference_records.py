@@ -17,7 +17,8 @@ from dds.primitives.cid import CID
 from dds.protocol import listings
 from dds.protocol.listings import Records
 from dds.protocol.references import Role, encode_references
-from dds.storage.client_state.term_records import TermRecords
+from dds.storage.client_state.needs_index import IS_CURRENT
+from dds.storage.client_state.term_records import OWN_PREFIX, TermRecords
 from dds.storage.disk.database import Database
 from dds.wire.catalog import decode_records, encode
 
@@ -27,6 +28,10 @@ SCHEMA: Final = (
     "CREATE INDEX IF NOT EXISTS wanted_otherwise ON wanted(cid) WHERE NOT is_plain",
     "CREATE TRIGGER IF NOT EXISTS object_unlisted AFTER DELETE ON contents BEGIN DELETE FROM wanted WHERE cid = old.cid; END",
 )
+_STRONGEST: Final = f"""
+SELECT contents.cid, max(until_ms) FROM contents CROSS JOIN wanted USING(cid) LEFT JOIN needs ON {IS_CURRENT}
+WHERE name NOT GLOB ? GROUP BY coalesce(segments, contents.cid)
+"""  # noqa: S608 - a constant
 
 
 def new_id() -> bytes:
@@ -63,6 +68,13 @@ class ReferenceRecords:
         """Return until when each object must stay: its promise, or its end at the last ledger query if that is later."""
         found = {cid: end.ends_ms for cid, end in TermRecords(self._db, self._db.run).ends(only).items()}
         return found | {cid: max(until_ms, found.get(cid, 0)) for cid, until_ms in self.stated(only).items()}
+
+    def strongest(self) -> list[CID]:
+        """List, of the objects with the same needs, the one with the latest promise; and those whose needs are unknown. If
+        these are paid for, all are. The catalog's own objects are left out.
+        """
+        rows = self._db.run("looking up promises", lambda: self._db.execute(_STRONGEST, (OWN_PREFIX + "*",)).fetchall())
+        return [cid for cid, _ in rows]
 
     def promise(self, dates_ms: Mapping[CID, int]) -> None:
         """Record the dates that the user has been told. No promise gets shorter."""
