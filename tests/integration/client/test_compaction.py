@@ -175,8 +175,8 @@ async def test_the_requests_of_a_version_do_not_grow_with_the_segments_that_it_r
         (PutPayment, "register", 1, True),
         (publishing, "takes_manifest", 1, False),
         (publishing, "takes_manifest", 2, True),
-        (Executor, "release", 1, False),
-        (Executor, "release", 1, True),
+        (Executor, "release_pins", 1, False),
+        (Executor, "release_pins", 1, True),
     ],
 )
 async def test_a_run_that_dies_at_any_step_loses_nothing_and_the_next_leaves_nothing_over(

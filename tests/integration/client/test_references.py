@@ -252,7 +252,7 @@ async def test_the_sweep_of_a_replaced_gateway_spares_a_small_blob_that_its_succ
                 if is_packed:
                     await a.posts.pack()
                 await uploads.delete("a" * 64, received.digest)
-                appending = (Executor, "release") if is_packed else (Log, "append")
+                appending = (Executor, "release_pins") if is_packed else (Log, "append")
                 places = {"remove": (a, "remove"), "append": appending, "erase": (uploads, "_withdraw")}
                 before(monkeypatch, *places[step], take_over)
                 await uploads.sweep()
