@@ -54,7 +54,7 @@ async def settle(network: Network, catalog: Catalog, ledger: LedgerClient, *, is
         if contents := await asyncio.to_thread(touched):
             kept = await keep_promises(network, catalog, ledger, contents)
             notes += [
-                f"{row.name} shares data with an object that another home removed or stored again, and "
+                f"{row.name} was paid for less time than was promised, perhaps after a change in another home, and "
                 + ("was renewed" if row.problem is None else f"could not be renewed: {row.problem}; put it again")
                 for row in kept.contents
             ]
@@ -151,8 +151,8 @@ async def keep_promises(network: Network, catalog: Catalog, ledger: LedgerClient
     return result
 
 
-async def doubt_unkept(network: Network, catalog: Catalog, ledger: LedgerClient) -> bool:
-    """Plan for all objects, and leave those that need a payment or a pin to the next `settle`. Returns whether it has work.
+async def doubt_unkept(network: Network, catalog: Catalog, ledger: LedgerClient) -> None:
+    """Plan for all objects, and leave those that need a payment or a pin to the next `settle`.
 
     It never resumes a payment that has stopped: the user may have removed the object elsewhere, or cancelled its contract.
     """
@@ -166,7 +166,6 @@ async def doubt_unkept(network: Network, catalog: Catalog, ledger: LedgerClient)
             if _is_paid(planned.books, each) and all(running(planned.books, at) for at in each.needs)
         ]
         await asyncio.to_thread(catalog.keeping.doubt, *unkept)
-    return await asyncio.to_thread(catalog.keeping.has_work, network.now_ms())
 
 
 def _is_paid(books: LedgerSnapshot, listed: Listed) -> bool:

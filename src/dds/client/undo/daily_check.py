@@ -109,7 +109,23 @@ async def check_releases(
     books = await read_books(ledger, network.key.public, [], network.now_ms)
     client.catalog.check_writable()
     with separately():
+        await _run_plan(client, reading_s)  # first, so that the check sees what it has released
         return await _Check(client, books.notice_epochs * books.params.epoch_ms, reading_s, walk_s_max).run(settle_s)
+
+
+async def _run_plan(client: ClientSession, reading_s: float) -> None:
+    with suppress(DDSError, TimeoutError):  # the check relies on none of it, and reports what stays short
+        async with asyncio.timeout(None if reading_s == inf else reading_s):
+            await doubt_unkept(client.network, client.catalog, client.ledger())
+    if await asyncio.to_thread(client.catalog.keeping.has_work, client.network.now_ms()):
+        await _settle(client)
+
+
+async def _settle(client: ClientSession) -> None:
+    if catalog_mode(client.home).is_on:
+        await client.catalog_sync.sync_unattended()
+    else:
+        await settle_unshared(client.network, client.catalog, client.ledger())
 
 
 class _Wrong(NamedTuple):
@@ -163,8 +179,8 @@ class _Check:
         if self._suspects:
             await asyncio.sleep(settle_s)
             await self._walk_again()
-        if await self._plan_all() or has_spare or self._is_corrected:
-            await self._settle()
+        if has_spare or self._is_corrected:
+            await _settle(self._client)
         await self._tell_short()
         return coverage
 
@@ -474,21 +490,6 @@ class _Check:
             text = f"{_named(short)} is paid for less time than was promised"
             todo = "to extend it, run: dds catalog check --repair"
             await asyncio.to_thread(leave_notice, client.home, SHORT, text, todo, self._network.now_ms())
-
-    async def _plan_all(self) -> bool:
-        """The daily run of the plan comes after the walks, so that they rely on none of it. Returns whether it has work."""
-        client = self._client
-        with suppress(TimeoutError):
-            async with asyncio.timeout_at(self._walk_ends_s):
-                return await doubt_unkept(client.network, client.catalog, client.ledger())
-        return False
-
-    async def _settle(self) -> None:
-        client = self._client
-        if catalog_mode(client.home).is_on:
-            await client.catalog_sync.sync_unattended()
-        else:
-            await settle_unshared(client.network, client.catalog, client.ledger())
 
 
 def _lacks_segments(recorded: Collection[SegmentID] | None, named: Collection[SegmentID]) -> bool:
