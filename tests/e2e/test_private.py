@@ -331,7 +331,9 @@ async def publish_a_site_and_roll_it_back(dds, port, page, tmp_path):
 
 async def renew_and_remove(dds, page, tmp_path):
     def ends():
-        return {row["name"]: row["paid_until_ms"] for row in dds.json("list")["contents"]}
+        """The versions of a site have one name."""
+        rows = dds.json("list")["contents"]
+        return {row["name"]: {each["paid_until_ms"] for each in rows if each["name"] == row["name"]} for row in rows}
 
     before = ends()
     await page.get_by_role("button", name=f"Remove {MARKUP}").click()
