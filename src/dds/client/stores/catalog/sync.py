@@ -411,8 +411,6 @@ class CatalogSync:
             with counting() as spent:
                 notes = await settle(self._network, self._catalog, ledger, is_shared=True)
             self._packs.internal.spent += spent.total()
-            if any(key.startswith(PINS_KEY) and raw for key, raw in (await self._changes()).items()):
-                self._retry()  # until other homes know the plan's pins, their removals release nothing
             return notes
         await asyncio.to_thread(lambda: self._catalog.keeping.note_checked(self._catalog.keeping.doubted()))
         return []
