@@ -130,7 +130,10 @@ class Erasures(Objects):
     async def _remove_plainly(self, home: Host, content: CID) -> None:
         calm = self._users.calm()
         answer = await self._users.dds(home, "rm", cid_text(content), "--yes")
-        if answer.ok and self._users.stayed(calm) and not answer.results[0]["still_readable"]:
+        if not (answer.ok and self._users.stayed(calm)):
+            return
+        result = answer.results[0]  # Python has none, and only warns
+        if not (result["still_readable"] if result else "readable" in answer.stderr):
             if "did not answer" not in answer.stderr and await self._is_served_by_holders(content):
                 raise Violation(f"after its removal, {cid_text(content)} is served by the nodes")
             self._world.history.counts["removals checked"] += 1
