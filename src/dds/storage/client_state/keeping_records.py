@@ -3,7 +3,7 @@
     holds      per running operation and segment that it relies on: the pins that it may have set, if it pays for the segment
     pins       per segment: the pins whose objects this catalog has listed, newest first (ledger/pins.py)
     vacated    per segment and object that has left it, by a removal or for another layout: from when the segment is examined.
-               It is the only evidence for a release, so a segment stays paid if its rows are lost
+               A segment whose rows are lost stays paid until `dds catalog check --repair`
     unchecked  the objects that the next plan examines. The daily plan finds them too
 
 Part of the catalog (catalog.py). Source: docs/spec/catalog.md.

@@ -31,7 +31,7 @@ SCHEMA: Final = (
 _STRONGEST: Final = f"""
 SELECT contents.cid, max(until_ms) FROM contents CROSS JOIN wanted USING(cid) LEFT JOIN needs ON {IS_CURRENT}
 WHERE name NOT GLOB ? GROUP BY coalesce(segments, contents.cid)
-"""  # noqa: S608 - a constant
+"""  # noqa: S608 - it includes only our own IS_CURRENT; the pattern is bound
 
 
 def new_id() -> bytes:
