@@ -13,6 +13,7 @@ from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.runtime.dates import iso_text
 from dds.s3.keys import Keys
+from harness.sim.tester.leaps import delete_expired_in_leaps
 from harness.sim.tester.theft import stores as thief
 from harness.sim.tester.uploads import KEYS
 from harness.sim.tester.world import HOUR_S
@@ -186,3 +187,26 @@ async def a_revocation_is_interrupted_before_it_lists_a_wide_store(world):
 
 def test_a_repeated_revocation_quotes_the_log_in_its_own_class(tmp_path):
     play(a_revocation_is_interrupted_before_it_lists_a_wide_store, tmp_path)
+
+
+async def the_buckets_have_expired(world, is_revoked):
+    it, me = await begin(world, 3, renews=False)
+    await me.put("kept", FILES["logged"], "--term", "1y")
+    backup = await (protect(it) if is_revoked else back_up(it))
+    it.buckets.term = "30d"
+    store, call = await start(it)
+    await call(store.create_bucket("media"))
+    await call(write(store, LATE))
+    await it.buckets.stop()
+    delete_expired_in_leaps(world)
+    await world.leap(50 * 86_400)
+    notes = (await it.dds(it.home, "key revoke laptop --unused" if is_revoked else "key protect", *backup, "--yes"))["notes"]
+    assert "the buckets: the log has expired, and its holders have deleted it" in notes, notes
+    assert await me.get("kept") == FILES["logged"]
+    store, call = await start(it)
+    await call(store.create_bucket("later"))
+
+
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_buckets_that_have_expired_block_no_succession(tmp_path, is_revoked):
+    play(the_buckets_have_expired, tmp_path, is_revoked)

@@ -228,7 +228,10 @@ class _Store:
         if succession.since_ms is None:
             gaps = await index.load()
             self._is_exact = bool(index.view.root.store)
-            self._give_up([*map(str, gaps)] or ([] if self._is_exact or await self._is_unused() else ["the log"]))
+            if gaps or self._is_exact:
+                self._give_up([*map(str, gaps)])
+            else:
+                await self._account_for_missing_root()
         trusted, later = ([], []) if self._is_exact else await self._points()
         if not self._is_exact:
             index, note = await self._read_trusted(trusted)
@@ -256,9 +259,13 @@ class _Store:
     def _open(self, bytes_max: int | None = None) -> InheritedIndex:
         return self._stack.enter_context(closing(InheritedIndex(self._succession, self._old, self._packs, bytes_max)))
 
-    async def _is_unused(self) -> bool:
-        """Whether its first writer has stopped before it wrote anything."""
-        return await self._succession.old.logs.extent(self._old) == (0, 0)
+    async def _account_for_missing_root(self) -> None:
+        """Call it after a read without gaps. Holders that did not answer would have left one, so waiting cannot help."""
+        extent = await self._succession.old.logs.extent(self._old)
+        if extent is None:
+            self._succession.notes.append(f"{self._title}: the log has expired, and its holders have deleted it")
+        elif extent != (0, 0):  # otherwise its first writer stopped before it wrote anything
+            self._give_up(["the log"])
 
     async def _points(self) -> tuple[list[tuple[int, PointNote]], list[tuple[int, PointNote]]]:
         """The restore points that no thief has written, and the others. Each is oldest first, and has its time."""
