@@ -19,7 +19,7 @@ from dds.client.write.publishing import Publishing
 from dds.gateway.publishers import Publishers
 from dds.primitives.cid import cid_of, cid_text, parse_cid
 from dds.primitives.errors import UnavailableError
-from dds.primitives.ids import account_text
+from dds.primitives.ids import account_text, id_text
 from dds.primitives.keys import SigningKey
 from dds.storage.homes.keyfile import load_or_create_key
 from dds.wire.ledger import Loss, ReportLoss
@@ -161,8 +161,7 @@ def test_a_revocation_rebuilds_the_manifests_that_a_thief_has_destroyed(tmp_path
     play(every_manifest_is_forged, tmp_path)
 
 
-async def a_large_tree_is_rebuilt(world):
-    it, _ = await begin(world)
+async def put_with_sections(it):
     publish = Publishing.publish
 
     def in_sections(self, built):
@@ -171,7 +170,12 @@ async def a_large_tree_is_rebuilt(world):
 
     files = {"a": data(1, 2_500_000), "d/b": data(2, 100), "d/c": data(2, 100), "empty": b""}
     with patch.object(Publishing, "publish", in_sections):
-        (true,) = await served(it, await put_folder(it, files, "tree", "--preserve-mode"))
+        return await put_folder(it, files, "tree", "--preserve-mode")
+
+
+async def a_large_tree_is_rebuilt(world):
+    it, _ = await begin(world)
+    (true,) = await served(it, await put_with_sections(it))
 
     async def rebuild(client):
         estate = Succession(client.network.key, client, client, None).estate
@@ -189,6 +193,22 @@ async def a_large_tree_is_rebuilt(world):
 
 def test_rebuilding_finds_the_sections_and_reads_no_chunk(tmp_path):
     play(a_large_tree_is_rebuilt, tmp_path)
+
+
+async def a_rebuilt_body_would_fit_without_sections(world):
+    it, _ = await begin(world, 3)
+    (true,) = await served(it, stored := await put_with_sections(it))
+    backup = await protect(it)
+    await world.next_epoch()
+    await it.dds(it.home, "key revoke laptop --since", await now(world), *backup, "--yes")
+    (found,) = await served(it, stored)
+    assert true.sections and essence(found) == essence(true)
+    (report,) = (await world.dds(it.home, "catalog check")).results
+    assert id_text(true.meta.segments[0].segment_id) not in report["unused"]
+
+
+def test_an_heir_keeps_using_the_sections_that_it_pays_for(tmp_path):
+    play(a_rebuilt_body_would_fit_without_sections, tmp_path)
 
 
 async def each_holder_gets_another_forgery(world):

@@ -22,7 +22,7 @@ from dds.content.dag_links import block_links
 from dds.content.foreign_dag import ForeignDag, kind_of
 from dds.content.nodes import FileNode, parse_node
 from dds.primitives.cid import CID, DAG_CBOR, RAW, codec_of
-from dds.primitives.errors import FormatError, LimitError, NotFoundError
+from dds.primitives.errors import DDSError, FormatError, LimitError, NotFoundError
 from dds.primitives.foreign_cid import inline_block, kept_cid
 from dds.primitives.ids import PublisherID, SegmentID
 from dds.primitives.units import MIB
@@ -87,8 +87,14 @@ class Rebuilding:
             created_ms=0,
             body=body_of(self._runs, self._row),
         )
-        is_large = len(encode_body(manifest.body)) > INLINE_BODY_BYTES_MAX
-        return await self._shortened(manifest) if is_large else (manifest, [manifest.body])
+        if len(encode_body(manifest.body)) > INLINE_BODY_BYTES_MAX:
+            return await self._shortened(manifest)
+        # Its put had more runs, for repeated blocks. If it stored sections, their segment would stay paid for without a use.
+        for at in sorted({*self.listed} - self._used):
+            with suppress(DDSError):
+                if found := await self._with_sections(manifest, at):
+                    return found
+        return manifest, [manifest.body]
 
     def read(self, cid: CID) -> bytes | None:
         """For ForeignDag, which only passes a leaf's bytes on."""
