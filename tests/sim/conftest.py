@@ -12,11 +12,8 @@ from tests.support.memory_disk import factory_in_memory
 
 @pytest.fixture(scope="module")
 def tmp_path_factory(tmp_path_factory, request):
-    """Stories keep their files in memory, as the fault tester does. But `doctor` warns of a home there."""
-    if "doctor" in request.path.read_text():
-        yield tmp_path_factory
-    else:
-        yield from factory_in_memory(tmp_path_factory, request)
+    """Stories keep their files in memory, as the fault tester does."""
+    yield from factory_in_memory(tmp_path_factory, request)
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -17,11 +17,12 @@ from functools import cache
 from importlib import import_module
 from pathlib import Path
 
+from dds.content.anchors import find_anchor
 from dds.ledger.notice import EXPIRED_MS
 from dds.transport.open_files import need_open_files
 from harness.sim.tester import run
 from harness.sim.tester.leaps import delete_expired_in_leaps
-from harness.sim.virtual.system import load_product
+from harness.sim.virtual.system import load_product, substitute
 
 ROOT = Path(__file__).parents[2]
 IMPORT_PATH = os.environ.get("PYTHONPATH")
@@ -67,12 +68,27 @@ def _serve():
     load_product()
     gc.freeze()
     gc.set_threshold(YOUNG_OBJECTS_MAX)
-    while sys.stdin.buffer.peek(1):
-        request = pickle.load(sys.stdin.buffer)
-        if not (child := os.fork()):
-            _in_child(*request)
-        os.write(1, b"%d\n" % child)
-        os.write(1, b"%d\n" % os.waitpid(child, 0)[1])
+    with tempfile.TemporaryDirectory() as anchors:
+        _share_anchors(Path(anchors))
+        while sys.stdin.buffer.peek(1):
+            request = pickle.load(sys.stdin.buffer)
+            if not (child := os.fork()):
+                _in_child(*request)
+            os.write(1, b"%d\n" % child)
+            os.write(1, b"%d\n" % os.waitpid(child, 0)[1])
+
+
+def _share_anchors(directory):
+    """All stories have one seed, so many have the same keys. An anchor depends only on its room, and takes long to derive."""
+
+    @cache
+    def shared(room):
+        if not (file := directory / f"{room.key.hex()}-{room.log_bytes}").exists():
+            (partial := directory / "partial").write_bytes(pickle.dumps(find_anchor(room)))
+            partial.rename(file)
+        return pickle.loads(file.read_bytes())
+
+    substitute((find_anchor, shared))
 
 
 def _in_child(environment, output, module, name, directory, arguments):

@@ -91,7 +91,7 @@ def hide_place(root: Path) -> None:
         return lambda path: spell(path).replace(real, WORKING_DIRECTORY, 1)
 
     resolved = hiding(os.path.realpath)
-    _substitute(
+    substitute(
         (source_of, resolved),
         (typed_path, hiding(typed_path)),
         (directory_identity, lambda directory: os.fsencode(resolved(directory))),
@@ -109,7 +109,7 @@ def install(scheduler: Scheduler, network: Network, seed: int) -> None:
     _streams(scheduler)
     _shared_verdicts()
     _shared_replay()
-    _substitute(
+    substitute(
         (age.encrypt, lambda content, passphrase: content),  # scrypt takes a second
         (age.decrypt, lambda raw, passphrase: raw),
         (loading.loading_modules, nullcontext),
@@ -123,9 +123,9 @@ def patch(owner: object, **values: object) -> None:
         setattr(owner, name, value)
 
 
-def _substitute(*pairs: tuple[object, object]) -> None:
+def substitute(*pairs: tuple[object, object]) -> None:
     """Replace the first of each pair with the second, in every product module that has imported it."""
-    new = {id(old): substitute for old, substitute in pairs}
+    new = {id(old): replacement for old, replacement in pairs}
     for name, module in list(sys.modules.items()):
         if name.startswith("dds."):
             for key, value in vars(module).items():
@@ -136,7 +136,7 @@ def _substitute(*pairs: tuple[object, object]) -> None:
 def _shared_verdicts() -> None:
     """Every machine checks the same signatures and proofs. These functions are pure, so each result is computed once."""
     climb = lru_cache(VERDICTS_CACHED_MAX)(tree._climb)
-    _substitute(
+    substitute(
         (keys.verify, lru_cache(VERDICTS_CACHED_MAX)(keys.verify)),
         (tree.bucket_of, lru_cache(VERDICTS_CACHED_MAX)(tree.bucket_of)),
         (tree._climb, lambda bucket, leaf, siblings: climb(bucket, leaf, tuple(siblings))),
@@ -251,7 +251,7 @@ def _files(scheduler: Scheduler) -> None:
         return db
 
     patch(file_cache, is_settled=lambda times_ns, now_ns: True)  # files have real times, and a command outlasts their tick
-    patch(mounts, _WITH_MAPPED_TIMES=mounts._WITH_CHANGE_TIMES)
+    patch(mounts, _WITH_MAPPED_TIMES=mounts._WITH_CHANGE_TIMES, _IN_MEMORY=frozenset())  # memory stands in for a disk
     patch(fcntl, flock=lock)
     patch(sqlite3, connect=open_database)
     patch(os, getpid=lambda: PID, chdir=lambda path: None, fsync=lambda file: None, fdatasync=lambda file: None)
@@ -267,7 +267,7 @@ def _sockets(scheduler: Scheduler, network: Network) -> None:
 
     patch(socket.socket, __init__=refuse)
     patch(ConnectionLender, jobs=lambda self: {})  # over a Unix socket
-    _substitute(
+    substitute(
         (tls_socket.connect, network.connect),
         (tls_socket.start_tls, network.start_tls),
         (listener._listen, network.listen),
@@ -303,4 +303,4 @@ class _Stream(io.TextIOBase):
 def _streams(scheduler: Scheduler) -> None:
     patch(sys, stdin=io.StringIO(), stdout=_Stream(lambda: scheduler.current.stdout))
     patch(sys, stderr=_Stream(lambda: scheduler.current.stderr))
-    _substitute((logs.log_to_file, lambda path, level: None), (logs.stop_logging, lambda handler: None))
+    substitute((logs.log_to_file, lambda path, level: None), (logs.stop_logging, lambda handler: None))
