@@ -112,6 +112,30 @@ def test_what_others_need_stays_readable_and_the_removal_says_so(tmp_path):
     play(others_need_it, tmp_path)
 
 
+async def another_home_has_an_unsent_put(world):
+    me = await begin(world)
+    part = data(1, 1_100_000)
+    folder = me.users.write({"a": part, "b": data(2)}, "album")
+    album = (await me.dds(me.home, "put", folder, "--yes"))["content"]
+    photo = (await me.put("photo", data(3)))["content"]
+    await me.dds(me.home, "catalog sync")
+    await me.dds(laptop := me.other_home("laptop"), "catalog sync")
+    await me.dds(laptop, "catalog off")
+    assert (await me.put("part", part, home=laptop))["reused_bytes"]
+    await me.put("copy", data(3), home=laptop)
+    assert (await me.dds(me.home, "rm", album, photo, "--yes"))["still_readable"].keys() == {album, photo}
+    await me.dds(me.home, "catalog sync")
+    assert await readable(me, album, photo) == [True, True]
+    await me.dds(laptop, "catalog sync")
+    await me.dds(me.home, "catalog sync")
+    assert await readable(me, album, photo) == [False, True]
+    assert [await me.get("part", laptop), await me.get("copy", laptop)] == [part, data(3)]
+
+
+def test_an_object_goes_offline_once_the_catalog_shows_that_no_other_home_needs_it(tmp_path):
+    play(another_home_has_an_unsent_put, tmp_path)
+
+
 async def a_late_withdrawal(world):
     me = await begin(world)
     photo = (await me.put("photo", data(1), *ON_EVERY_NODE))["content"]

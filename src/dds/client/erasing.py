@@ -14,6 +14,7 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.erased_segments import limit_erased
+from dds.client.objects.settling import shares_catalog
 from dds.client.objects.withdrawing import NeededElsewhereError, Withdrawal
 from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.reader import silent
@@ -113,6 +114,7 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
 
     async def withdraw(cid: CID) -> None:
         work = Withdrawal(client.network, catalog, cid, queued[cid])
+        is_deferred = False
         if not await asyncio.to_thread(catalog.references, cid):
             try:
                 await work.run()
@@ -120,8 +122,9 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
                 if cid in erased or not isinstance(error, NeededElsewhereError):
                     result.problems[cid] = error.message
                     return
-                work.stays = f"it stays readable, because {error.message}"  # until that home removes it
+                work.stays = f"it stays readable, because {error.message}"
                 work.is_readable = True
+                is_deferred = shares_catalog(catalog)  # which shows whether that is so, once the other home has synchronized
             if work.withdrawn_ms:  # a holder that has missed the withdrawal must not bring it back here
                 through_ms = min(max(work.withdrawn_ms), queued[cid])  # a thief may have dated a former key's
                 await asyncio.to_thread(catalog.removed.note_withdrawn, cid, through_ms, client.network.now_ms())
@@ -133,7 +136,8 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
         if work.is_logged:
             logged.append(cid)
             return
-        await asyncio.to_thread(catalog.removed.end_withdrawal, cid, queued[cid])
+        if not is_deferred:
+            await asyncio.to_thread(catalog.removed.end_withdrawal, cid, queued[cid])
         result.done.append(cid)
         result.staying |= {cid: work.stays} if work.stays else {}
         result.readable |= {cid} if work.is_readable else set()
