@@ -74,10 +74,7 @@ class Successions:
         since = await self._draw_time()
         revocation = Revocation(since, self._random.choice(ERASED) if since else None)
         before = await self._calm_listing(self._random.choice(user.homes))
-        released = frozenset(self._world.history.released)
         told = await self._revoke(revocation)
-        if since and UNLISTED in told:
-            user.taken_back = released
         self._counts["revocations with --no-erased"] += revocation.with_erased is False
         for site in user.promises.sites.values():  # their build keys are revoked too
             self._users.builders.pop(site, None)
@@ -115,9 +112,12 @@ class Successions:
             told.append(json.dumps(answer.results) + answer.stderr)
             return answer
 
+        released = frozenset(self._world.history.released)
         self._revoked = self._user.account
         await self._complete("key revoke", attempt)
         self._revoked = ""
+        if revocation.since and UNLISTED in "".join(told):
+            self._user.taken_back = released
         return "".join(told)
 
     async def _revoke_once(self, revocation: Revocation, kill_after_s: float | None) -> Answer:
