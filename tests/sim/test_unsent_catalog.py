@@ -98,6 +98,31 @@ async def a_client_sends_a_backup_whose_failure_was_handled(world):
     assert await names_in_a_new_home(it) == {folder.name}
 
 
+async def the_next_client_sends_what_a_killed_one_has_left(world):
+    async def killed():
+        async with Client(it.home.home.root) as client:
+            await client.put(PHOTO, name="photo", max_cost="1")
+            await wait()
+
+    async def restarted():
+        async with Client(it.home.home.root):
+            await asyncio.sleep(10)
+            await wait()
+
+    async def wait():
+        is_waiting.set()
+        await asyncio.Event().wait()
+
+    it, _ = await begin(world)
+    for script, expected in (killed, set()), (restarted, {"photo"}):
+        is_waiting = asyncio.Event()
+        program = world.embed(it.home, "worker")
+        program.process.create_task(script())
+        await is_waiting.wait()
+        program.process.end()
+        assert await names_in_a_new_home(it) == expected
+
+
 @pytest.mark.parametrize(
     "story",
     [
@@ -105,6 +130,7 @@ async def a_client_sends_a_backup_whose_failure_was_handled(world):
         a_client_sends_its_changes_within_seconds_and_after_an_outage,
         closing_a_client_fails_unless_it_has_failed_already,
         a_client_sends_a_backup_whose_failure_was_handled,
+        the_next_client_sends_what_a_killed_one_has_left,
     ],
 )
 def test_unsent_catalog(story, tmp_path):

@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final, Self
@@ -22,8 +22,9 @@ from dds.client.undo.schedule import is_overdue
 from dds.client.waiting import parse_wait_ms, when_online
 from dds.ledger_client.spending import Priced
 from dds.primitives.amounts import parse_rate
-from dds.primitives.errors import TOLD, ConfigError, InputError, InsufficientBalance
+from dds.primitives.errors import TOLD, ConfigError, DDSError, InputError, InsufficientBalance
 from dds.runtime.workers import Wait, Worker, in_background
+from dds.storage.homes.catalog_mode import catalog_mode
 from dds.storage.homes.home import Home, home_path, setup_hint
 
 CONNECT_HINT: Final = "run 'dds network join INVITATION' or 'dds devnet up', or name another home: Client(home) or DDS_HOME"
@@ -32,6 +33,13 @@ OVERDUE_EVERY_S: Final = 600.0  # between an open client's looks whether the dai
 
 def silent(progress: Progress) -> None:
     """The default progress callback."""
+
+
+async def _send_leftovers(client: core.ClientSession) -> None:
+    """A program that was killed soon after a put has left its change unsent."""
+    with suppress(DDSError):  # reads need no catalog
+        if catalog_mode(client.home).is_on and not client.catalog.refusal and await client.catalog_sync.pending():
+            client.batching.start()
 
 
 async def _catch_up(client: core.ClientSession) -> None:
@@ -103,6 +111,7 @@ class Connection:
         self._core.network.client.limit_rate(self._bytes_per_s_max)
         try:
             await self._core.network.connections.open()
+            await _send_leftovers(self._core)
         except BaseException as error:
             await self.__aexit__(type(error))
             raise

@@ -28,6 +28,10 @@ class SyncScheduler:
         if self._home is not None and not catalog_mode(self._home).is_on:
             return
         self.is_required |= not is_on_ledger
+        self.start()
+
+    def start(self) -> None:
+        """Schedule a synchronization whose failure does not fail this session."""
         self._is_due = True
         if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())
