@@ -25,7 +25,7 @@ from dds.primitives.cid import CID
 from dds.primitives.errors import UnavailableError
 from dds.primitives.ids import NodeID, SegmentID
 from dds.primitives.keys import SigningKey
-from dds.protocol.keeping import may_be_claimed, released_end, running
+from dds.protocol.keeping import live_pins, may_be_claimed, released_end, running
 from dds.protocol.keeping_plan import Listed, Pins, Plan, Records, Stays, plan
 from dds.protocol.references import Reference
 from dds.protocol.restoring import paused_ms_max
@@ -153,6 +153,8 @@ class Planner:
             planned = await self.for_segments(segments, going, which)
             books, ending = planned.books, planned.ending
             forgotten = set() if may_be_reused else ending
+            # A later plan does not know that a segment is exclusive, and would take its pins for another home's.
+            waiting = await self._live_pins(planned.plan.kept(Stays.HELD).intersection(self.exclusive))
             await asyncio.to_thread(catalog.compaction.note_releasing, forgotten)
             await Executor(self.ledger, self.key).release_pins(planned.plan.releases)
 
@@ -164,6 +166,7 @@ class Planner:
                 kept_ms = {at: epoch_begins_ms(books.params, released_end(books, at)) for at in ending}
                 catalog.removed.note_released(kept_ms, self._now_ms() - paused_ms_max(books))
                 keeping.forget_pins({at: planned.records.pins.known.get(at, ()) for at in ending})
+                keeping.set_pins(waiting)
                 needed = catalog.terms.needed(segments) - planned.plan.kept(Stays.ONLY_COPY)
                 keeping.forget_vacated({*forgotten, *needed, *spared})
 
@@ -194,6 +197,12 @@ class Planner:
     async def _pins(self, segments: Collection[SegmentID]) -> Pins:
         known = await asyncio.to_thread(self.catalog.keeping.pins, segments)
         return Pins(self.key.public, known, set(segments if self.only_home else self.exclusive))
+
+    async def _live_pins(self, segments: Collection[SegmentID]) -> dict[SegmentID, list[bytes]]:
+        if not segments:
+            return {}
+        books = await read_books(self.ledger, self.key.public, sorted(segments), self._now_ms)
+        return {at: sorted(pins) for at in segments if (pins := live_pins(books, self.key.public, at))}
 
     async def _claimed(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> set[SegmentID]:
         """Return the segments that another home has claimed, or may have."""
