@@ -21,6 +21,7 @@ async def a_script_must_save_its_keys_first(world):
     assert (await world.pay(account)).ok
     folder = it.users.write({"a.jpg": PHOTO}, "photos")
     await it.dds(home, "put", folder, "--private", "--yes")  # a history, but not a backup
+    await it.dds(home, "catalog sync")  # or the client below would send that put's entry, and pay for the catalog
     balance = (await it.dds(home, "wallet show"))["balance"]
     refused = await world.dds(home, "backup", folder, "--yes")
     assert refused.status == exits.BAD_INPUT and "dds key backup FILE" in refused.stderr
