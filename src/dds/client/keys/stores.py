@@ -260,9 +260,12 @@ class _Store:
         return self._stack.enter_context(closing(InheritedIndex(self._succession, self._old, self._packs, bytes_max)))
 
     async def _account_for_missing_root(self) -> None:
-        """Call it after a read without gaps. Holders that did not answer would have left one, so waiting cannot help."""
-        extent = await self._succession.old.logs.extent(self._old)
-        if extent is None:
+        """Call it after a read without gaps. That has asked the holders of a log that the ledger shows as expired. A log that
+        the ledger does not show at all may have been lost in a rollback, so only the owner may give it up.
+        """
+        logs = self._succession.old.logs
+        extent = await logs.extent(self._old)
+        if extent is None and await logs.has_lapsed(self._old):
             self._succession.notes.append(f"{self._title}: the log has expired, and its holders have deleted it")
         elif extent != (0, 0):  # otherwise its first writer stopped before it wrote anything
             self._give_up(["the log"])
