@@ -49,10 +49,17 @@ def reuse_cost(terms: PutTerms, chain: Chain, segment: Segment, reused: Reused, 
     return seals + (0 if step is None else step.cost.total)
 
 
-def sealing_cost(terms: PutTerms, segment: Segment, stripes: int, price: int) -> int:
-    sealed = next((each.sealed for each in segment.sponsors if each.contract in terms.payers), 0)
-    size = rent.sponsored_bytes(segment.stripes, stripes & ~sealed)
-    return rent.quote(terms.params, [size], first_term_price(price, terms.epochs) - price, terms.epochs).total
+def sealing_cost(terms: PutTerms, segment: Segment, stripes: int, today: int) -> int:
+    """Estimated as the payment is bounded (sealing.py), since that bound must fit the quote: at the highest price that the
+    put allows, and with the sponsorship's new price rounded up for all its stripes.
+    """
+    own = next((each for each in segment.sponsors if each.contract in terms.payers), None)
+    if not (size := rent.sponsored_bytes(segment.stripes, stripes & ~(own.sealed if own else 0))):
+        return 0
+    price = max(terms.price, today)
+    surcharge = rent.quote(terms.params, [size], first_term_price(price, terms.epochs) - price, terms.epochs)
+    sponsored_bytes = rent.sponsored_bytes(segment.stripes, stripes | (own.stripes if own else 0))
+    return surcharge.total + rent.quote(terms.params, [sponsored_bytes], 1, terms.epochs).total
 
 
 def wanted_stripes(segment: Segment, record: EncodingRecord, stripes: set[int]) -> int:
