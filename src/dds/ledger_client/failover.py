@@ -9,15 +9,20 @@ Source: docs/spec/ledger.md, "Several hosts".
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections import deque
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final, TypeVar
 
-from dds.ledger_client.outage import waited_for_link
+from dds.ledger_client.outage import is_silence, waited_for_link
+from dds.ledger_client.silence import Silence
 from dds.primitives.errors import PeerRefused, PeerTimeout, PeerUnreachable, RemoteError
-from dds.primitives.ids import NodeID
+from dds.primitives.ids import NodeID, id_text
+from dds.runtime.logs import TOLD
 from dds.runtime.tasks import cancel_all
+from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.client import PeerClient
 from dds.wire.codec import Message
 from dds.wire.ledger_api import IN_SYNC_QUERY, SIGNED_HEAD_BYTES_MAX, StaleHost
@@ -29,6 +34,8 @@ MOVE_ATTEMPTS_MAX: Final = 6  # while the former hosts have stopped and the new 
 SEND_PAUSE_S: Final = 0.25  # before the second round; doubled each time
 HEDGE_FACTOR: Final = 3  # times the duration of recent requests: on a slow link every host is slow
 RECENT_REQUESTS: Final = 3
+SILENT_READ_S: Final = 3.0  # the timeout of a small read while the ledger is known to be silent
+STILL_TRYING: Final = "the ledger does not answer; trying again"
 AWAY_HINT: Final = (
     "check that the ledger host is running ('dds service start' on its machine) and that its port is open. On its LAN, "
     "a router without hairpin NAT needs a local DNS entry for it. If it is gone for good, the nodes' operators "
@@ -79,11 +86,14 @@ class Failover:
         self._peers, self.order = peers, list(hosts)
         self._took_s: deque[float] = deque(maxlen=RECENT_REQUESTS)
         self.look_for_hosts: Callable[[bool], Awaitable[object]] | None = None  # see HostFollower.look_if_due
+        self.silence: Silence | None = None  # None in daemons, for which nobody waits
 
     def prefer(self, host: NodeID) -> None:
         self.order.sort(key=lambda each: each != host)
 
-    async def ask(self, request: Callable[[HostLink], Awaitable[T]], usable: Collection[NodeID], hedge_s: float) -> T:
+    async def ask(
+        self, request: Callable[[HostLink], Awaitable[T]], usable: Collection[NodeID], hedge_s: float, *, is_small_read: bool
+    ) -> T:
         """Return the first result of `request` from a `usable` host. Another host is asked after each `hedge_s` without one.
 
         Raises:
@@ -91,11 +101,15 @@ class Failover:
             HostsChanged: `order` has other hosts now.
         """
         failures, outages, hosts = 0, 0, set(self.order)
+        was_silent = is_small_read and self.silence is not None and self.silence.is_recent(wall_clock_ms())
         while True:
+            is_brief = was_silent and not failures and not outages
             try:
-                return await self._round(request, [host for host in self.order if host in usable], hedge_s)
+                asking = partial(self._briefly, request) if is_brief else request
+                return await self._round(asking, [host for host in self.order if host in usable], hedge_s)
             except _AllFailed as failed:
                 errors = failed.errors
+            self._note_silence(errors)
             if self.look_for_hosts is not None and not all(map(is_missing, errors)):
                 await self.look_for_hosts(any(map(is_moved, errors)))
             if hosts != set(self.order):
@@ -104,10 +118,27 @@ class Failover:
                 outages += 1
                 continue
             error = _best_error(errors)
+            if is_brief and is_silence(errors):
+                raise _explained(error, len(usable))
             if failures + 1 >= (MOVE_ATTEMPTS_MAX if is_moved(error) else SEND_ATTEMPTS_MAX if _is_transient(error) else 1):
+                if self.silence is not None and is_silence(errors):
+                    self.silence.failed_ms = wall_clock_ms()
                 raise _explained(error, len(usable))
             await asyncio.sleep(SEND_PAUSE_S * 2**failures)
             failures += 1
+
+    async def _briefly(self, request: Callable[[HostLink], Awaitable[T]], link: HostLink) -> T:
+        timeout_s = max(SILENT_READ_S, HEDGE_FACTOR * max(self._took_s, default=0.0))
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await request(link)
+        except TimeoutError:
+            raise PeerTimeout(f"no reply within {timeout_s:.0f} s", peer=id_text(link.host)) from None
+
+    def _note_silence(self, errors: Collection[RemoteError]) -> None:
+        if self.silence is not None and is_silence(errors) and not self.silence.is_reported:
+            self.silence.is_reported = True
+            logging.getLogger(TOLD).warning(STILL_TRYING)
 
     async def _round(self, request: Callable[[HostLink], Awaitable[T]], hosts: Sequence[NodeID], hedge_s: float) -> T:
         """Ask each host once. A host that is out of sync is asked again last, since without a quorum only old state exists."""
@@ -132,6 +163,8 @@ class Failover:
                             waiting.append(replace(link, in_sync=False))
                     else:
                         self._took_s.append(loop.time() - began_s)
+                        if self.silence is not None:
+                            self.silence.end()
                         self.prefer(link.host)
                         return result
         finally:

@@ -41,6 +41,11 @@ def surviving_outages() -> Iterator[None]:
         _operation.reset(token)
 
 
+def is_silence(errors: Collection[RemoteError]) -> bool:
+    """Whether each came from waiting in vain, and none from a refusal."""
+    return all(isinstance(error, PeerTimeout) or error.fields.get("silent") for error in errors)
+
+
 async def waited_for_link(link: Link, errors: Collection[RemoteError], outages: int) -> bool:
     """Whether `errors`, one for each host, came from an outage that may be over. `outages`: earlier ones of this request.
 
@@ -48,11 +53,10 @@ async def waited_for_link(link: Link, errors: Collection[RemoteError], outages: 
         LinkDown: it lasts too long.
     """
     operation = _operation.get(None)
-    is_silence = all(isinstance(error, PeerTimeout) or error.fields.get("silent") for error in errors)
     if operation is None or not operation.may_wait:
         return False
     try:
-        if is_silence and outages < OUTAGES_MAX and await link.wait_online(_tell):
+        if is_silence(errors) and outages < OUTAGES_MAX and await link.wait_online(_tell):
             return True
     except LinkDown:
         operation.may_wait = False  # cleaning up after this failure does not wait again

@@ -37,6 +37,7 @@ from dds.ledger_client.heads import LedgerFork, TrustedHeads, broken
 from dds.ledger_client.own_copy import LAG_MS_MAX, OwnCopy, may_lag
 from dds.ledger_client.prefetch import NodeNumbers, Wanted
 from dds.ledger_client.results import LedgerEvent
+from dds.ledger_client.silence import Silence, command_silence
 from dds.ledger_client.survey import Survey
 from dds.primitives.errors import FormatError, NotFoundError, PeerRefused, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID
@@ -122,6 +123,10 @@ class LedgerReader:
             self.trust_former(self.follower.all_keys)
         heads.change_hosts(list(hosts), trust.signers.quorum)
         self._failover.order = list(hosts)
+
+    def serve_user(self) -> None:
+        """Say when the ledger is silent, and do not let each read wait for it in full."""
+        self._failover.silence = command_silence.get(None) or Silence()
 
     def trust_former(self, keys: frozenset[bytes]) -> None:
         """Accept past heads and checkpoints that these have signed."""
@@ -464,11 +469,15 @@ class LedgerReader:
         rollbacks = self.rollbacks
         self.survey.start_if_due()
         await self.survey.settle_dispute()
+
+        def ask() -> Awaitable[T]:
+            return self._failover.ask(request, self._heads.trusted, hedge_s, is_small_read=hedge_s == READ_HEDGE_S)
+
         try:
-            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+            return await ask()
         except LedgerFork:
             await self.survey.settle_dispute()
-            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+            return await ask()
         except RemoteError:
             newest = self._heads.newest
             if (
@@ -480,7 +489,7 @@ class LedgerReader:
                 self._start_over(newest)
             if rollbacks == self.rollbacks:
                 raise
-            return await self._failover.ask(request, self._heads.trusted, hedge_s)
+            return await ask()
         finally:
             self.survey.answered.set()
 

@@ -176,6 +176,7 @@ class Network:
             home = Home(Path(self._config.directory))
             if self._config.directory and home.config_file.exists():  # not a node's directory
                 self._ledgers[address].fees.catalog_file = home.catalog_file
+                self._ledgers[address].serve_user()
         return self._ledgers[address]
 
     @cached_property

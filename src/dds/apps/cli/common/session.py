@@ -27,6 +27,7 @@ from dds import platforms
 from dds.apps.cli.common import exits, parser
 from dds.apps.cli.common.linux_only import check_command
 from dds.apps.cli.common.missing_units import with_units
+from dds.ledger_client.silence import Silence, command_silence
 from dds.primitives.amounts import is_decimal_size, parse_rate, parse_size
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError, DDSError
@@ -55,6 +56,7 @@ class Session:
     bytes_per_s_max: int = 0  # --limit-rate; 0: none
     overdue: list[Home] = dataclasses.field(default_factory=list, compare=False, kw_only=True)  # its daily check, if any
     unsent: list[DDSError] = dataclasses.field(default_factory=list, compare=False, kw_only=True)  # raised after the output
+    ledger_silence: Silence = dataclasses.field(default_factory=Silence, compare=False, kw_only=True)
     is_warm: ClassVar[bool] = False  # True in the fork server (warm.py)
 
     def open_home(self, *, create: bool = False) -> Home:
@@ -319,6 +321,7 @@ def with_client(
         from dds.client.waiting import when_online
 
     async def work() -> T:
+        command_silence.set(session.ledger_silence)
         connect = partial(open_client, home, region=region, grant=grant, via_daemon=Session.is_warm)
         teller = dataclasses.replace(session, quiet=session.quiet and not sys.stderr.isatty())
         async with when_online(connect, wait_ms, teller.say) as client:
