@@ -1,7 +1,11 @@
 """What a home does before it has heard of another home's change neither loses data nor undoes a removal."""
 
+import asyncio
+from unittest.mock import patch
+
 import pytest
 
+from dds.client.replicated.heads.heads import Heads
 from dds.ledger.records import Course
 from harness.sim.tester.world import DAY_S
 from tests.sim.test_complete_copies import Photographer
@@ -53,3 +57,43 @@ async def a_move_with_a_short_term(world):
 
 def test_a_move_does_not_shorten_what_another_home_has_come_to_share(tmp_path):
     play(a_move_with_a_short_term, tmp_path)
+
+
+async def a_renewal_races_a_removal(world, is_renewal_first):
+    async def end_ms(home):
+        (row,) = (await it.dds("list", "--no-health", home=home))["contents"]
+        return row["paid_until_ms"]
+
+    async def renew():
+        await it.dds("renew", content, "--term", "1y", "--yes", home=other)
+        promised.append(await end_ms(other))
+
+    async def update_after_the_renewal(*arguments, **named):
+        racing.stop()
+        await others.put(None)
+        await others.join()
+        return await Heads.update(*arguments, **named)
+
+    it, promised, others = await Photographer().begin(world, is_backed_up=True), [], asyncio.Queue()
+    content = await it.add(a=400_000)
+    other = await it.users.restore(it.user)
+    await end_ms(other)
+    await it.dds("catalog off", home=other)  # as if it had read the catalog just before the removal
+    await renew()
+    if is_renewal_first:
+        (racing := patch.object(Heads, "update", update_after_the_renewal)).start()
+        removing = asyncio.ensure_future(it.dds("rm", content, "--yes"))
+        await others.get()
+        await it.dds("catalog sync", home=other)
+        others.task_done()
+        await removing
+    else:
+        await it.dds("rm", content, "--yes")
+        await it.dds("catalog sync", home=other)
+    await it.dds("restore", content, "--yes")
+    assert await end_ms(it.home) >= promised[0]
+
+
+@pytest.mark.parametrize("is_renewal_first", [True, False])
+def test_a_restore_gives_the_date_of_a_renewal_that_the_removal_did_not_know(is_renewal_first, tmp_path):
+    play(a_renewal_races_a_removal, tmp_path, is_renewal_first)

@@ -49,11 +49,11 @@ def merge_pins(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> 
 
 
 def merge_tombstones(base: bytes | None, ours: bytes | None, theirs: bytes | None) -> bytes | None:
-    """Where both homes have changed one, an erasure wins, and then the later removal."""
+    """Where both homes have changed one, an erasure wins, then the later removal, and then the later promise."""
 
-    def rank(raw: bytes) -> tuple[bool, int]:
+    def rank(raw: bytes) -> tuple[bool, int, int]:
         tombstone = decode_tombstone(raw)
-        return tombstone.is_erased, tombstone.removed_ms
+        return tombstone.is_erased, tombstone.removed_ms, tombstone.entry.promised_ms
 
     if base in (ours, theirs):
         return theirs if ours == base else ours

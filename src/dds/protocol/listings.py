@@ -163,10 +163,24 @@ def merge(base: Listing | None, ours: Listing | None, theirs: Listing | None, re
     return replace(merged, references=references, versions=notes, lacks_references=False)
 
 
+def overruled_renewals(base: Listing, ours: Listing | None, theirs: Listing | None, merged: Listing | None) -> dict[Owner, int]:
+    """The dates to which one side has renewed references that the other has removed."""
+    renewed = _renewed(base.references, (one for each in (ours, theirs) if each for one in each.references))
+    listed = {key_of(each) for each in (merged.references if merged else ())}
+    return {
+        key_of(each): each.until_ms for each in sorted(renewed, key=lambda each: each.until_ms) if key_of(each) not in listed
+    }
+
+
+def _renewed(base: Records, records: Iterable[ReferenceRecord]) -> list[ReferenceRecord]:
+    before = {each.id: each.until_ms for each in base}
+    return [each for each in records if each.id in before and each.until_ms > before[each.id] + ROUNDING_MS]
+
+
 def _with_dates(merged: Records, base: Records, ours: Records, theirs: Records) -> Records:
     """A renewal outlasts a shortening or a repeated put that did not know of it. In version 1, a shortening has no revision."""
     before, there = ({each.id: each.until_ms for each in side} for side in (base, theirs))
-    renewed = [each for each in (*ours, *theirs) if each.id in before and each.until_ms > before[each.id] + ROUNDING_MS]
+    renewed = _renewed(base, (*ours, *theirs))
     listed = {each.id for each in merged}
 
     def stands_for(record: ReferenceRecord, other: ReferenceRecord) -> bool:

@@ -42,6 +42,11 @@ def as_erased(tombstone: Tombstone, segments: Iterable[SegmentID]) -> Tombstone:
     return replace(tombstone, is_erased=True, erased_from=tuple(sorted({*tombstone.erased_from, *segments})))
 
 
+def as_renewed(tombstone: Tombstone, until_ms: int) -> Tombstone:
+    reference = reference_of(tombstone)
+    return replace(tombstone, entry=_alone(tombstone.entry, reference._replace(until_ms=max(reference.until_ms, until_ms))))
+
+
 def is_outdated(tombstone: Tombstone, entry: Entry) -> bool:
     """Whether the object was put again after this removal. The second comparison guards against another home's clock."""
     return entry.put_ms > tombstone.removed_ms and entry.put_ms > tombstone.entry.put_ms

@@ -31,11 +31,12 @@ from dds.protocol.listings import (
     listing_in,
     merge,
     misread_ids,
+    overruled_renewals,
     references_in,
     union,
 )
-from dds.protocol.references import Role, puts
-from dds.protocol.restoring import as_erased, is_outdated, lost_names
+from dds.protocol.references import Owner, Role, puts
+from dds.protocol.restoring import as_erased, as_renewed, is_outdated, lost_names, reference_of
 from dds.storage.client_state.keeping_records import KeepingRecords
 from dds.storage.client_state.listing_rows import ListingRows
 from dds.storage.client_state.reference_records import ReferenceRecords
@@ -93,6 +94,7 @@ class _Merging:
     now_ms: int
     released: set[SegmentID]  # by this home
     overruled: dict[CID, Entry] = field(default_factory=dict)  # the repacks of objects that turn out to be removed
+    renewed: dict[CID, dict[Owner, int]] = field(default_factory=dict)  # and the later dates of such references
 
 
 class SyncState:
@@ -198,6 +200,10 @@ class SyncState:
                     count += self._merge_object(CID(key[1:]), value, value, merging)
             for cid, entry in merging.overruled.items():
                 self._extend_removal(cid, entry, now_ms)
+            for cid, dates_ms in merging.renewed.items():  # a restore gives the date that the renewal has printed
+                for each in self._tombstones.of(cid):
+                    if until_ms := dates_ms.get(reference_of(each).key):
+                        self._tombstones.add([as_renewed(each, until_ms)])
             self.adopt(own)
             self._set("root", encode(root))
             return count
@@ -414,6 +420,8 @@ class SyncState:
         self._vacate_replaced(cid, ours, theirs, merged)
         if merged is None and base and (left := ours or theirs) and left.layout.needs not in (None, base.layout.needs):
             merging.overruled[cid] = entry_of(left)
+        if base and (dates_ms := overruled_renewals(base, ours, theirs, merged)):
+            merging.renewed[cid] = dates_ms
         if merged == ours:
             return False
         self._rows.write(cid, merged)
