@@ -9,12 +9,16 @@ from dds import Client
 from dds.apps.cli.common import exits
 from dds.client.replicated.heads.heads import Heads
 from dds.client.stores.catalog.schedule import RETRY_S_MAX
-from dds.client.stores.catalog.sync import UNSENT
-from dds.primitives.errors import UnavailableError
+from dds.client.stores.catalog.sync import UNPAID, UNSENT
+from dds.client.stores.packs import InternalPacks
+from dds.primitives.errors import PeerUnreachable, UnavailableError
+from dds.storage.client_state.catalog import Catalog
+from dds.storage.client_state.sync_state import SyncState
 from tests.sim.test_carrying_over import begin, say
 from tests.support.virtual_time import play
 
 PHOTO = bytes(range(256)) * 400  # too large for a post
+YEAR_MS = 365 * 86_400_000
 
 
 def no_updates():
@@ -123,9 +127,33 @@ async def the_next_client_sends_what_a_killed_one_has_left(world):
         assert await names_in_a_new_home(it) == expected
 
 
+async def the_ledger_goes_away_before_the_catalog_is_extended(world):
+    def no_extension():
+        return patch.object(InternalPacks, "prepay", side_effect=PeerUnreachable("the ledger does not answer", peer="host"))
+
+    async def script():
+        async with Client(it.home.home.root) as client:
+            with no_extension():
+                await client.put(PHOTO[::-1], name="second", term="9y", max_cost="1")
+                await asyncio.sleep(10)
+            await asyncio.sleep(30)
+            with Catalog(it.home.home.catalog_file) as catalog:
+                ends_ms = [each.ends_ms for each in SyncState(catalog.database).own().values()]
+            assert min(ends_ms) > world.now_ms() + 9 * YEAR_MS
+
+    it, _ = await begin(world, 3)
+    folder = it.users.write({"short": PHOTO[1:], "long": PHOTO}, "photos")
+    await it.dds(it.home, "put", folder / "short", "--yes")
+    with no_extension():
+        assert UNPAID in await say(it, "put", folder / "long", "--term", "5y", "--yes", status=exits.UNAVAILABLE)
+        await say(it, "catalog sync", status=exits.UNAVAILABLE)
+    await world.embed(it.home, "script").call(script())
+
+
 @pytest.mark.parametrize(
     "story",
     [
+        the_ledger_goes_away_before_the_catalog_is_extended,
         commands_fail_until_the_catalog_has_their_change,
         a_client_sends_its_changes_within_seconds_and_after_an_outage,
         closing_a_client_fails_unless_it_has_failed_already,

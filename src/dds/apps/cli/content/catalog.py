@@ -54,6 +54,8 @@ def sync(
         if with_point and not rebuild and client.catalog.posts.unpacked(1):
             await client.pack()
         result = await client.catalog_sync.sync(rebuild=rebuild, give_up_unreachable=give_up_unreachable, with_point=with_point)
+        if unpaid := await client.catalog_sync.unsent():
+            session.unsent.append(unpaid)
         withdrawn = await withdraw_queued(client)  # the merge may have shown that an erased object was repacked
         return result, list(dict.fromkeys(withdrawn.problems.values()))
 

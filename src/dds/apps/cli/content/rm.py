@@ -237,7 +237,7 @@ def describe(plan: RemovalPlan, *, erase: bool = False, verbose: bool = False) -
     """What will happen, one fact per line."""
     from dds.client.receipts import refund_text, removal_effects
 
-    lines = [f"{contents_text(len(plan.contents))} will be removed from this home; local files are not touched"]
+    lines = [f"{contents_text(len(plan.contents))} will be removed; local files are not touched"]
     if erase:
         lines = lines if plan.contents else ["it is not in this home's list; whatever your key has stored of it will be erased"]
         lines.append("nodes will stop serving your copy at once; others' copies are not affected")

@@ -73,6 +73,7 @@ READ_LOCK_WAIT_S: Final = 5.0  # for commands that only read
 UNATTENDED_S_MAX: Final = 120.0  # how long a command waits for an automatic synchronization
 SYNC_HINT: Final = "run 'dds catalog sync'"
 UNSENT: Final = "the change is made, but only this home lists it"
+UNPAID: Final = "the catalog may expire before your objects do"
 COST_NOTE: Final = "keeping the catalog on the network cost %s"
 REBUILD_HINT: Final = "try again later; if that part is lost for good, run: dds catalog sync --rebuild"
 
@@ -102,6 +103,7 @@ class CatalogSync:
         self._give_up_unreachable = False  # in the running rebuild
         self._retry = retry
         self._failure = ""  # why an automatic synchronization has failed, unless one has succeeded since
+        self._outage = ""  # why the last one could not reach the ledger to extend the catalog's own term
 
     async def is_on(self) -> bool:
         """See `is_catalog_on`."""
@@ -120,10 +122,14 @@ class CatalogSync:
         return await asyncio.to_thread(self._notes.count_missing)
 
     async def unsent(self) -> UnavailableError | None:
-        """The error to end with, if a failed synchronization has left changes that only this home has."""
-        if not (self._failure and await self.pending()):
-            return None
-        return UnavailableError(f"{UNSENT}: {self._failure}", hint=f"keep this home, and {SYNC_HINT}")
+        """The error to end with, if a failed synchronization has left changes that only this home has, or has not paid for
+        the catalog that lists them.
+        """
+        if self._failure and await self.pending():
+            return UnavailableError(f"{UNSENT}: {self._failure}", hint=f"keep this home, and {SYNC_HINT}")
+        if self._outage:
+            return UnavailableError(f"the change is made, but {UNPAID}: {self._outage}", hint=SYNC_HINT)
+        return None
 
     async def pull(self, *, is_patient: bool = False) -> None:
         """Merge what other homes have written. Writes nothing to the network. `is_patient`: wait for the home as `sync` does.
@@ -162,7 +168,7 @@ class CatalogSync:
         """
         async with self._reporting_failure():
             report(await self.sync())
-        return not self._failure
+        return not (self._failure or self._outage)
 
     @asynccontextmanager
     async def releasing(self) -> AsyncIterator[None]:
@@ -184,7 +190,7 @@ class CatalogSync:
             yield
             async with self._reporting_failure():
                 report(await self._sync())
-        if self._failure:
+        if self._failure or self._outage:
             self._retry()
 
     @asynccontextmanager
@@ -285,12 +291,13 @@ class CatalogSync:
                 if attempt == ATTEMPTS_MAX:
                     raise
                 await asyncio.sleep(random.SystemRandom().uniform(0, attempt * RETRY_PAUSE_S))
-        self._failure = ""
+        self._failure = self._outage = ""
         notes = await self._settle()
         try:
             await self._packs.keep_paid(self._key.anchor)
         except DDSError as error:
-            notes.append(f"the catalog may expire before your objects do: {_with_remedy(error)}; {SYNC_HINT} again")
+            self._outage = error.message if isinstance(error, RemoteError) else ""  # a repetition brings no money
+            notes.append(f"{UNPAID}: {_with_remedy(error)}; {SYNC_HINT} again")
         return SyncResult(self._received, sent, self._packs.internal.spent, notes)
 
     async def _push(self, record: Record | None, *, rebuild: bool, with_point: bool) -> int:
