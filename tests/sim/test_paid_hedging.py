@@ -1,9 +1,12 @@
-"""A request that waits for the reader's own payment is not the node's delay."""
+"""A request that waits for the reader's own payment is not the node's delay, and a slow reply is not its overcharge."""
+
+from dataclasses import replace
 
 import pytest
 
+from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB, MIB
-from dds.storage.homes.home import load_node_config
+from dds.storage.homes.home import load_node_config, write_client_config
 from harness.sim.tester import paid_reads
 from tests.sim.test_small_networks import village
 from tests.support.virtual_time import play
@@ -27,3 +30,20 @@ async def distant_download(world, nodes):
 @pytest.mark.parametrize("nodes", [5, 8])
 def test_a_distant_paid_download_buys_each_byte_once(nodes, tmp_path):
     play(distant_download, tmp_path, nodes)
+
+
+async def download_from_slow_uplinks(world, deposit):
+    it = await village(world, 3, with_content=False)
+    film = it.users.random.randbytes(12 * MIB)
+    content = (await it.dds(it.home, "put", it.users.write({"": film}, "film"), "--yes"))["content"]
+    await paid_reads.lower_allowance(world)
+    for host in world.nodes:
+        host.machine.up_bytes_per_s = 30_000
+    write_client_config(it.home.home.config_file, replace(it.home.home.client_config(), reading_deposit=deposit))
+    await it.dds(it.home, "get", content, "-o", out := it.users.write({}, "out"), "--yes")
+    assert out.read_bytes() == film
+
+
+@pytest.mark.parametrize("deposit", [0, TOKEN])
+def test_a_reader_pays_for_replies_that_were_on_their_way(deposit, tmp_path):
+    play(download_from_slow_uplinks, tmp_path, deposit)

@@ -19,7 +19,7 @@ import socket
 import ssl
 from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from itertools import accumulate
 from types import TracebackType
@@ -67,6 +67,10 @@ _PATH: Final = re.compile(r"/[!-~]*")
 
 class Payer(Protocol):
     """Pays nodes that demand payment for further reads."""
+
+    def requesting(self, node: NodeID, path: str) -> AbstractContextManager[None]:
+        """Wrap one attempt at a request. `took` or `gave_up` must follow before the next await."""
+        ...
 
     def took(self, node: NodeID, path: str, byte_count: int) -> None:
         """Record bytes received from a node. Must be quick."""
@@ -306,19 +310,18 @@ class PeerClient:
         if payer is None:
             return await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         try:
-            for _ in range(PAYMENTS_MAX):
+            for payments in range(PAYMENTS_MAX + 1):
                 try:
-                    reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
+                    with payer.requesting(peer.node_id, path):
+                        reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
                     break
                 except PeerRefused as error:
-                    if error.status != PAYMENT_REQUIRED:
+                    if error.status != PAYMENT_REQUIRED or payments == PAYMENTS_MAX:
                         raise
                     if flow is not None:
                         flow.is_paying = True
                     if not await payer.pay(peer.node_id, path):
                         raise
-            else:
-                reply = await self._attempt(peer, method, path, headers, body, max_bytes, timeout_s, flow, cuts)
         except PeerTimeout, PeerUnreachable:
             if flow is not None and flow.partial_body:  # the caller uses it
                 payer.took(peer.node_id, path, len(flow.partial_body))

@@ -15,8 +15,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
@@ -118,6 +118,7 @@ class Purse:
         self._abandoned: dict[NodeID, int] = {}  # bytes of requests that we abandoned, not counted as read yet
         self._to_settle: dict[NodeID, int] = {}  # bytes read since the node was last asked for its balance
         self._paying: dict[tuple[NodeID, ReadBudget | None], asyncio.Task[bool]] = {}
+        self._in_flight: dict[asyncio.Future[None], NodeID] = {}  # each is done when its request has ended
         self._overdrawn = 0  # base units of unredeemed vouchers beyond the deposit, when it was last checked
         self._deposit_error: PaymentRequired | None = None  # why deposits under a quote are paused
         self._topping_up = asyncio.Lock()
@@ -172,6 +173,17 @@ class Purse:
             raise PaymentRequired(message, hint=_FUNDS_HINT)
 
     # ---- Payer
+
+    @contextmanager
+    def requesting(self, node: NodeID, path: str) -> Iterator[None]:
+        ended = asyncio.get_running_loop().create_future()
+        if self._is_counted(path):
+            self._in_flight[ended] = node
+        try:
+            yield
+        finally:
+            self._in_flight.pop(ended, None)
+            ended.set_result(None)
 
     def took(self, node: NodeID, path: str, byte_count: int) -> None:
         if self._is_counted(path):
@@ -317,7 +329,14 @@ class Purse:
             if node in self._corrupt:
                 raise PaymentRequired("the node sent corrupt data and will not be paid")
             self._save_usage()
-            await self._pay(node, await self._ask_terms(node))
+            is_served = await self._pay(node, await self._ask_terms(node))
+            if not is_served and await self._count_late_replies(node):
+                is_served = await self._pay(node, await self._ask_terms(node))
+            if not is_served:
+                raise PaymentRequired(
+                    "charges more than is due for the data read",
+                    hint="this node will not be paid; reading continues from other nodes",
+                )
         except DDSError as error:
             self.unpaid[node] = error.message + (f" ({error.hint})" if error.hint else "")
             if node not in self._corrupt:
@@ -331,6 +350,16 @@ class Purse:
             budget.unpaid.pop(node, None)
         return True
 
+    async def _count_late_replies(self, node: NodeID) -> bool:
+        """A node charges for a reply when it makes it, and a reader pays only once it has arrived. Wait for those in between,
+        and return whether there may be more to pay. Each has its own timeout.
+        """
+        if replies := [ended for ended, sender in self._in_flight.items() if sender == node]:
+            await asyncio.wait(replies)
+        has_more = bool(replies or self._read.get(node))
+        self._save_usage()
+        return has_more and node not in self._corrupt
+
     def _how_to_pay(self) -> str:
         if self._book.refusal:
             return f"cannot record vouchers because the home is not writable: {self._book.refusal}"
@@ -340,19 +369,15 @@ class Purse:
             return "start the server with a higher --read-limit"
         return f'to pay for all reads without asking, set reading_deposit = "{format_tokens(LIMITED_DEPOSIT)}" in config.toml'
 
-    async def _pay(self, node: NodeID, terms: ReadingTerms) -> None:
-        """
+    async def _pay(self, node: NodeID, terms: ReadingTerms) -> bool:
+        """Return whether the node serves again. If not, it charges for more than has arrived.
+
         Raises:
-            PaymentRequired: the price is too high, the node charges for more than was read, or funds are insufficient.
+            PaymentRequired: the price is too high, or funds are insufficient.
             DDSError: the node or the ledger is unreachable.
         """
         budget = current_budget.get()
-        is_served = await (self._pay_standing(node, terms) if budget is None else self._pay_quoted(node, terms, budget))
-        if not is_served:
-            raise PaymentRequired(
-                "charges more than is due for the data read",
-                hint="this node will not be paid; reading continues from other nodes",
-            )
+        return await (self._pay_standing(node, terms) if budget is None else self._pay_quoted(node, terms, budget))
 
     async def _pay_standing(self, node: NodeID, terms: ReadingTerms) -> bool:
         await self._adopt_voucher(node, terms)
