@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from dds.client.write import dedup
+from dds.client.write import read_back
 from dds.erasure import stripes
 from dds.node.keep import folds
 from dds.primitives.cid import parse_cid
@@ -100,7 +100,7 @@ def test_the_fragment_of_an_absent_holder_is_checked_too(tmp_path, is_wrong):
 
 
 async def an_earlier_release_has_reused_it(world, is_wrong):
-    with patch.object(dedup, "check_parity", AsyncMock(return_value=set())):
+    with patch.object(read_back, "check_parity", AsyncMock(return_value=set())):
         it, _, first = await put_after_a_stranger(world, encoder_with_wrong(slice(None)) if is_wrong else stripes.encode)
     assert first["sent_bytes"] < len(VIDEO) // 10
     with closing(sqlite3.connect(it.home.home.catalog_file)) as database:
@@ -109,7 +109,7 @@ async def an_earlier_release_has_reused_it(world, is_wrong):
     put = await it.dds(it.home, "put", folder, "--yes")
     assert put["content"] == first["content"] and (put["sent_bytes"] > len(VIDEO)) == is_wrong
     await it.dds(it.home, "audit", put["content"])
-    with patch.object(dedup, "check_parity", side_effect=AssertionError("once is enough")):
+    with patch.object(read_back, "check_parity", side_effect=AssertionError("once is enough")):
         assert (await it.dds(it.home, "put", folder, "--yes"))["sent_bytes"] < len(VIDEO) // 10
 
 

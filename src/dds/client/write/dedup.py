@@ -2,7 +2,7 @@
 
 Looks blocks up in batches ahead of the packer, first in the home's catalog and then through deduplication fingerprints (hooks).
 A segment is reused only if it is healthy enough and as redundant as requested (client/write/stored_segments.py). Blocks
-encoded by another publisher are first read back and checked against their CIDs, and their parity against their data.
+encoded by another publisher must first pass client/write/read_back.py.
 client/discovery/fingerprints.py queries the DHT, client/discovery/pointers.py the provider index, and
 client/write/lookahead.py buffers the blocks.
 
@@ -18,7 +18,7 @@ import contextlib
 import logging
 from array import array
 from collections.abc import Coroutine, Iterable, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from dds.client.discovery.fingerprints import SEGMENTS_PER_BLOCK_MAX, Hooks
@@ -26,29 +26,27 @@ from dds.client.discovery.former_keys import is_own, is_trusted
 from dds.client.discovery.network import Network
 from dds.client.discovery.pointers import Pointer, PointerSearch, pointed_segment
 from dds.client.discovery.resolver import Resolver, own_manifest
-from dds.client.discovery.segments import Segment, open_segment, stripes_of
+from dds.client.discovery.segments import Segment, open_segment
 from dds.client.discovery.upkeep import upkeep
 from dds.client.objects.moved_segments import follow_move
 from dds.client.read.content_blocks import ContentBlocks
 from dds.client.read.content_stat import Usage
 from dds.client.read.fetcher import Fetcher
 from dds.client.read.logged import check_packed
-from dds.client.transfer.possession import check_encoding, check_parity
 from dds.client.write.borrowed import note_if_borrowed
 from dds.client.write.ended_segments import EndedSegment, look_for_ended
 from dds.client.write.packer import BlockPlace
+from dds.client.write.read_back import LoadedSegment, ReadBack, UsableSegment
 from dds.client.write.stored_segments import Stored, StoredSegments
 from dds.erasure.geometry import Geometry
 from dds.platforms.shielding import shielded
 from dds.primitives.cid import CID
-from dds.primitives.errors import DDSError, InputError, IntegrityError
+from dds.primitives.errors import DDSError, InputError
 from dds.primitives.ids import NodeID, PublisherID, SegmentID, id_text
-from dds.primitives.units import MIB
 from dds.protocol.replacement import paying
 from dds.protocol.reuse import absent_max, is_strong
 from dds.runtime.tasks import gather_all
 from dds.storage.client_state.catalog import Catalog, ContentNote, Location
-from dds.transport.flow import stall_timeout
 from dds.wire.annotations import Purpose
 from dds.wire.manifest import SegmentRow
 from dds.wire.segment import EncodingRecord, decode_index, encode_index
@@ -62,8 +60,6 @@ MODES: Final = (NETWORK, HOME, OFF)
 
 LEARN_TIMEOUT_S: Final = 5.0  # to load a segment's record, holders and index
 VERSION_TIMEOUT_S: Final = 10.0  # the manifest of the previous version
-READ_BACK_TIMEOUT_S: Final = 15.0  # without progress
-PARITY_TIMEOUT_S: Final = 5.0  # for a holder's proof of one batch; after that it counts as absent
 FIND_PATIENCE_S: Final = 0.06  # total time that unanswered lookups may delay a put,
 FIND_PATIENCE_SHARE: Final = 0.02  # plus this share of its duration
 VET_PATIENCE_S: Final = 2.0  # total time that useless answers may delay it
@@ -72,8 +68,6 @@ SEGMENTS_OPEN_MAX: Final = 16  # learned segments whose indexes are in memory
 SEGMENTS_AHEAD_MAX: Final = 48  # checked before the put reaches them
 SEGMENTS_LEARNED_AT_ONCE: Final = 4  # of the previous version
 EDGES_PER_BATCH_MAX: Final = 2
-RECODED_BYTES_FREE: Final = 128 * MIB  # of whole stripes that a put reads to check the fragments of absent holders,
-RECODED_FACTOR_MAX: Final = 2  # plus this multiple of the blocks that it has read back
 
 
 @dataclass(slots=True)
@@ -84,38 +78,7 @@ class Batch:
     home: dict[CID, Location]  # locations in the catalog
     lookups: list[CID] = field(default_factory=list)  # blocks that may be hooks
     checks: dict[CID, asyncio.Task[bool] | None] = field(default_factory=dict)  # None: no read-back is needed
-    segments: dict[CID, _Known] = field(default_factory=dict)
-
-
-@dataclass(slots=True)
-class _Usable:
-    """A segment on the network that can be reused. A put keeps thousands, so this omits the encoding record."""
-
-    segment_id: SegmentID
-    geometry: Geometry
-    stored: Stored
-    is_ours: bool
-    stored_sizes: Sequence[int]  # by index row; 4 bytes each
-
-    @property
-    def entry_count(self) -> int:
-        return len(self.stored_sizes)
-
-    def place(self, entry: int) -> BlockPlace:
-        return BlockPlace(self.segment_id, entry, self.stored_sizes[entry])
-
-
-@dataclass(slots=True)
-class _Known(_Usable):
-    """One that a hook has led to."""
-
-    segment: Segment
-    is_trusted: bool  # its blocks need no read-back
-    verified: set[CID] = field(default_factory=set)  # blocks read back
-    checked_stripes: set[int] = field(default_factory=set)  # whose parity is right
-    announcer: bytes = b""
-    changed: bool = False  # not yet saved to the catalog
-    given_up: bool = False
+    segments: dict[CID, LoadedSegment] = field(default_factory=dict)
 
 
 class Reuse:
@@ -142,16 +105,15 @@ class Reuse:
         self._network, self._catalog, self._geometry, self._notes = network, catalog, geometry, notes
         self._stored, self._is_default = stored, is_default
         self._hooks, self._resolver, self._fetcher = Hooks(network), Resolver(network), Fetcher(network)
-        self._at_home: dict[SegmentID, asyncio.Task[_Usable | None]] = {}
+        self._read_back = ReadBack(network, self._fetcher, notes, self._give_up)
+        self._at_home: dict[SegmentID, asyncio.Task[UsableSegment | None]] = {}
         self._entry_counts: dict[SegmentID, int] = {}
-        self._open: dict[SegmentID, _Known] = {}  # found through hooks, oldest first
-        self._learning: dict[tuple[SegmentID, bytes], asyncio.Task[_Known | None]] = {}  # by segment and announcer
+        self._open: dict[SegmentID, LoadedSegment] = {}  # found through hooks, oldest first
+        self._learning: dict[tuple[SegmentID, bytes], asyncio.Task[LoadedSegment | None]] = {}  # by segment and announcer
         self._asked: set[CID] = set()
         self._lookups: set[asyncio.Task[None]] = set()
         self._tasks: set[asyncio.Task[Any]] = set()
         self._liars: set[bytes] = set()
-        self._parity_lock = asyncio.Lock()  # a holder queues only a few proofs
-        self._recoded_bytes_left = RECODED_BYTES_FREE
         self._at_end = False  # the last decided block ends a segment
         self._started = asyncio.get_running_loop().time()
         self._progressed = asyncio.Event()  # set when a lookup makes progress
@@ -301,7 +263,7 @@ class Reuse:
                 self._use(known)
                 places[block] = known.place(known.segment.by_cid[block])
 
-    def _use(self, known: _Usable) -> None:
+    def _use(self, known: UsableSegment) -> None:
         segment_id = known.segment_id
         self.rows[segment_id] = SegmentRow(segment_id, known.stored.holders)
         self.geometries[segment_id] = known.geometry
@@ -324,76 +286,13 @@ class Reuse:
                 if not known.is_trusted and block not in known.verified:
                     groups.setdefault(known.segment.segment_id, []).append(block)
         for segment_id, blocks in groups.items():
-            task = self._spawn(self._read_back(self._open[segment_id], blocks))
+            task = self._spawn(self._read_back.check_blocks(self._open[segment_id], blocks))
             batch.checks.update(dict.fromkeys(blocks, task))
 
-    def _in_open(self, block: CID) -> _Known | None:
+    def _in_open(self, block: CID) -> LoadedSegment | None:
         return next((known for known in reversed(self._open.values()) if block in known.segment.by_cid), None)
 
-    async def _read_back(self, known: _Known, blocks: Sequence[CID]) -> bool:
-        segment = known.segment
-        entries = [entry for block in blocks if (entry := segment.entry_of(block)) is not None]
-        try:
-            async with stall_timeout(READ_BACK_TIMEOUT_S, lambda: self._fetcher.downloader.operation.moved_bytes):
-                await self._fetcher.blocks(segment, sorted(entries, key=lambda entry: entry.offset))
-        except (DDSError, TimeoutError) as error:
-            self._give_up(known, f"cannot be read back: {error}")
-            return False
-        if not segment.shunned.isdisjoint(known.stored.holders):
-            self._give_up(known, "one of its holders sent corrupt data")
-            return False
-        self._recoded_bytes_left += RECODED_FACTOR_MAX * sum(entry.stored_bytes for entry in entries)
-        await self._check_parity(known, stripes_of(segment, {segment.by_cid[block] for block in blocks}))
-        if known.given_up:
-            return False
-        known.verified.update(blocks)
-        known.changed = True
-        return True
-
-    async def _check_parity(self, known: _Known, stripes: set[int]) -> None:
-        """A read-back uses only k fragments. With wrong parity, the loss of one holder would lose the data."""
-        record = known.segment.record
-        async with self._parity_lock:
-            if known.given_up or not (stripes := stripes - known.checked_stripes):
-                return
-            holders = {index: node for index, node in enumerate(known.stored.holders) if node in known.stored.confirmed}
-            timeout_s = self._network.connections.wait_s(PARITY_TIMEOUT_S)
-            try:
-                unanswered = await check_parity(self._network.client, record, stripes, holders, timeout_s=timeout_s)
-            except DDSError as error:
-                self._reject(known, error)
-                return
-            proven = frozenset(node for index, node in holders.items() if index not in unanswered)
-            known.stored = replace(known.stored, live=len(proven), confirmed=proven)
-            if not known.stored.is_reusable(record.loss_tolerance):
-                self._give_up(known, f"only {len(proven)} of its {known.stored.width} holders have proven their fragments")
-            elif len(proven) < record.width:
-                await self._check_unproven(known, stripes)
-            known.checked_stripes |= stripes
-
-    async def _check_unproven(self, known: _Known, stripes: set[int]) -> None:
-        """An absent holder counts as protection once it returns, and a repair must be able to rebuild its fragments."""
-        segment = known.segment
-        size_bytes = sum(segment.record.stripes[each].data_bytes for each in stripes)
-        if size_bytes > self._recoded_bytes_left:
-            self._give_up(known, "checking the fragments of its absent holders would read too much")
-            return
-        self._recoded_bytes_left -= size_bytes
-        try:
-            for stripe in sorted(stripes):
-                async with stall_timeout(READ_BACK_TIMEOUT_S, lambda: self._fetcher.downloader.operation.moved_bytes):
-                    data = await self._fetcher.stripe_data(segment, stripe)
-                await asyncio.to_thread(check_encoding, segment.record, stripe, data)
-        except IntegrityError as error:
-            self._reject(known, error)
-        except (DDSError, TimeoutError) as error:
-            self._give_up(known, f"cannot be read back: {error}")
-
-    def _reject(self, known: _Known, error: DDSError) -> None:
-        self._notes.append(f"another publisher's copy is not reused: {error.message}")
-        self._give_up(known, error.message)
-
-    def _give_up(self, known: _Known, why: str) -> None:
+    def _give_up(self, known: LoadedSegment, why: str) -> None:
         if not known.given_up:
             segment_id = known.segment.segment_id
             known.given_up = True
@@ -453,7 +352,7 @@ class Reuse:
             return False
         return known is not None
 
-    async def _learn(self, hook: Pointer) -> _Known | None:
+    async def _learn(self, hook: Pointer) -> LoadedSegment | None:
         """Load the segment that a hook names. It is tried once per publisher, however many hooks lead to it."""
         segment_id = hook.row.segment_id
         key = segment_id, hook.publisher
@@ -462,7 +361,7 @@ class Reuse:
             task = self._learning[key] = self._spawn(self._learn_once(segment_id, hook))
         return await shielded(task)
 
-    async def _learn_once(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
+    async def _learn_once(self, segment_id: SegmentID, hook: Pointer) -> LoadedSegment | None:
         self._vetting += 1
         self._progressed.set()
         known = None
@@ -483,7 +382,7 @@ class Reuse:
             await self._remember(self._open.pop(next(iter(self._open))))
         return known
 
-    async def _vet(self, segment_id: SegmentID, hook: Pointer) -> _Known | None:
+    async def _vet(self, segment_id: SegmentID, hook: Pointer) -> LoadedSegment | None:
         segment = await pointed_segment(self._network, self._resolver, hook)
         if not self._is_strong(segment):
             return None
@@ -503,9 +402,11 @@ class Reuse:
         sizes = array("I", (entry.stored_bytes for entry in segment.entries or ()))
         geometry = Geometry(segment.record.width - m, m)
         trusted = is_trusted(self._network, self._catalog, segment.publisher)
-        return _Known(segment_id, geometry, stored, is_ours, sizes, segment, trusted, announcer=hook.publisher, changed=is_ours)
+        return LoadedSegment(
+            segment_id, geometry, stored, is_ours, sizes, segment, trusted, announcer=hook.publisher, changed=is_ours
+        )
 
-    async def _remember(self, known: _Known) -> None:
+    async def _remember(self, known: LoadedSegment) -> None:
         """Save a segment to the catalog. For another publisher's segment, only blocks that were read back are saved."""
         if not known.changed or known.segment.entries is None:
             return
@@ -523,13 +424,13 @@ class Reuse:
 
     # -- segments ---------------------------------------------------------------------------------------------------------
 
-    async def _segment_at_home(self, segment_id: SegmentID) -> _Usable | None:
+    async def _segment_at_home(self, segment_id: SegmentID) -> UsableSegment | None:
         task = self._at_home.get(segment_id)
         if task is None:
             task = self._at_home[segment_id] = self._spawn(self._recall(segment_id))
         return await shielded(task)
 
-    async def _recall(self, segment_id: SegmentID) -> _Usable | None:
+    async def _recall(self, segment_id: SegmentID) -> UsableSegment | None:
         """Load a segment from the catalog, if it is still healthy and at least as redundant as requested."""
         cached = await asyncio.to_thread(self._catalog.segment, segment_id)
         segment = None if cached is None else open_segment(cached.encoding_raw, segment_id, self._network.name)
@@ -562,13 +463,13 @@ class Reuse:
             geometry = Geometry(segment.record.width - m, m)
             is_ours = is_own(self._network, self._catalog, segment.publisher)
             if is_ours or await asyncio.to_thread(self._catalog.has_checked_parity, segment_id):
-                return _Usable(segment_id, geometry, stored, is_ours, sizes)
+                return UsableSegment(segment_id, geometry, stored, is_ours, sizes)
             segment.learn_holders(stored.holders)  # release 0.4 recorded it without this check
-            known = _Known(segment_id, geometry, stored, is_ours, sizes, segment, is_trusted=False)
-            await self._check_parity(known, set(range(len(segment.record.stripes))))
+            known = LoadedSegment(segment_id, geometry, stored, is_ours, sizes, segment, is_trusted=False)
+            await self._read_back.check_parity(known, set(range(len(segment.record.stripes))))
             if not known.given_up:
                 await asyncio.to_thread(self._catalog.note_checked_parity, segment_id)
-                return _Usable(segment_id, geometry, known.stored, is_ours, sizes)
+                return UsableSegment(segment_id, geometry, known.stored, is_ours, sizes)
         payment = self._stored.desk
         if payment is not None and not payment.sealed and stored.entry is not None and stored.entry.seals:
             self._notes.append("that segment was sealed, but this put does not request sealing: put it again with --sealed")
