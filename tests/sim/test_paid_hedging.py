@@ -1,9 +1,12 @@
 """A request that waits for the reader's own payment is not the node's delay, and a slow reply is not its overcharge."""
 
+import asyncio
 from dataclasses import replace
+from itertools import starmap
 
 import pytest
 
+from dds import Client
 from dds.primitives.money import TOKEN
 from dds.primitives.units import KIB, MIB
 from dds.storage.homes.home import load_node_config, write_client_config
@@ -32,18 +35,28 @@ def test_a_distant_paid_download_buys_each_byte_once(nodes, tmp_path):
     play(distant_download, tmp_path, nodes)
 
 
-async def download_from_slow_uplinks(world, deposit):
+async def photos_from_slow_uplinks(world):
+    async def script():
+        async with Client(it.home.home.root) as client:
+
+            async def read(number, content):
+                await asyncio.sleep(number)  # so that a node has made a reply which has not arrived
+                return await client.read(content)
+
+            assert await asyncio.gather(*starmap(read, enumerate(contents))) == photos
+            purse = client._opened()[0].network.purse
+            assert purse.paid and not purse.unpaid_at_s, "an honest node was accused"
+
     it = await village(world, 3, with_content=False)
-    film = it.users.random.randbytes(12 * MIB)
-    content = (await it.dds(it.home, "put", it.users.write({"": film}, "film"), "--yes"))["content"]
+    photos = [it.users.random.randbytes(300_000) for _ in range(4)]  # two come from one node
+    sources = [it.users.write({"": each}, "photo") for each in photos]
+    contents = [(await it.dds(it.home, "put", each, "--yes"))["content"] for each in sources]
     await paid_reads.lower_allowance(world)
     for host in world.nodes:
         host.machine.up_bytes_per_s = 30_000
-    write_client_config(it.home.home.config_file, replace(it.home.home.client_config(), reading_deposit=deposit))
-    await it.dds(it.home, "get", content, "-o", out := it.users.write({}, "out"), "--yes")
-    assert out.read_bytes() == film
+    write_client_config(it.home.home.config_file, replace(it.home.home.client_config(), reading_deposit=TOKEN))
+    await world.embed(it.home, "script").call(script())
 
 
-@pytest.mark.parametrize("deposit", [0, TOKEN])
-def test_a_reader_pays_for_replies_that_were_on_their_way(deposit, tmp_path):
-    play(download_from_slow_uplinks, tmp_path, deposit)
+def test_a_reader_pays_for_replies_that_were_on_their_way(tmp_path):
+    play(photos_from_slow_uplinks, tmp_path)

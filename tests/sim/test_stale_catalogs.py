@@ -65,8 +65,9 @@ async def a_renewal_races_a_removal(world, is_renewal_first):
         return row["paid_until_ms"]
 
     async def renew():
-        await it.dds("renew", content, "--term", "1y", "--yes", home=other)
+        await it.dds("renew", content, "--term", "3y", "--yes", home=other)
         promised.append(await end_ms(other))
+        await it.dds("catalog sync", home=other)
 
     async def update_after_the_renewal(*arguments, **named):
         racing.stop()
@@ -79,17 +80,16 @@ async def a_renewal_races_a_removal(world, is_renewal_first):
     other = await it.users.restore(it.user)
     await end_ms(other)
     await it.dds("catalog off", home=other)  # as if it had read the catalog just before the removal
-    await renew()
     if is_renewal_first:
         (racing := patch.object(Heads, "update", update_after_the_renewal)).start()
         removing = asyncio.ensure_future(it.dds("rm", content, "--yes"))
         await others.get()
-        await it.dds("catalog sync", home=other)
+        await renew()
         others.task_done()
         await removing
     else:
         await it.dds("rm", content, "--yes")
-        await it.dds("catalog sync", home=other)
+        await renew()
     await it.dds("restore", content, "--yes")
     assert await end_ms(it.home) >= promised[0]
 
