@@ -9,6 +9,7 @@ from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock, call
 
 import pytest
 
@@ -198,3 +199,17 @@ def test_a_store_that_an_older_release_wrote_is_counted_when_it_is_opened(tmp_pa
     with open_store(tmp_path / "store") as store:
         assert {each.key for each in strangers.usage(store)} == {STRANGER.public, CREATOR.public}
         assert store.manifests(OURS.content) == [OURS.manifest]
+
+
+async def test_arriving_manifests_do_not_each_wait_for_a_dead_ledger(store: FragmentStore, monkeypatch) -> None:
+    service, books, raw = commit(store, OURS), Books(), from_stranger(OURS, OTHER)
+    books.away = True
+    monkeypatch.setattr(books, "find_many", asked := AsyncMock(wraps=books.find_many))
+    monkeypatch.setattr("dds.node.keep.manifest_keeper.PREDECESSORS_PAUSE_S", 86_400)
+    keeper = ManifestKeeper(store, books)
+    for _ in range(3):
+        await keeper.meet([raw])
+    assert asked.await_count == 1
+    service.keep_manifest(raw)
+    await keeper.look_through()
+    assert asked.await_args_list.count(call([(PREDECESSORS, STRANGER.public)])) == 2, "the round asks again"

@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Final
 
@@ -50,6 +49,7 @@ MANIFESTS_PER_CONTENT: Final = 32  # checked per round; 8 MiB in memory
 STEP_PAUSE_S: Final = 0.1
 SUSPECTS_MAX: Final = 1 << 16  # remembered from one round to the next; the rest waits for a later one
 PREDECESSORS_S: Final = 3.0  # for the ledger to name a publisher's former keys
+PREDECESSORS_PAUSE_S: Final = 5.0  # after it has failed to; manifests that arrive meanwhile do not wait for it
 SEGMENTS_ASKED_MAX: Final = 16  # per manifest, looked up on the ledger
 SEGMENTS_COMPARED_MAX: Final = 512  # the same for fallbacks; more than a put lists in a root section
 
@@ -65,6 +65,7 @@ class ManifestKeeper(Part):
         self._suspects: set[bytes] = set()  # hashes of manifests that were found superfluous in the last round
         self._making_room = asyncio.Lock()  # anyone can trigger it, so one at a time
         self._meeting = asyncio.Lock()  # the same
+        self._unanswered_until_s = 0.0  # in loop time
         self._seed = b""  # varies which manifests of an object each round checks
 
     def jobs(self) -> Mapping[str, Worker]:
@@ -108,17 +109,27 @@ class ManifestKeeper(Part):
 
     async def meet(self, raws: Sequence[bytes]) -> None:
         """Call before these manifests are ranked: a publisher who seems a stranger may be an heir. If the ledger does not say,
-        the next round asks again.
+        the next round asks again. Holders hand on all their manifests before they repair without the ledger, so each must
+        not wait for it.
         """
+        now = asyncio.get_running_loop().time
+        if now() >= self._unanswered_until_s and not await self._learn_heirs(raws):
+            self._unanswered_until_s = now() + PREDECESSORS_PAUSE_S
+
+    async def _learn_heirs(self, raws: Sequence[bytes]) -> bool:
+        """Returns False if that has failed."""
         if self._ledger is None or not raws:
-            return
-        with suppress(DDSError, TimeoutError):
+            return True
+        try:
             if publishers := await asyncio.to_thread(self._possible_heirs, raws):
                 async with asyncio.timeout(PREDECESSORS_S), self._meeting:
                     found = await self._ledger.find_many([(PREDECESSORS, each) for each in publishers])
                 for publisher, former in zip(publishers, found, strict=True):
                     if former is not None:
                         await asyncio.to_thread(note_heir, self._store, publisher, former.accounts)
+        except DDSError, TimeoutError:
+            return False
+        return True
 
     def _possible_heirs(self, raws: Sequence[bytes]) -> list[PublisherID]:
         """A withdrawal may be meant for a former key's manifest, and a root may have taken its place back."""
@@ -182,7 +193,7 @@ class ManifestKeeper(Part):
             )
         if await asyncio.to_thread(self._store.manifest_rank, *key) != Rank.ALONE:
             return False
-        await self.meet([raw])
+        await self._learn_heirs([raw])
         is_owner = await asyncio.to_thread(has_encoded, self._store, manifest.publisher, held)
         payers = None if is_owner else await self._payers(held)
         if is_owner or (payers is not None and manifest.publisher in payers):
