@@ -36,13 +36,15 @@ class Hold:
         self.has_drafts = False
         self._name, self._lock = "", ExitStack()
         self._segments: dict[SegmentID, Sequence[bytes] | None] = {}
+        self._adding: set[SegmentID] = set()  # of those; a release may not have seen them yet
 
     async def add(self, segments: Iterable[SegmentID]) -> None:
         """Call before looking a segment up. A release that has not seen the hold has finished when this returns."""
-        if new := {each: None for each in segments if each not in self._segments}:
+        if new := {each: self._segments.get(each) for each in segments if each not in self._segments or each in self._adding}:
+            self._adding.update(new)
             await self._write(new)
             async with releasing_segments(self.catalog, shared=True):
-                pass
+                self._adding.difference_update(new)
 
     async def paying(self, pins: Mapping[SegmentID, Sequence[bytes]]) -> None:
         """Call before paying for segments or pinning them, so that this is undone if no object comes to need them."""
@@ -63,7 +65,12 @@ class Hold:
                 self._name = os.urandom(NAME_BYTES).hex()
                 self._lock.enter_context(try_lock(self.catalog.keeping.lock_file(self._name), shared=False))
             self._segments.update(segments)
-            await asyncio.to_thread(self.catalog.keeping.hold, self._name, segments)
+
+            def write_latest() -> None:
+                """Concurrent tasks share a hold, and their threads run in any order. An older value would lose a pin."""
+                self.catalog.keeping.hold(self._name, {at: self._segments[at] for at in segments})
+
+            await asyncio.to_thread(self.catalog.database.batch, "recording what is kept", write_latest)
 
     async def end(self) -> None:
         self._lock.close()
