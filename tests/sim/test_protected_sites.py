@@ -1,11 +1,13 @@
 """Sites keep their addresses through `dds key protect` and `revoke`, on the real programs in virtual time."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
 
 from dds.client.session import open_client
+from dds.client.stores.catalog.sync import CatalogSync
 from dds.storage.homes.working_key import working_key_of, write_key_info
 from harness.sim.tester.theft import sites as thief
 from tests.sim.test_carrying_over import begin, say
@@ -185,3 +187,22 @@ async def an_erased_site_is_published_anew(world, is_protected, days):
 @pytest.mark.parametrize(("is_protected", "days"), [(False, 0), (True, 2)])
 def test_an_erased_sites_name_can_be_published_again(tmp_path, is_protected, days):
     play(an_erased_site_is_published_anew, tmp_path, is_protected, days)
+
+
+async def two_sites_share_a_version_that_no_catalog_lists(world):
+    it, _ = await begin(world, 3)
+    sites = [await publish(it, name, name=name) for name in ("blog", "shop")]
+    backup = await protect(it)
+    since = await now(world)
+    with patch.object(CatalogSync, "_push", return_value=0):  # the home is lost before it has synchronized
+        for name in "blog", "shop":
+            await publish(it, "closed", name=name)
+    it.home = world.new_host("new-laptop")
+    await it.dds(it.home, "key revoke laptop --since", since, *backup, "--yes")
+    await publish(it, "open", "--keep", 1)
+    await it.dds(it.home, "site rollback shop --to 2 --yes")
+    assert [await shown(it, each) for each in sites] == ["open", "closed"]
+
+
+def test_a_revocation_lists_a_shared_version_for_each_site(tmp_path):
+    play(two_sites_share_a_version_that_no_catalog_lists, tmp_path)

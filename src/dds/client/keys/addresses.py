@@ -25,6 +25,7 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.heads import next_sequence
 from dds.protocol.references import puts, united, version_of
+from dds.protocol.restoring import reference_of
 from dds.storage.client_state.sync_state import SyncState
 from dds.storage.homes.working_key import derive_working_key
 from dds.wire.heads import verify_record
@@ -76,20 +77,31 @@ async def last_trusted(
 
 
 async def inherit_versions(succession: Succession, name: str, history: History) -> None:
-    """List the versions that the heir's catalog lacks, unless their owner has removed them."""
+    """List the versions that the heir's catalog lacks, unless their owner has removed them. One that it lists for another
+    site or as a put gets this site's reference too, or removing the other would take the version with it.
+    """
     catalog = succession.new.catalog
     versions = {CID(each.content): each for each in reversed(history.versions)}
+    reference = version_of(name)
 
-    def is_missing(content: CID) -> bool:
-        is_removed = any(each.removed_ms >= versions[content].published_ms for each in catalog.deleted.of(content))
-        return not is_removed and catalog.content(content) is None
+    def add_to_listed() -> list[CID]:
+        unlisted = []
+        for content, version in versions.items():
+            removals = [each for each in catalog.deleted.of(content) if each.removed_ms >= version.published_ms]
+            if any(each.is_erased or reference_of(each).key == reference.key for each in removals):
+                continue
+            if (note := catalog.content(content)) is None:
+                unlisted.append(content)
+            elif not note.role.is_exclusive:
+                catalog.add_reference(content, reference)
+        return unlisted
 
-    missing = await asyncio.to_thread(lambda: [*filter(is_missing, versions)])
+    missing = await asyncio.to_thread(add_to_listed)
     entries = {}
     for content, found in (await succession.inherit(missing)).items():
         names = puts(references_of(succession.entries[content])) if content in succession.entries else []
         put_ms = min(versions[content].published_ms, succession.new.network.now_ms())
-        entries[content] = with_references(replace(found, put_ms=put_ms), united([*names, version_of(name)]))
+        entries[content] = with_references(replace(found, put_ms=put_ms), united([*names, reference]))
     await asyncio.to_thread(SyncState(catalog.database).adopt, entries)
     for content in sorted(set(missing) - entries.keys()):
         error = succession.failed[content]
