@@ -8,6 +8,7 @@ from unittest.mock import patch
 from dds.client.discovery import resolver
 from dds.client.discovery.annotations import manifests_at
 from dds.client.discovery.holders import registered_holders
+from dds.client.keys import sites
 from dds.client.keys.succession import Succession
 from dds.client.maintenance import rebuilding
 from dds.client.objects.home_terms import all_contents
@@ -253,3 +254,18 @@ async def a_lost_share_is_not_repaired_yet(world):
 
 def test_a_share_without_a_holder_does_not_hold_up_a_succession(tmp_path):
     play(a_lost_share_is_not_repaired_yet, tmp_path)
+
+
+async def a_succession_is_interrupted_after_it_has_packed_the_posts(world):
+    it, me = await begin(world, 3)
+    backup = await back_up(it)
+    post = await me.put("post", data(1, 900), "--append-log")
+    with patch.object(sites, "hand_over", side_effect=UnavailableError("the link is down")):
+        assert not (await world.dds(it.home, "key protect", *backup, "--yes")).ok
+    await it.dds(it.home, "key protect", *backup, "--yes")
+    await it.dds(it.home, "rm post --erase --yes")
+    assert not await served(it, post)
+
+
+def test_a_repeated_succession_leaves_no_unknown_pin(tmp_path):
+    play(a_succession_is_interrupted_after_it_has_packed_the_posts, tmp_path)

@@ -26,12 +26,14 @@ from dds.client.keys.succession import Succession
 from dds.client.maintenance.compaction.compaction import UNLIMITED_BYTES
 from dds.client.objects.planner import Planner
 from dds.client.objects.revival import Reviver
+from dds.client.payment.books import read_books
 from dds.client.stores.catalog.reading import LABEL
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import NotEnoughNodes, NotFoundError
 from dds.primitives.ids import SegmentID
 from dds.protocol.catalog import references_of, with_references
 from dds.protocol.inheriting import stored_as
+from dds.protocol.keeping import live_pins
 from dds.protocol.references import ADDRESS_PREFIX, Reference, Role
 from dds.protocol.restoring import reference_of
 from dds.storage.client_state.sync_state import SyncState
@@ -250,6 +252,20 @@ async def plan_revivals(succession: Succession, kept: Mapping[CID, Entry]) -> No
         if not all(entries[at].sponsors for at in unpack_needs(entry.needs or b"")):
             succession.plan.differ(Aspect.DATE, entry.name, "has expired; it is paid again", cid_text(content))
             await succession.plan.add_cost(succession.new, entry.size_bytes, max(entry.ends_ms or 0, entry.promised_ms))
+
+
+async def adopt_pins(succession: Succession) -> None:
+    """A killed run's scratch catalog is lost, with the pins of what it has stored. If this run has reused such a segment, no
+    removal could release it. Call it only while the succession is unfinished: until then no home has the heir's key.
+    """
+    new = succession.new
+    estate = succession.estate
+    # A segment of the old key may have the pin of a home that has not sent its put yet.
+    segments = set(await asyncio.to_thread(new.catalog.terms.segments)) - estate.entries.keys() - estate.first_epochs.keys()
+    stored = await asyncio.to_thread(lambda: new.catalog.keeping.pins(new.catalog.holders(sorted(segments))))
+    books = await read_books(new.ledger(), new.network.key.public, sorted(stored), new.network.now_ms)
+    lost = {at: live_pins(books, new.network.key.public, at).difference(known) for at, known in stored.items()}
+    await asyncio.to_thread(new.catalog.keeping.set_pins, {at: [*stored[at], *sorted(lost[at])] for at in lost if lost[at]})
 
 
 async def release_obsolete(succession: Succession) -> None:

@@ -108,6 +108,8 @@ class Steps:
         succession = self.succession
         self.options.on_step("storing the catalog")
         await succession.new.dates()  # the catalog is paid for as long as the ledger says that the objects are
+        if not self.is_late:
+            await objects.adopt_pins(succession)
         succession.notes += (await succession.new.catalog_sync.sync(with_point=True)).notes
         self._require_complete()
         await objects.release_obsolete(succession)
