@@ -19,6 +19,7 @@ from harness.sim.tester.uploads import KEYS
 from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import FILES, LATE, PACKED, RESTORE, served, write
 from tests.sim.test_carrying_over import begin
+from tests.sim.test_default_losses import roll_back
 from tests.sim.test_restore import wait_days
 from tests.sim.test_working_keys import back_up, protect
 from tests.support.network.bucket_kit import everything, noise
@@ -210,3 +211,24 @@ async def the_buckets_have_expired(world, is_revoked):
 @pytest.mark.parametrize("is_revoked", [False, True])
 def test_buckets_that_have_expired_block_no_succession(tmp_path, is_revoked):
     play(the_buckets_have_expired, tmp_path, is_revoked)
+
+
+async def the_ledger_forgets_an_unfinished_revocation(world):
+    it, _ = await begin(world, 3)
+    snapshot = world.snapshot(world.ledger)
+    backup = await protect(it)
+    await it.buckets.put_small()
+    await it.buckets.stop()
+    revocation = "key revoke laptop --unused", *backup, "--yes"
+    with patch.object(stores._Store, "_publish", side_effect=UnavailableError("the nodes are full")):
+        assert not (await world.dds(it.home, *revocation)).ok
+    await roll_back(world, snapshot)
+    assert "was unfinished" in (await world.dds(it.home, "key protect", *backup, "--yes")).stderr
+    await it.dds(it.home, "recover --yes")
+    await it.dds(it.home, *revocation)
+    assert not await it.buckets.check(await it.buckets.start(it.home))
+    assert not (await it.dds(it.home, "recover --yes"))["contents"]
+
+
+def test_an_unfinished_revocation_is_repeated_after_a_rollback(tmp_path):
+    play(the_ledger_forgets_an_unfinished_revocation, tmp_path)

@@ -30,6 +30,7 @@ from dds.storage.homes.working_key import KeyInfo, derive_working_key, working_k
 
 RESERVE_PART: Final = 10  # by default 1/N of the money stays with the root, to pay for a revocation
 ROOT_HEIR: Final = b"root-heir"  # in the catalog's secrets: this key, or an earlier generation, has replaced the root
+IS_UNFINISHED: Final = b"succession-unfinished"  # likewise; b"1" while the catalog lacks a part of what the former key has
 
 OnCost = Callable[[int], object]  # is given base units that were paid for storage
 
@@ -131,14 +132,13 @@ async def _catch_up(home: Home, network: Network, ledger: LedgerClient, name: st
         listed = listed.with_keys("", [(info.name, generation_of(info.salt))])
     known = listed.ring(root)
     lines = dict.fromkeys(each.name for each in known.keys.values())
-    return any([await _register_line(home, network, ledger, known, each) for each in lines])
+    return any([await _register_line(home, network, ledger, known, each, known.named(each)) for each in lines])
 
 
-async def _register_line(home: Home, network: Network, ledger: LedgerClient, known: Ring, name: str) -> bool:
-    """Register all generations of one name. Returns whether any was missing."""
+async def _register_line(home: Home, network: Network, ledger: LedgerClient, known: Ring, name: str, line: list[bytes]) -> bool:
+    """Register these generations of one name. Returns whether any was missing."""
     root = network.key
     ring = await read_ring(ledger, root.public)
-    line = known.named(name)
     secret = secret_of(root, name, known.keys[line[-1]].salt, home.client_config())
     key = SigningKey(secret.seed)
     is_here = home.identity_file.exists() and home.identity().public == key.public
@@ -156,6 +156,12 @@ async def _register_line(home: Home, network: Network, ledger: LedgerClient, kno
         await client.refresh_catalog()
         needed = await asyncio.to_thread(client.catalog.terms.segments)
         has_moved = await asyncio.to_thread(client.catalog.secrets.get, ROOT_HEIR)
+        is_unfinished_heir = await asyncio.to_thread(client.catalog.secrets.get, IS_UNFINISHED) == b"1"
+    if is_unfinished_heir and key.public not in ring.keys:
+        # Only the former key can register what this one has not inherited. Frozen, it would lose that.
+        command = f"revoke {name}" if line[:-1] else "protect"
+        told.warning("'dds key %s' was unfinished, and the ledger has forgotten it; run 'dds recover', and repeat it", command)
+        return bool(line[:-1]) and await _register_line(home, network, ledger, known, name, line[:-1])
     if has_moved and not (known.heir or ring.heir):  # an earlier release has stored no list
         links.insert(0, (root.public, line[0]))
     executor = Executor(ledger, root)

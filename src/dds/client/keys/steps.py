@@ -16,13 +16,13 @@ from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.later_copies import LaterCopies
 from dds.client.keys.manifests import inherit_remains
 from dds.client.keys.plan import Aspect, Plan
-from dds.client.keys.registration import ROOT_HEIR
+from dds.client.keys.registration import IS_UNFINISHED, ROOT_HEIR
 from dds.client.keys.succession import Succession
 from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import ClientSession
 from dds.client.stores.catalog.packs import FORECAST_MS_MAX
-from dds.ledger.records import PARAMS
+from dds.ledger.records import CHAIN, PARAMS, ROLLBACKS, is_recovery_open
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.protocol.inheriting import former_ids, with_unsent
@@ -72,6 +72,8 @@ class Steps:
         succession = self.succession
         new = succession.new
         await new.catalog_sync.pull(is_patient=True)
+        was_begun = bool(await asyncio.to_thread(new.catalog.secrets.get, IS_UNFINISHED))
+        await self._note_progress(is_unfinished=True)
         self.options.on_step("taking over the objects")
         trusted = await self._read()
         catalogs.note_entries(succession, trusted)
@@ -102,7 +104,22 @@ class Steps:
         if not succession.problems:  # only now that all is listed, or a further home's repetition would leave the rest out
             ids = await asyncio.to_thread(former_ids, trusted, succession.later.newest)
             await asyncio.to_thread(SyncState(new.catalog.database).supersede, ids)
+        if was_begun and not self.is_late:
+            await self._recover_earlier_run()
         await self._finish()
+
+    async def _note_progress(self, *, is_unfinished: bool) -> None:
+        """A restored ledger forgets the journal. The heir's catalog then tells whether it has everything (registration.py)."""
+        if not self.is_late:
+            await asyncio.to_thread(self.succession.new.catalog.secrets.put, {IS_UNFINISHED: b"%d" % is_unfinished})
+
+    async def _recover_earlier_run(self) -> None:
+        """Register what it has stored, if the ledger was restored since. The old key's segments have moved by now."""
+        new = self.succession.new
+        chain, rollbacks = await new.ledger().find_many([(CHAIN, b""), (ROLLBACKS, b"")])
+        if is_recovery_open(rollbacks, chain.epoch):
+            result = await new.recover()
+            self.succession.notes += [f"{row.name}: {row.problem}" for row in result.contents if row.problem]
 
     async def _finish(self) -> None:
         succession = self.succession
@@ -110,6 +127,7 @@ class Steps:
         await succession.new.dates()  # the catalog is paid for as long as the ledger says that the objects are
         if not self.is_late:
             await objects.adopt_pins(succession)
+        await self._note_progress(is_unfinished=bool(succession.problems) and not succession.gives_up)
         succession.notes += (await succession.new.catalog_sync.sync(with_point=True)).notes
         self._require_complete()
         await objects.release_obsolete(succession)
