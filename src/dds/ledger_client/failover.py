@@ -17,10 +17,10 @@ from functools import partial
 from typing import Final, TypeVar
 
 from dds.ledger_client.outage import is_silence, waited_for_link
-from dds.ledger_client.silence import Silence
 from dds.primitives.errors import PeerRefused, PeerTimeout, PeerUnreachable, RemoteError
 from dds.primitives.ids import NodeID, id_text
 from dds.runtime.logs import TOLD
+from dds.runtime.silence import Silence
 from dds.runtime.tasks import cancel_all
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.client import PeerClient

@@ -37,7 +37,6 @@ from dds.ledger_client.heads import LedgerFork, TrustedHeads, broken
 from dds.ledger_client.own_copy import LAG_MS_MAX, OwnCopy, may_lag
 from dds.ledger_client.prefetch import NodeNumbers, Wanted
 from dds.ledger_client.results import LedgerEvent
-from dds.ledger_client.silence import Silence, command_silence
 from dds.ledger_client.survey import Survey
 from dds.primitives.errors import FormatError, NotFoundError, PeerRefused, RemoteError, UnavailableError
 from dds.primitives.ids import NodeID
@@ -45,6 +44,7 @@ from dds.primitives.units import KIB
 from dds.protocol.host_chain import Signers
 from dds.protocol.rollback import Lineage, compare
 from dds.runtime.logs import TOLD
+from dds.runtime.silence import Silence, command_silence
 from dds.storage.disk.clock import wall_clock_ms
 from dds.transport.client import PeerClient
 from dds.wire.codec import decode, encode

@@ -27,7 +27,6 @@ from dds import platforms
 from dds.apps.cli.common import exits, parser
 from dds.apps.cli.common.linux_only import check_command
 from dds.apps.cli.common.missing_units import with_units
-from dds.ledger_client.silence import Silence, command_silence
 from dds.primitives.amounts import is_decimal_size, parse_rate, parse_size
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import ConfigError, DDSError
@@ -35,6 +34,7 @@ from dds.primitives.ids import ID_BYTES, id_text
 from dds.primitives.text import printable, printable_lines
 from dds.primitives.units import CID_BYTES, human_bytes
 from dds.runtime.loading import loading_modules
+from dds.runtime.silence import Silence, command_silence
 
 if TYPE_CHECKING:
     from dds.client.results import Progress
