@@ -7,6 +7,7 @@ import pytest
 
 from dds.client.checks.identity import examine_identity
 from dds.client.keys import stores
+from dds.client.keys.registration import IS_UNFINISHED
 from dds.client.session import open_client
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, UnavailableError
@@ -20,7 +21,8 @@ from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import FILES, LATE, PACKED, RESTORE, served, write
 from tests.sim.test_carrying_over import begin
 from tests.sim.test_default_losses import roll_back
-from tests.sim.test_restore import wait_days
+from tests.sim.test_inherited_manifests import with_client
+from tests.sim.test_restore import now, wait_days
 from tests.sim.test_working_keys import back_up, protect
 from tests.support.network.bucket_kit import everything, noise
 from tests.support.virtual_time import play
@@ -223,7 +225,8 @@ async def the_ledger_forgets_an_unfinished_revocation(world):
     with patch.object(stores._Store, "_publish", side_effect=UnavailableError("the nodes are full")):
         assert not (await world.dds(it.home, *revocation)).ok
     await roll_back(world, snapshot)
-    assert "was unfinished" in (await world.dds(it.home, "key protect", *backup, "--yes")).stderr
+    too_early = await world.dds(it.home, "key revoke laptop --since", await now(world), *backup, "--yes")
+    assert "was unfinished" in too_early.stderr and "would lose it" in too_early.error
     await it.dds(it.home, "recover --yes")
     await it.dds(it.home, *revocation)
     assert not await it.buckets.check(await it.buckets.start(it.home))
@@ -232,3 +235,23 @@ async def the_ledger_forgets_an_unfinished_revocation(world):
 
 def test_an_unfinished_revocation_is_repeated_after_a_rollback(tmp_path):
     play(the_ledger_forgets_an_unfinished_revocation, tmp_path)
+
+
+async def a_thief_marks_a_finished_succession_as_unfinished(world):
+    async def forge(client):
+        client.catalog.secrets.put({IS_UNFINISHED: b"1"})
+        await client.catalog_sync.sync()
+
+    it, _ = await begin(world, 3)
+    snapshot = world.snapshot(world.ledger)
+    backup = await protect(it)
+    await it.dds(it.home, "key revoke laptop --unused", *backup, "--yes")
+    await with_client(world, it.home, forge)
+    await roll_back(world, snapshot)
+    world.connect(trusted := world.new_host("trusted"))
+    done = await world.dds(trusted, "key fund laptop 0.1", *backup)
+    assert "knows them again" in done.stderr and "was unfinished" not in done.stderr
+
+
+def test_a_forged_mark_does_not_bring_a_revoked_key_back(tmp_path):
+    play(a_thief_marks_a_finished_succession_as_unfinished, tmp_path)

@@ -123,7 +123,8 @@ class Connection:
         """Disconnect.
 
         Raises:
-            UnavailableError: the catalog on the network still lacks a change of this client. The change stands.
+            UnavailableError: the catalog on the network still lacks a change of this client, or an outage has left it paid
+                for less time than the objects. The change stands.
         """
         self._leave_to_parent()
         client, self._core = self._core, None

@@ -86,7 +86,7 @@ class Failover:
         self._peers, self.order = peers, list(hosts)
         self._took_s: deque[float] = deque(maxlen=RECENT_REQUESTS)
         self.look_for_hosts: Callable[[bool], Awaitable[object]] | None = None  # see HostFollower.look_if_due
-        self.silence: Silence | None = None  # None in daemons, for which nobody waits
+        self.silence: Silence | None = None  # None except in a home's clients
 
     def prefer(self, host: NodeID) -> None:
         self.order.sort(key=lambda each: each != host)

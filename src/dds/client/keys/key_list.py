@@ -81,6 +81,7 @@ class FoundKeys:
     ring: Ring
     doubt: bool  # a head could not be read, so there may be further keys or generations
     is_listed: bool = False  # the root has a list, so it is known whether it has moved
+    listed: frozenset[bytes] = frozenset()  # the accounts in that list, which only the root can write
 
 
 async def find_keys(root: SigningKey, network: str, read: ReadNote, names: Iterable[str] = ()) -> FoundKeys:
@@ -107,7 +108,8 @@ async def find_keys(root: SigningKey, network: str, read: ReadNote, names: Itera
 
     probed = await gather_all([newest_of(name) for name in sorted({*dict(listed.generations), *names, DEFAULT_NAME})])
     known = listed.with_keys("", [(name, newest) for name, newest in probed if newest >= 0])
-    return FoundKeys(known.ring(root), any(each is not None for each in doubts), found.seen is not None)
+    has_doubt = any(each is not None for each in doubts)
+    return FoundKeys(known.ring(root), has_doubt, found.seen is not None, frozenset(listed.ring(root).keys))
 
 
 async def ask_holders(network: Network, head: HeadKey) -> Lookup[bytes]:

@@ -18,9 +18,12 @@ from dds.client.keys.site_labels import recover_addresses
 from dds.client.keys.succession import scratch_client
 from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import warn_of_draining
+from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import open_client
+from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
+from dds.ledger.records import ENDED, SEGMENTS
 from dds.ledger_client.client import LedgerClient
-from dds.primitives.errors import DDSError, InputError
+from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.keys import SigningKey
 from dds.primitives.money import format_tokens
 from dds.runtime.logs import TOLD
@@ -121,6 +124,19 @@ async def current_ring(home: Home, network: Network, ledger: LedgerClient, name:
     return await read_ring(ledger, network.key.public)
 
 
+async def require_recovered(network: Network, ledger: LedgerClient, key: SigningKey, name: str) -> None:
+    """Call before a key is frozen. Only that key can register again what a restored ledger has forgotten, and a succession
+    takes over nothing else. Raises UnavailableError if nodes have its catalog and the ledger has never heard of it.
+    """
+    head = derive_key(key, network.name, CATALOG_LABEL)
+    is_known = any(await ledger.find_many([(SEGMENTS, head.anchor.segment), (ENDED, head.anchor.segment)]))
+    if not is_known and (await ask_holders(network, head)).seen is not None:
+        raise UnavailableError(
+            f"the ledger has forgotten what the key {name} has stored, so a revocation would lose it; the key still works",
+            hint="run 'dds recover' in a home that has the key, and then repeat this at once",
+        )
+
+
 async def _catch_up(home: Home, network: Network, ledger: LedgerClient, name: str) -> bool:
     """Repeat the ledger's part of the successions that it has forgotten."""
     root = network.key
@@ -132,12 +148,15 @@ async def _catch_up(home: Home, network: Network, ledger: LedgerClient, name: st
         listed = listed.with_keys("", [(info.name, generation_of(info.salt))])
     known = listed.ring(root)
     lines = dict.fromkeys(each.name for each in known.keys.values())
-    return any([await _register_line(home, network, ledger, known, each, known.named(each)) for each in lines])
+    return any([await _register_line(home, network, ledger, known, known.named(each), found.listed) for each in lines])
 
 
-async def _register_line(home: Home, network: Network, ledger: LedgerClient, known: Ring, name: str, line: list[bytes]) -> bool:
-    """Register these generations of one name. Returns whether any was missing."""
+async def _register_line(
+    home: Home, network: Network, ledger: LedgerClient, known: Ring, line: list[bytes], listed: frozenset[bytes]
+) -> bool:
+    """Register these generations of one name. Returns whether any was missing. `listed`: as in `FoundKeys`."""
     root = network.key
+    name = known.keys[line[-1]].name
     ring = await read_ring(ledger, root.public)
     secret = secret_of(root, name, known.keys[line[-1]].salt, home.client_config())
     key = SigningKey(secret.seed)
@@ -157,11 +176,12 @@ async def _register_line(home: Home, network: Network, ledger: LedgerClient, kno
         needed = await asyncio.to_thread(client.catalog.terms.segments)
         has_moved = await asyncio.to_thread(client.catalog.secrets.get, ROOT_HEIR)
         is_unfinished_heir = await asyncio.to_thread(client.catalog.secrets.get, IS_UNFINISHED) == b"1"
-    if is_unfinished_heir and key.public not in ring.keys:
+    # A key that the root has listed, or that a home has got, had a finished succession. Its thief could have set the mark.
+    if is_unfinished_heir and not (is_here or key.public in listed or key.public in ring.keys):
         # Only the former key can register what this one has not inherited. Frozen, it would lose that.
         command = f"revoke {name}" if line[:-1] else "protect"
         told.warning("'dds key %s' was unfinished, and the ledger has forgotten it; run 'dds recover', and repeat it", command)
-        return bool(line[:-1]) and await _register_line(home, network, ledger, known, name, line[:-1])
+        return bool(line[:-1]) and await _register_line(home, network, ledger, known, line[:-1], listed)
     if has_moved and not (known.heir or ring.heir):  # an earlier release has stored no list
         links.insert(0, (root.public, line[0]))
     executor = Executor(ledger, root)

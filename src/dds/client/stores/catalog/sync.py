@@ -296,7 +296,8 @@ class CatalogSync:
         try:
             await self._packs.keep_paid(self._key.anchor)
         except DDSError as error:
-            self._outage = error.message if isinstance(error, RemoteError) else ""  # a repetition brings no money
+            if isinstance(error, RemoteError):  # only an outage is worth retrying; a lack of money stays a warning
+                self._outage = error.message
             notes.append(f"{UNPAID}: {_with_remedy(error)}; {SYNC_HINT} again")
         return SyncResult(self._received, sent, self._packs.internal.spent, notes)
 
