@@ -15,6 +15,7 @@ from dds.primitives.errors import PeerUnreachable, UnavailableError
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.client_state.sync_state import SyncState
 from tests.sim.test_carrying_over import begin, say
+from tests.sim.test_get_all import get_all
 from tests.support.virtual_time import play
 
 PHOTO = bytes(range(256)) * 400  # too large for a post
@@ -105,7 +106,7 @@ async def a_client_sends_a_backup_whose_failure_was_handled(world):
 async def the_next_client_sends_what_a_killed_one_has_left(world):
     async def killed():
         async with Client(it.home.home.root) as client:
-            await client.put(PHOTO, name="photo", max_cost="1")
+            await client.put(PHOTO, name="photo", private=True, max_cost="1")
             await wait()
 
     async def restarted():
@@ -117,7 +118,9 @@ async def the_next_client_sends_what_a_killed_one_has_left(world):
         is_waiting.set()
         await asyncio.Event().wait()
 
-    it, _ = await begin(world)
+    it, me = await begin(world)
+    await me.put("removed", PHOTO[::-1])
+    await me.rm("removed")
     for script, expected in (killed, set()), (restarted, {"photo"}):
         is_waiting = asyncio.Event()
         program = world.embed(it.home, "worker")
@@ -125,6 +128,8 @@ async def the_next_client_sends_what_a_killed_one_has_left(world):
         await is_waiting.wait()
         program.process.end()
         assert await names_in_a_new_home(it) == expected
+        _, _, files = await get_all(it, home=await it.users.restore(it.owner), out=script.__name__)
+        assert [(path.partition("/")[0], raw) for path, raw in files.items()] == [("objects" if expected else "unlisted", PHOTO)]
 
 
 async def the_ledger_goes_away_before_the_catalog_is_extended(world):

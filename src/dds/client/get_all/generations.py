@@ -19,6 +19,8 @@ from dds.client.get_all.sessions import Sessions
 from dds.client.keys import key_list
 from dds.client.keys.registration import ROOT_HEIR
 from dds.client.keys.ring import generation_of, read_ring, salt_of
+from dds.client.objects.adoption import find_foreign
+from dds.client.objects.checking import Check
 from dds.client.payment.contracts import contracts_on_ledger, find_contracts, living
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.stores.state import Gap
@@ -101,14 +103,17 @@ class Generations:
         await self._add(sessions, line, [], read, is_finished=True)
 
     async def unlisted(self, sessions: Sessions, formers: Sequence[SigningKey] = ()) -> list[Generation]:
-        """If stopped nodes have no catalog, their manifests still tell which objects the keys have published.
-        `formers`: further keys that the identity may have had.
+        """Find the objects that no catalog lists. If stopped nodes have none at all, their manifests still tell what the keys
+        have published. `formers`: further keys that the identity may have had.
         """
         stores = sessions.stores
         read = [each for each in self.all if each.holdings is not None]
-        if stores is None or any(each.holdings and each.holdings.has_catalog for each in read):
-            return []
         keys = [*(each.key for each in self.all), *formers]
+        if stores is None:
+            found = [await self._unsent(each, keys) for each in read if each.is_current]
+            return [each for each in found if next(each.items(), None)]
+        if any(each.holdings and each.holdings.has_catalog for each in read):
+            return []
         holdings = Holdings(await sessions.of(read[0].key), keys)
 
         def take() -> None:
@@ -119,6 +124,24 @@ class Generations:
         await finished(asyncio.to_thread(take))
         later = [each.holdings for each in read if each.holdings is not None]
         return [Generation(read[0].key, UNLISTED, folder=(UNLISTED,), holdings=holdings, later=later)]
+
+    async def _unsent(self, owner: Generation, keys: Sequence[SigningKey]) -> Generation:
+        """A put returns before its entry is on the network. If its home was lost then, only the ledger leads to the object."""
+        listed = owner.holdings
+        assert listed is not None
+        network, catalog = listed.client.network, listed.client.catalog
+        holdings = Holdings(listed.client, keys, secrets=listed.secrets)
+        if (ledger := network.configured_ledger()) is not None:
+            what = f"the objects of {owner.label} that its catalog lacks"
+            try:
+                found, is_complete = await Check(network, catalog, ledger).objects_beyond(listed.segments)
+                for content in sorted(set(found) - listed.parts - listed.objects.keys() - listed.removed):
+                    with suppress(NotFoundError):  # another publisher's, in a segment that this key pays for too
+                        holdings.take_manifests([(await find_foreign(network, catalog, content, is_own=True)).manifest])
+                self.doubts += [] if is_complete else [Gap(what, UnavailableError("not all paid segments were searched"))]
+            except DDSError as error:
+                self.doubts.append(Gap(what, error))
+        return Generation(owner.key, UNLISTED, folder=(UNLISTED,), holdings=holdings)
 
     async def _add(
         self, sessions: Sessions, line: Sequence[Generation], formers: Sequence[SigningKey], read: Read, *, is_finished: bool

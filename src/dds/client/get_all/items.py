@@ -38,6 +38,7 @@ from dds.content.private import Keys
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, FormatError, NotEnoughNodes, NotFoundError, UnavailableError
 from dds.primitives.hashing import sha256
+from dds.primitives.ids import SegmentID
 from dds.primitives.ipns_names import ed25519_key, key_text
 from dds.primitives.keys import SigningKey
 from dds.primitives.units import CID_BYTES
@@ -121,6 +122,8 @@ class Holdings:
     has_catalog: bool = False
     objects: dict[CID, _Stored] = field(default_factory=dict)
     removed: set[bytes] = field(default_factory=set)  # the contents with a tombstone
+    segments: set[SegmentID] = field(default_factory=set)  # that the catalog's objects need
+    parts: set[CID] = field(default_factory=set)  # of the catalog, the sites and the stores
     sites: dict[str, Site] = field(default_factory=dict)
     stores: dict[str, Index] = field(default_factory=dict)
     uploads: Owners | None = None
@@ -164,7 +167,7 @@ class Holdings:
         self._expect_logs(has_posts_log=has_posts_log)
 
     def take_manifests(self, manifests: Iterable[Manifest]) -> None:
-        """Instead of `read`, where no catalog names the objects. Anchors hold no data."""
+        """Instead of `read`, for objects that no catalog names. Anchors hold no data."""
         for each in manifests:
             if each.kind in TREE_KINDS and each.content_bytes != ANCHOR_BYTES and not is_anchor_size(each.content_bytes):
                 references = (stated(Role.PUT, cid_text(each.content)),)
@@ -205,6 +208,7 @@ class Holdings:
 
         self.doubts += [named(Gap(each.what, TOO_FEW)) for each in state.doubts]
         self.gaps += map(named, state.unreadable)
+        self.parts.update(state.needs)
         return state.value
 
     def _expect_logs(self, *, has_posts_log: bool) -> None:
@@ -260,6 +264,7 @@ class Holdings:
         return heads
 
     def _take_entry(self, content: CID, entry: Entry) -> None:
+        self.segments.update(unpack_needs(entry.needs or b""))
         logged = self.objects.get(content)
         references = references_of(entry) if logged is None else united([*references_of(entry), *logged.references])
         self.objects[content] = _Stored(

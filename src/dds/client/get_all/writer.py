@@ -53,7 +53,7 @@ class GetAllResult:
     size_bytes: int = 0
     present: int = 0  # written by an earlier run
     superseded: int = 0  # of a key that another has replaced
-    unlisted: int = 0  # found by their manifests, because no catalog was
+    unlisted: int = 0  # found by their manifests, because no catalog lists them
     missing: list[Problem] = field(default_factory=list)
     uncertain: list[Problem] = field(default_factory=list)  # where a newer state may exist
     warnings: list[str] = field(default_factory=list)

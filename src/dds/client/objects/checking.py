@@ -176,6 +176,13 @@ class Check:
         books, _ = await self._sponsored(await asyncio.to_thread(self._used))
         return [entry.room.room for at, entry in books.segments.items() if entry and entry.room and running(books, at)]
 
+    async def objects_beyond(self, needed: set[SegmentID]) -> tuple[list[CID], bool]:
+        """Find the objects in the other segments that the key pays for. Also returns whether all of those were searched."""
+        books, _ = await self._sponsored(set(needed))
+        spare = {at for at, entry in books.segments.items() if entry and not entry.room and running(books, at)} - needed
+        found = await self._objects_in(books, spare)
+        return found, not self._unreachable and len(spare) <= SEARCHED_SEGMENTS_MAX
+
     async def _objects_in(self, books: LedgerSnapshot, segments: Collection[SegmentID]) -> list[CID]:
         """Find the unlisted objects whose root is in one of these segments: the blocks that a holder has a manifest for."""
         found = set[CID]()

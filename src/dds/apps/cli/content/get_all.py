@@ -77,7 +77,7 @@ def get_everything(
             f"warning: {counted(result.superseded, 'item')} of a replaced key, in superseded/, may be outdated or removed"
         )
     if result.unlisted:
-        lines.append(f"warning: {counted(result.unlisted, 'object')} in unlisted/ had no catalog, and may have been removed")
+        lines.append(f"warning: {counted(result.unlisted, 'object')} in unlisted/ had no name, and may have been removed")
     lines += _lines("may have a newer state:", result.uncertain) + _lines("missing:", result.missing)
     if result.lacks_heads:
         lines.append(
