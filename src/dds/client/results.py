@@ -64,11 +64,13 @@ class PutOptions:
     allow_degraded: bool = False  # the user accepts lastingly less parity, and the use of the room for repair
     retention: Retention | None = None  # makes it a backup, and is recorded with the version; the put itself removes nothing
     follows: CID | None = None  # set by the put: the history's newest version
+    keeps_access: bool = False  # set by a private put of a user's path: as in `SourceOptions`
     # Only for a backup:
     exclude_files: tuple[ExcludeFile, ...] = ()  # to be recorded; `file_patterns` is what they say
     file_patterns: tuple[str, ...] = ()
     exclude_caches: bool = False
     one_file_system: bool = False
+    trust_times: bool = False  # skip unchanged files also where a write through a memory map may not show
     reads_ignore_files: bool = True
     backup_ms: int = 0  # when it began, which decides the unchanged files that it reads
     failed: dict[bytes, str] = field(default_factory=dict, compare=False)  # as in `SourceOptions`; shared by all its walks

@@ -64,6 +64,7 @@ class Settings(msgspec.Struct, frozen=True, omit_defaults=True):
     exclude_caches: bool = False
     one_file_system: bool = False
     reads_ignore_files: bool = True  # as puts do, and the backups of release 0.4 did
+    trust_times: bool = False
 
 
 class Claim(msgspec.Struct, frozen=True, omit_defaults=True):

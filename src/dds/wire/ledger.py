@@ -10,9 +10,10 @@ in order. A transaction that does not re-encode to the same bytes is refused, so
 
 from __future__ import annotations
 
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from msgspec import Meta
+from msgspec.structs import replace
 
 from dds.primitives.errors import FormatError, UnsupportedVersion
 from dds.primitives.hashing import sha256
@@ -21,7 +22,7 @@ from dds.primitives.money import AMOUNT_MAX
 from dds.primitives.units import KIB
 from dds.wire.codec import Message, decode, encode
 from dds.wire.ledger_bodies import *  # noqa: F403 - one import path for a transaction and its bodies
-from dds.wire.ledger_bodies import AnyBody, WitnessReport
+from dds.wire.ledger_bodies import AnyBody, EndowContent, Pay, Prepay, SponsorReads, WitnessReport
 from dds.wire.signed import ENVELOPE_BYTES_MAX, Networks, open_signed, sign
 
 TX_VERSION: Final = 1
@@ -74,11 +75,21 @@ def sign_tx(
 
 def _spelled(payload: LimitedTxPayload) -> bytes:
     """The canonical encoding."""
+    payload = replace(payload, body=_with_short_parts(payload.body))
     # A report is free, and may become evidence, which earlier rules must read alike: it never has a limit.
     if payload.fee_rate_max is not None and not isinstance(payload.body, WitnessReport):
         return encode(payload)
     common = payload.version, payload.nonce, payload.body
     return encode(SaltedTxPayload(*common, payload.salt) if payload.salt else TxPayload(*common))
+
+
+def _with_short_parts(body: Any) -> Any:
+    """Only for encoding: a part without a root ends before that field."""
+    if isinstance(body, Pay):
+        return replace(body, purchase=_with_short_parts(body.purchase))
+    if isinstance(body, Prepay | SponsorReads | EndowContent):
+        return replace(body, parts=[each if each.segment_root else (each.segment_id, each.stripes) for each in body.parts])
+    return body
 
 
 def open_tx(raw: bytes, network: Networks) -> Tx:

@@ -4,6 +4,7 @@
     this_home        the id by which notes name this home
     own_runs         per source: when this home last put it
     forks            a random value for each time that it has found a twin's run
+    link_targets     per source: the paths that its private puts have reached through symbolic links
 
 Part of the catalog (catalog.py). Source: docs/spec/histories.md.
 """
@@ -34,6 +35,7 @@ TABLES: Final = (
     "CREATE TABLE IF NOT EXISTS this_home(id BLOB)",
     "CREATE TABLE IF NOT EXISTS own_runs(source BLOB PRIMARY KEY, at_ms INT) WITHOUT ROWID",
     "CREATE TABLE IF NOT EXISTS forks(id BLOB PRIMARY KEY) WITHOUT ROWID",
+    "CREATE TABLE IF NOT EXISTS link_targets(path BLOB, source BLOB, PRIMARY KEY(path, source)) WITHOUT ROWID",
 )
 INDEXES: Final = (
     "CREATE INDEX IF NOT EXISTS versions_history ON versions(history)",
@@ -42,6 +44,11 @@ INDEXES: Final = (
     "CREATE INDEX IF NOT EXISTS versions_backups ON versions(name) WHERE is_backup",
 )
 _ADD: Final = "REPLACE INTO versions VALUES (?, ?, ?, ?, ?, ?, ?)"
+_PRIVATE_PATHS: Final = """
+WITH private AS NOT MATERIALIZED (SELECT path FROM versions WHERE is_backup OR cid IN (SELECT cid FROM privates))
+SELECT path FROM private WHERE {0}
+UNION SELECT path FROM link_targets WHERE ({0}) AND EXISTS (SELECT 1 FROM private WHERE private.path = source) ORDER BY path
+"""
 _VERSIONS: Final = """
 SELECT v.cid, v.name, v.note, w.records FROM versions v LEFT JOIN wanted w USING(cid) WHERE
 """
@@ -144,16 +151,21 @@ class Histories:
         ]
 
     def private_paths_around(self, path: str) -> list[str]:
-        """The sources of private versions that are this path, contain it, or lie in it; all as `source_of` spells them."""
+        """The `private_paths` that are this path, contain it, or lie in it."""
         own = [os.fsencode(each) for each in (Path(path), *Path(path).parents)]
         below = os.fsencode(os.path.join(path, ""))
         marks = ",".join("?" * len(own))
-        query = (
-            f"SELECT DISTINCT path FROM versions WHERE (path IN ({marks}) OR (path > ? AND path < ?)) "  # noqa: S608 - placeholders
-            "AND (is_backup OR cid IN (SELECT cid FROM privates)) ORDER BY path"
-        )
         values = *own, below, below[:-1] + bytes([below[-1] + 1])
-        return self._db.run("looking up versions", lambda: [os.fsdecode(each) for (each,) in self._db.execute(query, values)])
+        return self.private_paths(f"path IN ({marks}) OR (path > ? AND path < ?)", *values)
+
+    def private_paths(self, where: str = "1", *values: bytes) -> list[str]:
+        """The sources of private versions, and the targets of the links that they followed; all as `source_of` spells them."""
+        query, both = _PRIVATE_PATHS.format(where), values * 2
+        return self._db.run("looking up versions", lambda: [os.fsdecode(each) for (each,) in self._db.execute(query, both)])
+
+    def note_link_targets(self, source: str, targets: Iterable[str]) -> None:
+        rows = [(os.fsencode(each), os.fsencode(source)) for each in targets]
+        self._db.write("recording links", lambda: self._db.executemany("REPLACE INTO link_targets VALUES (?, ?)", rows))
 
     def of(self, contents: Iterable[CID]) -> dict[CID, set[bytes]]:
         """The ids of each object's histories, also if it was removed. Identical content can be in several."""

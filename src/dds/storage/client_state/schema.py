@@ -22,7 +22,7 @@ from dds.storage.client_state.object_records import IS_ANCHOR
 from dds.storage.disk.database import Database, Layout
 from dds.storage.disk.sqlite_file import SMALL_PAGE_BYTES, Durability
 
-CATALOG_VERSION = 6
+CATALOG_VERSION = 7
 LOG_BYTES = 128 << 10  # size of the write-ahead log: a few puts
 CACHE_KIB = 4096
 

@@ -52,6 +52,7 @@ class ContentPart(Message, frozen=True):
 
     segment_id: ID
     stripes: StripeMap
+    segment_root: ID | None = None  # of the encoding that numbers these stripes; None: the present one
 
     @property
     def bits(self) -> int:
