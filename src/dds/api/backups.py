@@ -48,6 +48,7 @@ class BackupOptions(TypedDict, total=False):
     chunker: str | None
     sealed: bool | None
     reread: bool | None
+    trust_times: bool | None
     new_key: bool | None
     allow_empty: bool | None
 
@@ -89,7 +90,9 @@ def request_of(source: Path, name: str, options: BackupOptions) -> Request:
     given: dict[str, Any] = {key: value for key, value in options.items() if value is not None}
     rules = {key.removeprefix("keep_"): given.pop(key) for key in list(given) if key.startswith("keep_")}
     for_once = {key: bool(given.pop(key, False)) for key in ("allow_empty", "reread", "new_key")}
-    own: dict[str, Any] = {key: bool(given.pop(key)) for key in ("exclude_caches", "one_file_system") if key in given}
+    own: dict[str, Any] = {
+        key: bool(given.pop(key)) for key in ("exclude_caches", "one_file_system", "trust_times") if key in given
+    }
     if (files := given.pop("exclude_file", None)) is not None:
         listed = files if isinstance(files, Iterable) and not isinstance(files, str | bytes) else [files]
         own["exclude_files"] = tuple(os.fspath(argument("exclude_file", each, PATH)) for each in listed if each != "")

@@ -40,9 +40,13 @@ class FileSystem(NamedTuple):
         """Whether a file with the same size, inode and times has the same bytes, unless a memory map has changed them."""
         return self.kind in _WITH_CHANGE_TIMES
 
+    @property
+    def shows_mapped_writes(self) -> bool:
+        return self.kind in _WITH_MAPPED_TIMES
+
     def may_skip_files(self, *, is_backup: bool) -> bool:
-        """Whether the times may spare a reading. A backup finds a hidden change in a later run, but a put has none."""
-        return self.shows_changes and (is_backup or self.kind in _WITH_MAPPED_TIMES)
+        """Whether the times may spare a reading. Without `shows_mapped_writes`, they do so only within one backup."""
+        return self.shows_mapped_writes or (is_backup and self.shows_changes)
 
     @property
     def hazard(self) -> str:

@@ -94,9 +94,22 @@ def test_a_second_write_through_a_memory_map_is_seen(request, where, clock):
 
 
 @pytest.mark.parametrize("kind", ["apfs", "ntfs", "overlay", "tmpfs", "zfs"])
-def test_where_mapped_writes_may_not_show_only_a_backup_skips_files(site, monkeypatch, kind):
+@pytest.mark.parametrize("trust_times", [False, True])
+def test_where_mapped_writes_may_not_show_a_backup_reads_each_file_once(site, monkeypatch, kind, trust_times):
     monkeypatch.setattr(file_cache, "file_system", lambda path: FileSystem(kind, "/", ""))
-    assert [build(site, backup_ms=1)[2], build(site, backup_ms=1)[2], build(site)[2]] == [0, 10 * MIB + 305, 0]
+    unread = [build(site, backup_ms=backup_ms, trust_times=trust_times)[2] for backup_ms in (1, 1, 2, 3, 0)]
+    assert unread == [0, 10 * MIB + 305, 0, (10 * MIB + 305) * trust_times, 0]
+
+
+def test_a_backup_finds_a_mapped_write_to_an_old_file_in_memory(site_in_memory):
+    (folder := site_in_memory / "small").mkdir()
+    for number in range(8):  # a run of files has a row of its own
+        (folder / str(number)).write_bytes(b"old")
+    for backup_ms in 1, 2, 2:
+        before = build(site_in_memory, backup_ms=backup_ms)[0]
+    with (folder / "3").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
+        mapped[:] = mapped[:].upper()  # after a read, tmpfs does not notice the write
+    assert before != build(site_in_memory, backup_ms=3)[0] == compute_cid(site_in_memory)
 
 
 def test_what_a_release_recorded_without_the_writeback_is_read_again(site, monkeypatch):

@@ -115,7 +115,8 @@ def _shifted(sink: Sink, start: int, block: Block, position: int) -> None:
 def file_cache(spool_dir: Path, source: object, options: PutOptions, unread: Unread | None = None) -> FileCache:
     """The cache for one reading. One small file is read faster than it is looked up."""
     path = spool_dir.with_name(CACHE_NAME) if isinstance(source, Path) and not is_small_file(source) else None
-    return FileCache(path, reread=options.reread or options.dedup == OFF, unread=unread, backup_ms=options.backup_ms)
+    reread = options.reread or options.dedup == OFF
+    return FileCache(path, reread=reread, unread=unread, backup_ms=options.backup_ms, trust_times=options.trust_times)
 
 
 def listed_name(source: Source) -> str:

@@ -1,8 +1,9 @@
 """The file cache: the chunks of files that puts have read, so that an unchanged file is not read again.
 
 A file counts as unchanged while its path, size, inode, modification time and change time are, on a file system where
-those show changes. A backup also reads it when its turn has come (rereading.py). The cache says nothing about what is stored:
-if a put needs a chunk's bytes after all, they are read then, and checked against their CID. No put fails for want of the cache.
+those show changes. A backup also reads it when its turn has come (rereading.py), and in every run where a write through a
+memory map may not show. The cache says nothing about what is stored: if a put needs a chunk's bytes after all, they are read
+then, and checked against their CID. No put fails for want of the cache.
 Source: docs/spec/deduplication.md, "Unchanged files".
 """
 
@@ -124,13 +125,23 @@ class FileCache:
     """For one reading of a source. Without a `path` it is empty and stays so; with `reread` it only learns.
 
     `backup_ms`: when the backup began that reads it. That is the same for all its readings, so only the first finds a file due.
+    `trust_times`: the user accepts that a backup finds a write through a memory map only when the file is due.
     """
 
-    def __init__(self, path: Path | None, *, reread: bool = False, unread: Unread | None = None, backup_ms: int = 0) -> None:
-        self._path, self._reread, self._backup_ms = path, reread, backup_ms
+    def __init__(
+        self,
+        path: Path | None,
+        *,
+        reread: bool = False,
+        unread: Unread | None = None,
+        backup_ms: int = 0,
+        trust_times: bool = False,
+    ) -> None:
+        self._path, self._reread, self._backup_ms, self._trust_times = path, reread, backup_ms, trust_times
         self._drops_runs = reread  # a file may have other chunks for the same state, and its run would hide them
         self.unread = unread or Unread()
         self._is_sound: dict[int, bool] = {}  # by device: a tree may span several file systems
+        self._scopes: dict[int, bytes] = {}  # by device
         self._db: Database | None = None
         self._day = time.time_ns() // (86_400 * SECOND_NS)
         self._pending: dict[bytes, tuple[bytes, bytes, bytes, int, int | None]] = {}
@@ -158,7 +169,7 @@ class FileCache:
         key, row = self._file_row(path, chunker, state)
         if row is None or self._is_due(row):
             return b"", 0
-        return self._checked(key, state.encode(), row), row[3] or 0
+        return self._checked(key, self._encoded(state), row), row[3] or 0
 
     def _is_due(self, row: Row) -> bool:
         return bool(self._backup_ms) and row[3] is not None and is_due(row[3], self._backup_ms)
@@ -198,13 +209,13 @@ class FileCache:
         self.unread.read(path, state.size_bytes, state.size_bytes)
         if not chunks or state.is_generated or not is_settled(state.times_ns, began_ns):
             return
-        known = self._checked(key, state.encode(), row)
+        known = self._checked(key, self._encoded(state), row)
         self._drops_runs |= known not in (b"", chunks)
         due_ms = 0  # after a put, the next backup reads it
         if self._backup_ms:
             is_confirmed = row is not None and known == chunks and self._is_due(row)
             due_ms = next_reading_ms(path, state.times_ns[1] // 1_000_000, self._backup_ms, is_confirmed=is_confirmed)
-        self.note(key, state.encode(), chunks, due_ms)
+        self.note(key, self._encoded(state), chunks, due_ms)
 
     def _file_row(self, path: bytes, chunker: str, state: FileState) -> tuple[bytes, Row | None]:
         """The key is empty if the cache does not apply. No lookup is made then: earlier releases recorded such files."""
@@ -226,7 +237,16 @@ class FileCache:
             except OSError:  # the open file cannot be reached by its whole path
                 return False
             self._is_sound[device] = found.may_skip_files(is_backup=bool(self._backup_ms))
+            if not (found.shows_mapped_writes or self._trust_times):
+                self._scopes[device] = b" backup %d" % self._backup_ms
         return self._is_sound[device]
+
+    def scope(self, device: int) -> bytes:
+        """After `applies`: a suffix for a state. Where times cannot be trusted, it ends the row with this backup."""
+        return self._scopes.get(device, b"")
+
+    def _encoded(self, state: FileState) -> bytes:
+        return state.encode() + self.scope(state.device)
 
     def find(self, key: bytes, state: bytes) -> bytes:
         """The chunks that were noted with this state, or nothing."""

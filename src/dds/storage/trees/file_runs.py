@@ -85,11 +85,12 @@ def unchanged_leaves(cache: FileCache, directory: bytes, run: Run, options: Sour
     changed_ns = platforms.changed_ns
     states = [(each.st_size, each.st_ino, each.st_mtime_ns, changed_ns(NOT_OPEN, each), each.st_mode) for each in statuses]
     state = marshal.dumps((names, states), _MARSHAL_VERSION)
-    if not (row := cache.find_run(label, state)):
+    scoped = state + b"".join(map(cache.scope, on_devices))
+    if not (row := cache.find_run(label, scoped)):
         row, due_ms = _joined_rows(cache, directory, run, options)
         if not row:
             return None
-        cache.note_run(label, state, row, due_ms)
+        cache.note_run(label, scoped, row, due_ms)
     cids, sizes = _unpacked(row)
     cache.unread.trust(map(directory.__add__, names))
 

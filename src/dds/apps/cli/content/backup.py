@@ -138,6 +138,14 @@ def backup(
     yes: Annotated[bool, typer.Option("--yes", "-y", help="Accept the quotes without asking.")] = False,
     allow_empty: Annotated[bool, typer.Option("--allow-empty", help="Store PATH even if it has become empty.")] = False,
     reread: RereadOption = False,
+    trust_times: Annotated[
+        bool | None,
+        typer.Option(
+            "--trust-times/--no-trust-times",
+            help="On macOS, Windows, ZFS, tmpfs and overlayfs too, skip files with unchanged size and times. A change through "
+            "a memory map may then be missed for 30 days. [default: no]",
+        ),
+    ] = None,
     new_key: Annotated[
         bool, typer.Option("--new-key", help="Change the key, so that earlier links open no later version. Sends all again.")
     ] = False,
@@ -207,7 +215,7 @@ def backup(
     rules = {each: own[f"keep_{each}"] for each in (*COUNTS, *DURATIONS) if f"keep_{each}" in session.given}
     plain = ("hidden", "follow_symlinks", "preserve_mode", "preserve_mtime", "term", "chunker", "sealed")
     settings: dict[str, Any] = {
-        each: own[each] for each in (*plain, "exclude_caches", "one_file_system") if each in session.given
+        each: own[each] for each in (*plain, "exclude_caches", "one_file_system", "trust_times") if each in session.given
     }
     if exclude_file:
         settings["exclude_files"] = tuple(map(as_stored, exclude_file))
