@@ -25,6 +25,10 @@ _LINUX_FACTS: Final = (
     "/sys/class/dmi/id/product_uuid",  # only root may read it
     "/sys/firmware/devicetree/base/serial-number",
 )
+_WINDOWS_FACTS: Final = (
+    (r"SOFTWARE\Microsoft\Cryptography", "MachineGuid"),
+    (r"SYSTEM\HardwareConfig", "LastConfig"),  # the firmware's UUID at this start, which is not cloned with the disk
+)
 
 
 class Host(NamedTuple):
@@ -37,7 +41,9 @@ def this_host() -> Host:
     name = socket.gethostname()
     if sys.platform == "darwin":  # its hostname follows the network that it is on
         return Host(name.partition(".")[0], (_hardware_uuid() or os.fsencode(name),))
-    return Host(name, (name.encode(), _machine_guid())) if sys.platform == "win32" else linux_host(name, Path("/"))
+    if sys.platform == "win32":
+        return Host(name, (name.encode(), *(_registry_value(*each) for each in _WINDOWS_FACTS)))
+    return linux_host(name, Path("/"))
 
 
 def linux_host(name: str, root: Path) -> Host:
@@ -76,11 +82,11 @@ def _hardware_uuid() -> bytes:
     return b""
 
 
-def _machine_guid() -> bytes:
+def _registry_value(path: str, name: str) -> bytes:
     if sys.platform == "win32":
         import winreg
 
         access = winreg.KEY_READ | winreg.KEY_WOW64_64KEY
-        with suppress(OSError), winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, r"SOFTWARE\Microsoft\Cryptography", 0, access) as key:
-            return str(winreg.QueryValueEx(key, "MachineGuid")[0]).encode()
+        with suppress(OSError), winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, path, 0, access) as key:
+            return str(winreg.QueryValueEx(key, name)[0]).encode()
     return b""
