@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from dds import platforms
 from dds.client.results import PutOptions
 from dds.client.write.preserving import warn_of_dropped
 from dds.client.write.put_source import listed_name
@@ -149,7 +150,8 @@ def begin_version(catalog: Catalog, found: Continuing, path: Path, options: PutO
     found.notes += _new_source_notes(found, is_backup=options.retention is not None)
     warn_of_dropped(catalog, path, options, None if found.own is None else found.own.newest.note.settings)
     follows = next((each for each in _earlier(found, found.own) if each in found.listed), None)
-    options = dataclasses.replace(options, name="", follows=follows)
+    keeps_access = options.is_private and options.retention is None and not platforms.IS_WINDOWS  # its modes are made up
+    options = dataclasses.replace(options, name="", follows=follows, keeps_access=keeps_access)
     if options.log is None and found.history is not None and found.history.last_backup:
         options = dataclasses.replace(options, log=False)  # the log carries no note, so no other home would see a version
     if found.name == listed_name(path):

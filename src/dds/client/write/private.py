@@ -89,7 +89,8 @@ class PrivateSource:
         self.unread = Unread()
         # Content-defined chunks hide file boundaries, and still deduplicate when data is inserted before them.
         self.options = replace(options, chunker=FASTCDC, exclude=(), private=False, key_of=None)
-        self.options = replace(self.options, preserve_mode=False, preserve_mtime=False)  # only the plaintext has them
+        # Only the plaintext has dates and modes.
+        self.options = replace(self.options, preserve_mode=False, preserve_mtime=False, keeps_access=False)
         self._source, self._how, self._keys, self._progress = source, reading_options(options), keys, progress
         self._name, self._blocks = name_of(source), 0
         self._allowed = CIDSet() if isinstance(source, Path) else None  # the plain blocks that may be encrypted; None: any

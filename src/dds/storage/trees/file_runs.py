@@ -129,7 +129,8 @@ def _unpacked(row: bytes) -> tuple[Sequence[CID], Sequence[int]]:
 
 
 def _label(directory: bytes, names: list[bytes], options: SourceOptions) -> bytes:
-    return b"%s %d %d %s" % (options.chunker.encode(), options.preserve_mode, options.preserve_mtime, directory + names[0])
+    modes = b"1" if options.preserve_mode else b"access" if options.keeps_access else b"0"
+    return b"%s %s %d %s" % (options.chunker.encode(), modes, options.preserve_mtime, directory + names[0])
 
 
 def _joined_rows(cache: FileCache, directory: bytes, run: Run, options: SourceOptions) -> tuple[bytes, int]:

@@ -13,6 +13,8 @@ from dds.content.unixfs import Metadata
 from dds.storage.trees.caveats import Caveats
 
 _OF_BACKUPS: Final = ("reads_ignore_files", "file_patterns", "exclude_caches", "one_file_system", "failed")
+_ACCESS_BITS: Final = 0o555  # who may read, and who may run or enter
+_USUAL_ACCESS: Final = {stat.S_IFREG: 0o444, stat.S_IFDIR: 0o555}  # of an entry that is restored without a mode
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,6 +32,7 @@ class SourceOptions:
     well_known: bool = False  # the root's .well-known does not count as hidden
     is_backup: bool = False  # unreadable entries become caveats, which the caller must report. Keys are stored
     is_private: bool = False
+    keeps_access: bool = False  # store the mode of an executable, and of what not everyone may read
     reads_ignore_files: bool = True
     file_patterns: tuple[str, ...] = ()  # from exclude_files.py; `exclude` overrides them
     exclude_caches: bool = False
@@ -49,6 +52,7 @@ class SourceOptions:
             well_known=getattr(chosen, "well_known", False),  # only a publication has it
             is_backup=getattr(chosen, "retention", None) is not None,
             is_private=getattr(chosen, "is_private", False),
+            keeps_access=getattr(chosen, "keeps_access", False),
             **{name: getattr(chosen, name) for name in _OF_BACKUPS if hasattr(chosen, name)},
         )
 
@@ -57,14 +61,19 @@ class SourceOptions:
         """Whether special files and DDS's own directories become caveats. Every user's home directory has some."""
         return self.is_backup or self.is_private
 
+    @property
+    def keeps_executables(self) -> bool:
+        return self.preserve_mode or self.keeps_access
+
     def metadata_of(self, status: os.stat_result) -> Metadata | None:
         return self.metadata_from(status.st_mode, status.st_mtime_ns)
 
     def metadata_from(self, mode: int, mtime_ns: int) -> Metadata | None:
         """What is stored about an entry. Like Kubo, omit the mode of a link, and a file's mode of 0."""
-        if not (self.preserve_mode or self.preserve_mtime):
+        is_kept = self.preserve_mode or (self.keeps_access and mode & _ACCESS_BITS != _USUAL_ACCESS.get(stat.S_IFMT(mode)))
+        has_mode = is_kept and not stat.S_ISLNK(mode) and mode != stat.S_IFREG
+        if not (has_mode or self.preserve_mode or self.preserve_mtime):
             return None
-        has_mode = self.preserve_mode and not stat.S_ISLNK(mode) and mode != stat.S_IFREG
         return Metadata(stat.S_IMODE(mode) if has_mode else None, mtime_ns if self.preserve_mtime else None)
 
 

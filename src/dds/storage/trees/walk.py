@@ -225,7 +225,7 @@ class Walk:
         except OSError as error:
             raise self._refused(name, error) from error
         self._files += 1
-        self._executables += bool(status.st_mode & _ANY_MAY_RUN) and not self._options.preserve_mode
+        self._executables += bool(status.st_mode & _ANY_MAY_RUN) and not self._options.keeps_executables
         self._content_bytes += built.filesize
         if self._on_file is not None:
             self._on_file(name if self._frames else os.path.basename(name), built.filesize)
@@ -284,7 +284,7 @@ class Walk:
             del self._looked_at[name]
         self._files += len(sizes)
         self._content_bytes += sum(sizes)
-        if not options.preserve_mode:
+        if not options.keeps_executables:
             self._executables += sum(bool(each.st_mode & _ANY_MAY_RUN) for each in run.statuses)
         if self._on_file is not None:
             for name, size_bytes in zip(run.names, sizes, strict=True):
