@@ -351,7 +351,7 @@ class ContentWriter(Reader):
     ) -> tuple[PutResult, bool]:
         """Put a file or folder as a job. Unless it belongs to a site or a store, it becomes a version in its history."""
         from dds.client.write.class_choice import check_exclusions
-        from dds.client.write.consent import check_readers
+        from dds.client.write.consent import check_readers, note_private_links
         from dds.client.write.continuing import begin_version, kept_key
         from dds.client.write.job import Job
         from dds.client.write.preserving import note_preserved
@@ -367,6 +367,7 @@ class ContentWriter(Reader):
             options = await _look_up(path, partial(begin_version, catalog, found, path, options))
             last_key = await _look_up(path, partial(kept_key, catalog, found))
             note_preserved(catalog, path, options)
+            await _look_up(path, partial(note_private_links, catalog, path, options))
         await _look_up(path, partial(check_readers, catalog, path, options))
         attempt, is_grouped = await self._route(path, options, progress, total_bytes, salt)
         job = Job(catalog.jobs, path, options, last_key)

@@ -25,13 +25,33 @@ def check_readers(catalog: Catalog, path: Path, options: PutOptions) -> None:
     if options.private is not None or options.is_private:
         return
     _check_overlap(catalog, path, options)
-    if options.follow_symlinks and os.path.isdir(path):
-        from dds.storage.trees.source import list_tree
-        from dds.storage.trees.source_types import SourceOptions
+    for link in _followed_links(path, options):
+        check_stopped()
+        _check_overlap(catalog, link, options)
 
-        for link in sorted(list_tree(path, SourceOptions.of(options), None).followed_links):
-            check_stopped()
-            _check_overlap(catalog, path / os.fsdecode(link), options)
+
+def check_unknown_origin(catalog: Catalog, options: PutOptions) -> None:
+    """For a stream that may come from any file. Raises as `check_readers` if this machine has a private source. Blocks."""
+    if options.private is not None or options.is_private:
+        return
+    if (source := next(filter(os.path.lexists, catalog.histories.private_paths()), None)) is not None:
+        example = printable(valid_name(source))
+        raise _refusal(f"the stream does not show whether it comes from something private, such as {example}", options)
+
+
+def note_private_links(catalog: Catalog, path: Path, options: PutOptions) -> None:
+    """Record what a private put reaches outside of its path, for `check_readers`. Blocks."""
+    if options.is_private and (links := _followed_links(path, options)):
+        catalog.histories.note_link_targets(source_of(path), map(source_of, links))
+
+
+def _followed_links(path: Path, options: PutOptions) -> list[Path]:
+    if not (options.follow_symlinks and os.path.isdir(path)):
+        return []
+    from dds.storage.trees.source import list_tree
+    from dds.storage.trees.source_types import SourceOptions
+
+    return [path / os.fsdecode(each) for each in sorted(list_tree(path, SourceOptions.of(options), None).followed_links)]
 
 
 def _check_overlap(catalog: Catalog, path: Path, options: PutOptions) -> None:
@@ -42,11 +62,12 @@ def _check_overlap(catalog: Catalog, path: Path, options: PutOptions) -> None:
             what = printable(valid_name(str(path)))
             if source != own:
                 what += f" {'is in' if is_inside else 'contains'} {printable(valid_name(source))}, which"
-            raise InputError(
-                f"{what} was private when it was last stored",
-                hint="to let anyone read it, pass --public (in Python: private=False)"
-                + ("" if options.version_name else "; to encrypt it, --private (private=True)"),
-            )
+            raise _refusal(f"{what} was private when it was last stored", options)
+
+
+def _refusal(message: str, options: PutOptions) -> InputError:
+    hint = "to let anyone read it, pass --public (in Python: private=False)"
+    return InputError(message, hint=hint + ("" if options.version_name else "; to encrypt it, --private (private=True)"))
 
 
 def informed(confirm: Confirm, options: PutOptions, *, is_put: bool = True) -> Confirm:

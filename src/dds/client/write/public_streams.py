@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, BinaryIO
 
 from dds.client.results import PutOptions
-from dds.client.write.consent import check_readers
+from dds.client.write.consent import check_readers, check_unknown_origin
 from dds.client.write.stoppable_input import read_ahead
 from dds.primitives.errors import InputError
 from dds.primitives.keys import SigningKey
@@ -38,11 +38,15 @@ def check_opened(catalog: Catalog, key: SigningKey, stream: object, options: Put
     """Check the file that a stream reads, if there is one. Blocks.
 
     Raises:
-        InputError: the put would publish a key, or by default a file from a private source.
+        InputError: the put would publish a key, or by default what may come from a private source.
     """
-    if not options.is_private and (path := _path_of(stream)) is not None:
+    if options.is_private or (opened := _status_of(stream)) is None:
+        return
+    if stat.S_ISREG(opened.st_mode) and (path := _path_of(stream, opened)) is not None:
         check_readers(catalog, path, options)
         _check_file(path, key)
+    elif stat.S_ISFIFO(opened.st_mode) or (stat.S_ISREG(opened.st_mode) and opened.st_nlink):  # a deleted file is in no source
+        check_unknown_origin(catalog, options)
 
 
 def reveals_key(name: str, data: bytes, key: SigningKey) -> bool:
@@ -63,15 +67,19 @@ def _check_bytes(name: str, data: bytes, key: SigningKey) -> None:
         )
 
 
-def _path_of(stream: Any) -> Path | None:
-    """The regular file that it was opened from. Only Linux tells that of a redirected standard input."""
-    if (name := getattr(stream, "name", None)) is None:  # asking a spooled file for its descriptor would write it to disk
+def _status_of(stream: Any) -> os.stat_result | None:
+    if getattr(stream, "name", None) is None:  # asking a spooled file for its descriptor would write it to disk
         return None
     with suppress(OSError, ValueError, TypeError, AttributeError):
-        opened = os.fstat(descriptor := stream.fileno())
-        for each in (f"/dev/fd/{descriptor}", name) if stat.S_ISREG(opened.st_mode) else ():
-            with suppress(OSError, ValueError, TypeError):
-                path = Path(os.path.realpath(os.fsdecode(each)))
-                if not path.is_relative_to("/dev/fd") and os.path.samestat(opened, path.stat()):
-                    return path
+        return os.fstat(stream.fileno())
+    return None
+
+
+def _path_of(stream: Any, opened: os.stat_result) -> Path | None:
+    """The file that it was opened from. Only Linux tells that of a redirected standard input."""
+    for each in f"/dev/fd/{stream.fileno()}", stream.name:
+        with suppress(OSError, ValueError, TypeError):
+            path = Path(os.path.realpath(os.fsdecode(each)))
+            if not path.is_relative_to("/dev/fd") and os.path.samestat(opened, path.stat()):
+                return path
     return None
