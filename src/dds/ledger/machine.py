@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from dds.ledger import inventory, refunds
+from dds.ledger import inventory, refunds, rules_11
 from dds.ledger.events import Event
 from dds.ledger.faults import Refused
 from dds.ledger.heirs import is_frozen
@@ -341,6 +341,8 @@ def apply_raw(state: State, raw: bytes) -> TxResult:
 
 def apply_tx(state: State, tx: Tx) -> TxResult:
     """Apply one transaction whose signature has been verified."""
+    if rules_11.cannot_parse(state, tx.body):
+        return TxResult(FormatError.code, "the ledger's rules do not know this form of transaction yet")
     try:
         _use_nonce(state, tx)
     except Refused as refusal:
@@ -364,7 +366,7 @@ def is_used(state: State, tx: Tx) -> bool:
         return True
     account = state.find(ACCOUNTS, tx.sender)
     fits = account is not None and account.nonce == tx.nonce and not is_frozen(state, tx.sender)
-    return fits and traffic.is_covered(state, tx)
+    return fits and traffic.is_covered(state, tx) and not rules_11.cannot_parse(state, tx.body)
 
 
 def _use_nonce(state: State, tx: Tx) -> None:

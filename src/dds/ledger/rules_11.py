@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from dds.ledger.faults import require
 from dds.ledger.records import ENDOWMENTS, UPGRADE, Contract, SponsorEntry, Upgrade
 from dds.ledger.state import State
+from dds.wire.ledger import AnyBody, EndowContent, Pay, Prepay, SponsorReads
 
 VERSION: Final = 11
 
@@ -24,6 +25,13 @@ def govern(upgrade: Upgrade | None) -> bool:
 
 def hold(state: State) -> bool:
     return govern(state.find(UPGRADE))
+
+
+def cannot_parse(state: State, body: AnyBody) -> bool:
+    """A payment that names an encoding is malformed."""
+    inner = body.purchase if isinstance(body, Pay) else body
+    parts = inner.parts if isinstance(inner, Prepay | SponsorReads | EndowContent) else ()
+    return any(part.segment_root is not None for part in parts) and hold(state)
 
 
 def cancelled(entry: SponsorEntry, clock: int) -> SponsorEntry:

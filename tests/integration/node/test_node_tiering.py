@@ -20,6 +20,7 @@ from dds.client.maintenance.tiering.move import Move, Target
 from dds.client.objects import sponsoring as patronage
 from dds.client.objects.adoption import Adoption
 from dds.client.objects.home_terms import HomeTerms, all_contents, load_terms
+from dds.client.payment.executor import Executor
 from dds.client.payment.offers import accept
 from dds.client.payment.put_payment import open_payment
 from dds.client.payment.put_quoting import SharedByPuts
@@ -43,6 +44,7 @@ from dds.primitives.money import MILLION, TOKEN
 from dds.primitives.units import MIB
 from dds.protocol.garbage_collection import Fate, Holder, fate_of
 from dds.protocol.quote import MONTH_EPOCHS
+from dds.protocol.terms import LedgerSnapshot, Step
 from dds.runtime.metrics import Registry
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.homes.home import NodeConfig
@@ -150,14 +152,14 @@ async def tiers(directory: Path, size: int = 200_000) -> AsyncIterator[Tiers]:
         yield Tiers(paid, parts, counts, creator, content, segment_id, start)
 
 
-async def check_late_payers(it: Tiers, old: EncodingRecord) -> None:
+async def check_late_payers(it: Tiers, old: EncodingRecord, before: Segment) -> None:
     """Whoever found the content before a move, or at its old holders, pays for the one stripe that it has now."""
     paid, catalog = it.paid, it.creator.catalog
     found = await patronage.locate(paid.network, catalog, it.content)
     assert found.needs[it.segment_id].stripes == 0b11
     gift = await patronage.endowing(paid.network, paid.ledger, found, TOKEN)
     reads = await patronage.sponsoring(paid.ledger, found, TOKEN)
-    assert [part.bits for part in (*gift.parts, *reads.parts)] == [1, 1]
+    assert [(part.bits, part.segment_root) for part in (*gift.parts, *reads.parts)] == [(1, it.entry.segment_root)] * 2
     assert any(site.store.manifest_of(it.content, PublisherID(gift.manifest_key)) for site in it.holders())
     adoption = await Adoption(paid.network, catalog, paid.ledger, [found]).beside(HomeTerms([], {}, None))
     assert adoption.needs[it.content][it.segment_id].stripes == 1
@@ -165,6 +167,10 @@ async def check_late_payers(it: Tiers, old: EncodingRecord) -> None:
     await desk.offer(1)
     wish, _ = plan_reuse(desk.terms, await paid.ledger.find(CHAIN), it.entry, (old, {1}))
     assert wish.stripes == 1
+    executor, chain, at = Executor(paid.ledger, CREATOR), await paid.ledger.find(CHAIN), it.segment_id
+    stale = LedgerSnapshot(desk.terms.params, chain, chain.epoch, {}, {at: before})
+    await executor.pay(stale, {at: wish}, [Step(at, before.sponsors[0].contract, 0, 1, rent.Quote(0, 0, 0))])
+    assert "has just moved" in executor.problems[at].message
 
 
 async def test_a_segment_of_several_stripes_goes_and_returns_and_its_publisher_keeps_track(tmp_path: Path) -> None:
@@ -176,7 +182,7 @@ async def test_a_segment_of_several_stripes_goes_and_returns_and_its_publisher_k
         assert set(it.holders()) <= set(holders_of(it.paid.nodes, it.content))
         found = await load_terms(it.paid.network, catalog, it.paid.ledger, all_contents(catalog))
         assert not found.terms[it.content].is_over and found.terms[it.content].end_epoch
-        await check_late_payers(it, record)
+        await check_late_payers(it, record, before)
         await it.paid.pass_epochs(2)
         await it.count_reads(it.holders()[0], 9)  # one holder of three is no majority
         await it.work()

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import secrets
 from collections import Counter
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
@@ -16,7 +16,7 @@ from typing import Final
 from dds.client.discovery.network import Network
 from dds.client.objects.adoption import Adopted, after_moves, find_foreign, publish_manifest
 from dds.client.objects.expiry import RESCUE
-from dds.client.payment.books import find_all
+from dds.client.payment.books import content_parts, find_all
 from dds.ledger.read_records import RUNNING, ReadFund, read_fund_id
 from dds.ledger.records import (
     CHAIN,
@@ -98,6 +98,11 @@ def _parts(found: Adopted) -> list[ContentPart]:
     return [ContentPart(segment, found.needs[segment].stripes.to_bytes(8, "little")) for segment in sorted(found.needs)]
 
 
+async def _parts_now(ledger: LedgerClient, found: Adopted, entries: Mapping[SegmentID, Segment | None]) -> list[ContentPart]:
+    needs = (await after_moves(ledger, found, entries)).needs
+    return await content_parts(ledger, {at: need.stripes for at, need in needs.items()}, entries)
+
+
 def _check_amount(amount: int, what: str) -> None:
     if not 0 < amount <= AMOUNT_MAX:
         raise InputError(f"the {what} must be 1 to {AMOUNT_MAX:,} base units")
@@ -130,10 +135,8 @@ async def sponsoring(
         raise InputError(f"the money can be spread over 1 to {RELEASE_EPOCHS_MAX:,} epochs, not {epochs:,}")
     if len(set(edges)) > READ_EDGES_MAX or not 0 < edges_percent < 100:
         raise InputError(f"at most {READ_EDGES_MAX} edges can share 1 to 99 % of the amount")
-    found = await after_moves(ledger, found, await _entries(ledger, found))
-    return SponsorReads(
-        found.note.cid, _parts(found), amount, price, epochs, sorted(set(edges)), edges_percent * MILLION // 100
-    )
+    parts = await _parts_now(ledger, found, await _entries(ledger, found))
+    return SponsorReads(found.note.cid, parts, amount, price, epochs, sorted(set(edges)), edges_percent * MILLION // 100)
 
 
 async def sponsorship(ledger: LedgerClient, sponsor: bytes, content: CID) -> ReadSponsorship:
@@ -250,8 +253,7 @@ async def endowing(network: Network, ledger: LedgerClient, found: Adopted, amoun
     (chain,), entries = await ledger.find_many([(CHAIN, b"")]), await _entries(ledger, found)  # publishing takes time
     if any(_is_moving(entry, chain.epoch) for entry in entries.values()):
         raise UnavailableError("the content is moving to another class; nothing was paid", hint="try again later")
-    found = await after_moves(ledger, found, entries)
-    return EndowContent(found.note.cid, _parts(found), amount, key.public)
+    return EndowContent(found.note.cid, await _parts_now(ledger, found, entries), amount, key.public)
 
 
 async def endowments_of(ledger: LedgerClient, found: Adopted) -> dict[bytes, Endowment]:

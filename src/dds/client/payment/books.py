@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from dds.erasure.geometry import built_in_contracts
+from dds.ledger import rules_11
 from dds.ledger.notice import notice_epochs
 from dds.ledger.records import (
     ACCOUNTS,
@@ -33,6 +34,7 @@ from dds.primitives.ids import NodeID, SegmentID
 from dds.protocol.terms import Budget, LedgerSnapshot
 from dds.runtime.tasks import gather_all
 from dds.storage.disk.clock import wall_clock_ms
+from dds.wire.ledger import ContentPart
 from dds.wire.ledger_api import ENTRIES_PER_QUERY_MAX
 
 QUERIES_AT_ONCE: Final = 4
@@ -100,3 +102,13 @@ async def read_budget(ledger: LedgerClient, publisher: bytes, known: Mapping[byt
 
 async def active_holders(ledger: LedgerClient, entry: Segment | None) -> list[NodeID]:
     return await ledger.node_ids([each.node for each in (entry.assignments if entry else ()) if each.state == Holding.ACTIVE])
+
+
+async def content_parts(
+    ledger: LedgerClient, stripes: Mapping[SegmentID, int], seen: Mapping[SegmentID, Segment | None]
+) -> list[ContentPart]:
+    """What to pay for. The ledger refuses it if a segment no longer has the encoding in `seen`, which numbers its stripes."""
+    if roots := {at: segment.segment_root for at, segment in seen.items() if segment is not None}:
+        await ledger.signed_networks()  # reads the version of the rules
+        roots = {} if rules_11.govern(ledger.upgrade) else roots
+    return [ContentPart(at, stripes[at].to_bytes(8, "little"), roots.get(at)) for at in sorted(stripes)]

@@ -15,7 +15,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from msgspec.structs import replace as replace_fields
 
-from dds.client.payment.books import find_all, read_books
+from dds.client.payment.books import content_parts, find_all, read_books
 from dds.client.payment.headroom import Purpose
 from dds.client.payment.holds import Hold
 from dds.client.payment.put_terms import TERM, PutTerms
@@ -43,7 +43,6 @@ from dds.wire.ledger import (
     AllowWidening,
     AnyBody,
     CancelReservations,
-    ContentPart,
     Deposit,
     EraseSegments,
     KnownPins,
@@ -150,7 +149,7 @@ class Executor:
             groups.setdefault((step.contract, step.price, end), []).append(step)
         for (_, _, end), group in groups.items():
             for at in range(0, len(group), BATCH_MAX):
-                await self._prepay(asked, group[at : at + BATCH_MAX], end)
+                await self._prepay(books, asked, group[at : at + BATCH_MAX], end)
 
     async def take_back(self, books: LedgerSnapshot, released: Sequence[tuple[SegmentID, SponsorEntry]]) -> None:
         """Give released sponsorships their former ends, which is free and needs no plan. Refusals: as in `pay`."""
@@ -161,9 +160,10 @@ class Executor:
                 books, asked, [Step(at, contract, 0, 0, Quote(0, 0, 0), price=entry.price) for at, entry in entries.items()]
             )
 
-    async def _prepay(self, asked: Mapping[SegmentID, Wish], steps: Sequence[Step], end: int) -> None:
+    async def _prepay(self, books: LedgerSnapshot, asked: Mapping[SegmentID, Wish], steps: Sequence[Step], end: int) -> None:
         """All segments in one transaction or, if that is refused, one by one."""
-        parts = [ContentPart(step.segment_id, _bitmap(asked[step.segment_id].stripes)) for step in steps]
+        seen = {step.segment_id: books.segments.get(step.segment_id) for step in steps if step.join}
+        parts = await content_parts(self.ledger, {step.segment_id: asked[step.segment_id].stripes for step in steps}, seen)
         cost = sum(step.cost.total for step in steps)
         try:
             await self._buy(steps[0].contract, Pay(Prepay(steps[0].contract, parts), steps[0].price, cost, end))
@@ -172,7 +172,7 @@ class Executor:
                 self.problems[steps[0].segment_id] = refusal
             else:
                 for step in steps:
-                    await self._prepay(asked, [step], end)
+                    await self._prepay(books, asked, [step], end)
 
     # -- other payments: these raise LedgerRefused -------------------------------------------------------------------------
 

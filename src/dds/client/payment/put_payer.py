@@ -44,6 +44,7 @@ from dds.wire.ledger import (
 T = TypeVar("T")
 
 TOO_DEAR: Final = "price-above-limit"
+SEGMENT_MOVED: Final = "segment-moved"
 PLAN_ATTEMPTS_MAX: Final = 3  # for reused segments, if the price changes between the plan and its block
 
 
@@ -98,7 +99,8 @@ class Payer:
             chain, rent, *found = await self.ledger.find_many([(CHAIN, b""), (RENT, b""), *((SEGMENTS, at) for at in ids)])
             plans = [plan_reuse(terms, chain, *each) for each in zip(found, reused, strict=True)]
             steps = [step for _, step in plans if step is not None]
-            books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, {}, clock=(rent or Rent()).clock)
+            seen = dict(zip(ids, found, strict=True))
+            books = LedgerSnapshot(terms.params, chain, chain.epoch, {}, seen, clock=(rent or Rent()).clock)
             executor = Executor(self.ledger, self.key, opening=self.executor.opening, budgeting=self.executor.budgeting)
             await self.shielded(executor.pay(books, {at: wish for at, (wish, _) in zip(ids, plans, strict=True)}, steps))
             self.spent.add(executor.spent["rent"], executor.spent["fee"], executor.spent["repair-reserve"])
@@ -109,7 +111,7 @@ class Payer:
                 without_block = max(0, terms.epoch - chain.epoch)  # such epochs are not charged
                 self.ends.update(wish.end_epoch + without_block for wish, _ in plans)
                 return len(owing)
-            if not isinstance(refusal, LedgerRefused) or refusal.refusal != TOO_DEAR:
+            if not isinstance(refusal, LedgerRefused) or refusal.refusal not in (TOO_DEAR, SEGMENT_MOVED):
                 raise unpaid(refusal)
         raise price_has_risen()
 

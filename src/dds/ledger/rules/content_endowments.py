@@ -20,7 +20,7 @@ from dds.ledger.rules.funding import book_rent, cost_of, count_sponsored, find_c
 from dds.ledger.rules.holding import touch_living
 from dds.ledger.rules.rates import keep
 from dds.ledger.rules.replaced import require_owner
-from dds.ledger.rules.sponsors import check_stripes, require_place
+from dds.ledger.rules.sponsors import check_encoding, check_stripes, require_place
 from dds.ledger.state import State
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.hashing import tagged_hash
@@ -59,6 +59,7 @@ def _join(state: State, name: bytes, part: ContentPart) -> None:
     segment = touch_living(state, part.segment_id)
     if any(entry.contract == name for entry in segment.sponsors):
         return
+    check_encoding(state, part)
     check_stripes(segment, part.bits)
     require_place(state, segment)
     require_owner(state, part.segment_id, name)

@@ -55,4 +55,5 @@ def _prepay(state: State, purchase: Prepay, buyer: Buyer) -> None:
     contract = own_contract(state, purchase.contract, buyer.account)
     terms = replace(contract, term_epochs=buyer.terms.term_epochs)
     for part in purchase.parts:
+        sponsors.check_encoding(state, part)
         sponsors.join(state, terms, Sponsor(purchase.contract, part.segment_id, part.stripes), buyer)

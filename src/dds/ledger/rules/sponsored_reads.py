@@ -18,7 +18,7 @@ from dds.ledger.heirs import last_heir
 from dds.ledger.money import credit, debit
 from dds.ledger.read_records import RUNNING, ReadFund, ReadOffer, ReadOffers, edge_subject, read_fund_id
 from dds.ledger.records import READ_FUNDS, READ_OFFERS, SEGMENTS, Holding
-from dds.ledger.rules.sponsors import check_stripes
+from dds.ledger.rules.sponsors import check_encoding, check_stripes
 from dds.ledger.state import State
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.money import format_tokens, share_ppm
@@ -55,6 +55,7 @@ def _offers(state: State, body: SponsorReads, blank: ReadOffer) -> dict[bytes, R
     shapes = []
     for part in body.parts:
         segment, stripes = state.get(SEGMENTS, part.segment_id, "no-such-segment", "segment"), part.bits
+        check_encoding(state, part)
         check_stripes(segment, stripes)
         width = max(run.k + run.m for number, run in rent.shapes(segment.stripes) if stripes >> number & 1)
         shapes.append((part, width, rent.sponsored_bytes(segment.stripes, stripes)))

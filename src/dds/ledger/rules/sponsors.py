@@ -31,7 +31,18 @@ from dds.ledger.rules.renewal import ends_with_term
 from dds.ledger.rules.replaced import require_owner
 from dds.ledger.state import State
 from dds.primitives.money import format_tokens
-from dds.wire.ledger import ExtendSegments, KnownPins, PinDrafts, PinSegments, ReleaseSegments, Settle, Sponsor, Tx, Unsponsor
+from dds.wire.ledger import (
+    ContentPart,
+    ExtendSegments,
+    KnownPins,
+    PinDrafts,
+    PinSegments,
+    ReleaseSegments,
+    Settle,
+    Sponsor,
+    Tx,
+    Unsponsor,
+)
 
 
 def sponsor(state: State, tx: Tx, body: Sponsor) -> None:
@@ -223,6 +234,13 @@ def check_stripes(segment: Segment, stripes: int) -> None:
     require(stripes > 0, "no-stripes", "at least one stripe must be sponsored")
     require(stripes >> count == 0, "no-such-stripe", f"the segment has {count} stripes")
     require(not stripes & segment.released, "stripe-released", "an unsponsored stripe was released: store it again")
+
+
+def check_encoding(state: State, part: ContentPart) -> None:
+    """After a move, the same stripe numbers hold other bytes."""
+    if part.segment_root is not None and (segment := state.find(SEGMENTS, part.segment_id)) is not None:
+        message = "the segment has just moved to another encoding; try again"
+        require(segment.segment_root == part.segment_root, "segment-moved", message)
 
 
 def sponsored(state: State, contract_id: bytes, segment_id: bytes) -> tuple[Segment, int]:
