@@ -541,7 +541,9 @@ def _durability(result: PutResult) -> str:
     fatal = result.fatal_losses
     if fatal is None:  # a daemon's message has only the notes
         fatal = [bend.rule for bend in described_bends(note for note in result.notes if note.endswith(FATAL_BEND))]
-    return f"{where}; survives the loss of any {counted(losses, 'node')}{exception_text(fatal)}"
+    text = f"{where}; survives the loss of any {counted(losses, 'node')}{exception_text(fatal)}"
+    own = replace(result, links_losses_survived=None).stated_losses
+    return f"{text}. The catalog limits that; with its link, any {own}" if own is not None and own > losses else text
 
 
 def _details(result: PutResult) -> list[str]:
