@@ -26,7 +26,7 @@ def with_giver():
 @pytest.mark.parametrize("payment", PAYMENTS.values(), ids=list(PAYMENTS))
 def test_it_is_refused_for_another_encoding(payment):
     arena, name = with_giver()
-    assert arena.do(GIVER, payment(arena, ContentPart(name, FIRST, b"r" * 32))).code == "segment-moved"
+    assert arena.do(GIVER, payment(arena, ContentPart(name, FIRST, b"r" * 32))).code == "other-encoding"
     arena.ok(GIVER, payment(arena, ContentPart(name, FIRST, arena.segment(name).segment_root)))
 
 

@@ -44,7 +44,7 @@ from dds.wire.ledger import (
 T = TypeVar("T")
 
 TOO_DEAR: Final = "price-above-limit"
-SEGMENT_MOVED: Final = "segment-moved"
+OTHER_ENCODING: Final = "other-encoding"
 PLAN_ATTEMPTS_MAX: Final = 3  # for reused segments, if the price changes between the plan and its block
 
 
@@ -111,7 +111,7 @@ class Payer:
                 without_block = max(0, terms.epoch - chain.epoch)  # such epochs are not charged
                 self.ends.update(wish.end_epoch + without_block for wish, _ in plans)
                 return len(owing)
-            if not isinstance(refusal, LedgerRefused) or refusal.refusal not in (TOO_DEAR, SEGMENT_MOVED):
+            if not isinstance(refusal, LedgerRefused) or refusal.refusal not in (TOO_DEAR, OTHER_ENCODING):
                 raise unpaid(refusal)
         raise price_has_risen()
 

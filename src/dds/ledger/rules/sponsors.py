@@ -240,7 +240,7 @@ def check_encoding(state: State, part: ContentPart) -> None:
     """After a move, the same stripe numbers hold other bytes."""
     if part.segment_root is not None and (segment := state.find(SEGMENTS, part.segment_id)) is not None:
         message = "the segment has just moved to another encoding; try again"
-        require(segment.segment_root == part.segment_root, "segment-moved", message)
+        require(segment.segment_root == part.segment_root, "other-encoding", message)
 
 
 def sponsored(state: State, contract_id: bytes, segment_id: bytes) -> tuple[Segment, int]:
