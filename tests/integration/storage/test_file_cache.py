@@ -106,7 +106,7 @@ def test_a_backup_finds_a_mapped_write_to_an_old_file_in_memory(site_in_memory):
     for number in range(8):  # a run of files has a row of its own
         (folder / str(number)).write_bytes(b"old")
     for backup_ms in 1, 2, 2:
-        before = build(site_in_memory, backup_ms=backup_ms)[0]
+        before = build(site_in_memory, backup_ms=backup_ms, trust_times=True)[0]
     with (folder / "3").open("r+b") as file, mmap.mmap(file.fileno(), 0) as mapped:
         mapped[:] = mapped[:].upper()  # after a read, tmpfs does not notice the write
     assert before != build(site_in_memory, backup_ms=3)[0] == compute_cid(site_in_memory)
