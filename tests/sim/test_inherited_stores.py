@@ -1,16 +1,19 @@
 """Buckets and uploads pass from key to key, also after a theft: on the real programs in virtual time."""
 
 import asyncio
+from random import Random
 from unittest.mock import patch
 
 import pytest
 
 from dds.client.checks.identity import examine_identity
-from dds.client.keys import stores
+from dds.client.keys import forgotten, stores
 from dds.client.keys.registration import IS_UNFINISHED
+from dds.client.objects import recovery
 from dds.client.session import open_client
+from dds.client.stores.catalog.sync import CatalogSync
 from dds.primitives.cid import CID, cid_text
-from dds.primitives.errors import DDSError, InputError, UnavailableError
+from dds.primitives.errors import DDSError, InputError, NotEnoughNodes, UnavailableError
 from dds.primitives.hashing import sha256
 from dds.runtime.dates import iso_text
 from dds.s3.keys import Keys
@@ -19,10 +22,10 @@ from harness.sim.tester.theft import stores as thief
 from harness.sim.tester.uploads import KEYS
 from harness.sim.tester.world import HOUR_S
 from tests.sim.test_bucket_undo import FILES, LATE, PACKED, RESTORE, served, write
-from tests.sim.test_carrying_over import begin
+from tests.sim.test_carrying_over import begin, publish
 from tests.sim.test_default_losses import roll_back
 from tests.sim.test_inherited_manifests import with_client
-from tests.sim.test_restore import now, wait_days
+from tests.sim.test_restore import now, page_of, wait_days
 from tests.sim.test_working_keys import back_up, protect
 from tests.support.network.bucket_kit import everything, noise
 from tests.support.virtual_time import play
@@ -75,15 +78,15 @@ async def stores_outlast_two_keys(world):
     pack = store.piece(store.head("media", "packed/0").extents[0].piece).pack
     owner = it.buckets.server.hosted.server._owner
     keys = Keys(it.home.home).active()
-    forgotten = me.other_home("forgotten")
-    assert (await grades(world, it.home), await grades(world, forgotten)) == (["warn"], [])
+    left_behind = me.other_home("forgotten")
+    assert (await grades(world, it.home), await grades(world, left_behind)) == (["warn"], [])
     backup = await back_up(it)
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(stores._Store, "_list", interrupted)
         assert "interrupted" in (await world.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")).stderr
     with pytest.raises(DDSError):
         await call(write(store, {"missed": b"missed"}))
-    assert "moved to a working key" in (await world.dds(forgotten, "s3 run")).stderr
+    assert "moved to a working key" in (await world.dds(left_behind, "s3 run")).stderr
     await it.dds(it.home, "key protect", *backup, "--name", "laptop", "--yes")
 
     store, call = await start(it)
@@ -215,26 +218,73 @@ def test_buckets_that_have_expired_block_no_succession(tmp_path, is_revoked):
     play(the_buckets_have_expired, tmp_path, is_revoked)
 
 
-async def the_ledger_forgets_an_unfinished_revocation(world):
+async def the_ledger_forgets_what_a_stolen_key_has_stored(world):
+    it, me = await begin(world, 3)
+    it.uploads = it.reading._uploads
+    backup = await protect(it)
+    await me.put("earlier", FILES["logged"], "--term", "1y")
+    await world.leap(2 * HOUR_S)
+    snapshot = world.snapshot(world.ledger)
+    photo = await me.put("photo", data := noise("own", 100_000), "--term", "2y")
+    await it.dds(it.home, "put", it.users.write({"note": b"posted"}, "notes") / "note", "--yes")
+    site = await publish(it, 1)
+    it.buckets.term = "1y"
+    store, call = await start(it)
+    await call(store.create_bucket("media"))
+    await call(write(store, PACKED))
+    await call(store.maintain())
+    await call(write(store, LATE))
+    await it.buckets.stop()
+    for blob in BLOBS:
+        await it.uploads.upload_blob(KEYS[0], blob)
+    await it.uploads.stop()
+    await roll_back(world, snapshot)
+    revocation = "key revoke laptop --since", await now(world), *backup, "--yes"
+    stolen = it.home
+    it.home = me.home = world.new_host("new-server")
+    with pytest.MonkeyPatch.context() as before_the_reports:
+        for module in forgotten, recovery:
+            before_the_reports.setattr(module, "is_recovery_open", lambda until, epoch: False)
+        unnoticed = await world.dds(it.home, *revocation)
+    assert "too few nodes have reported" in unnoticed.error and await grades(world, stolen) == ["fail"]
+    done = await it.dds(it.home, *revocation)
+    assert forgotten.RECOVERED in done["notes"] and forgotten.SHORTENED not in done["notes"]
+    assert done["cost"] <= done["quote"]
+    assert not (await it.dds(it.home, "recover --yes"))["contents"]
+    assert (await me.get("photo"), await me.get("note")) == (data, b"posted")
+    assert (await it.dds(it.home, "stat photo"))["paid_until_ms"] >= photo["payment"]["until_ms"] - 2 * HOUR_S * 1000
+    assert await page_of(it, site) == Random(1).randbytes(200_000)
+    store, call = await start(it)
+    assert await call(everything(store)) == FILES
+    assert await call(store._terms.log_end_ms()) > world.now_ms() + 360 * 24 * HOUR_S * 1000
+    await check_uploads(it, me)
+
+
+def test_a_revocation_registers_what_the_ledger_has_forgotten(tmp_path):
+    play(the_ledger_forgets_what_a_stolen_key_has_stored, tmp_path)
+
+
+async def the_ledger_forgets_an_unfinished_succession(world, is_revoked):
     it, _ = await begin(world, 3)
     snapshot = world.snapshot(world.ledger)
-    backup = await protect(it)
+    backup = await (protect(it) if is_revoked else back_up(it))
     await it.buckets.put_small()
     await it.buckets.stop()
-    revocation = "key revoke laptop --unused", *backup, "--yes"
-    with patch.object(stores._Store, "_publish", side_effect=UnavailableError("the nodes are full")):
-        assert not (await world.dds(it.home, *revocation)).ok
+    words = "key revoke laptop --unused" if is_revoked else "key protect", *backup, "--yes"
+    with patch.object(stores._Store, "_publish" if is_revoked else "_list", side_effect=UnavailableError("the nodes are full")):
+        assert not (await world.dds(it.home, *words)).ok
     await roll_back(world, snapshot)
-    too_early = await world.dds(it.home, "key revoke laptop --since", await now(world), *backup, "--yes")
-    assert "was unfinished" in too_early.stderr and "would lose it" in too_early.error
-    await it.dds(it.home, "recover --yes")
-    await it.dds(it.home, *revocation)
+    with patch.object(CatalogSync, "pull", side_effect=NotEnoughNodes("its holders are offline")):
+        assert "whose catalog cannot be read" in (await world.dds(it.home, *words)).error
+    repeated = await world.dds(it.home, *words)
+    assert repeated.ok and "was unfinished" in repeated.stderr, repeated.error
     assert not await it.buckets.check(await it.buckets.start(it.home))
     assert not (await it.dds(it.home, "recover --yes"))["contents"]
 
 
-def test_an_unfinished_revocation_is_repeated_after_a_rollback(tmp_path):
-    play(the_ledger_forgets_an_unfinished_revocation, tmp_path)
+@pytest.mark.parametrize("is_revoked", [False, True])
+def test_an_unfinished_revocation_is_repeated_after_a_rollback(tmp_path, is_revoked):
+    play(the_ledger_forgets_an_unfinished_succession, tmp_path, is_revoked)
 
 
 async def a_thief_marks_a_finished_succession_as_unfinished(world):

@@ -11,6 +11,7 @@ from contextlib import asynccontextmanager, suppress
 from itertools import pairwise
 from typing import Final
 
+from dds.client.keys.forgotten import is_forgotten
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import Point, RestorePoints, undo_period
 from dds.client.stores.catalog.points import SCOPE
@@ -165,6 +166,7 @@ class _Reading:
         self._packs = dict[CID, bytes]()
 
     async def head(self) -> Changes | None:
+        await is_forgotten(self._succession, self._key)  # a head is read without the ledger, but silence is no absence
         state = await self._reader.at_head(thorough=True)
         changes = state.certain()
         self._succession.obsolete |= state.needs.keys() - {self._key.anchor.content}  # only now: a forged one may name anything

@@ -18,14 +18,13 @@ from dds.client.discovery.annotations import annotate, indexed_keys, own_annotat
 from dds.client.discovery.former_keys import former_keys, note_former
 from dds.client.discovery.own_manifests import with_manifest
 from dds.client.discovery.resolver import Resolver
+from dds.client.keys import forgotten
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.maintenance.compaction.usage import bodies_of
-from dds.client.maintenance.estate import Estate
 from dds.client.maintenance.rebuilding import Rebuilding
 from dds.client.objects.home_terms import need_of
 from dds.client.payment.books import read_books
 from dds.client.read.content_stat import Usage
-from dds.client.session import ClientSession
 from dds.client.transfer.manifest import are_enough, spread_manifest
 from dds.erasure.geometry import CUSTOM_CLASS
 from dds.primitives.cid import CID, cid_text
@@ -46,22 +45,13 @@ SILENCES_MAX: Final = 16  # in a row; then a node is skipped for the rest of the
 PAGE_OBJECTS: Final = 4096  # they share their requests to the ledger
 
 
-class Succession(Protocol):
+class Succession(forgotten.Succession, Protocol):
     """What this step uses of succession.py, which calls it."""
 
     root: SigningKey
-    old: ClientSession
-    new: ClientSession
-    since_ms: int | None
     gives_up: bool
-    estate: Estate
-    entries: dict[CID, Entry]
-    unverified: set[CID]
     inherited: dict[CID, Entry]
     failed: dict[CID, DDSError]
-    notes: list[str]
-
-    async def move(self, segments: Collection[SegmentID]) -> None: ...
 
 
 async def inherit_objects(succession: Succession, contents: Sequence[CID]) -> None:
@@ -69,6 +59,7 @@ async def inherit_objects(succession: Succession, contents: Sequence[CID]) -> No
     hints = {cid: None if cid in succession.unverified else succession.entries.get(cid) for cid in contents}
     for page in _pages(succession, hints):
         await page.find()
+        await page.find_forgotten()
         # Also those of an object that is out of reach now: a thief's release must not run out meanwhile.
         await succession.move({at for cid in page.hints for at in page.needs.get(cid) or page.listed[cid]})
         succession.inherited |= await page.publish()
@@ -151,6 +142,17 @@ class _Page:
                 allowed = estate.early.union(estate.late if with_late else ())
                 await estate.load(allowed)
                 await self._rebuild(allowed)
+
+    async def find_forgotten(self) -> None:
+        """Search again for what a restored ledger has forgotten. A partial object may have been found without that."""
+        known = self.succession.estate.entries.keys()
+        partial = [cid for cid, each in self.hints.items() if each and each.is_partial and self.listed[cid].keys() - known]
+        outcome = await forgotten.recover_objects(self.succession, [*dict.fromkeys(self._missing() + partial)])
+        for content, error in outcome.items():
+            self.manifests.pop(content, None)
+            self.failed[content] = error or NotFoundError("its segments lack its blocks")
+        if None in outcome.values():
+            await self.find()
 
     def _missing(self) -> list[CID]:
         """An outage ends an object's search: it must not lead to a worse copy."""

@@ -261,7 +261,8 @@ async def adopt_pins(succession: Succession) -> None:
     new = succession.new
     estate = succession.estate
     # A segment of the old key may have the pin of a home that has not sent its put yet.
-    segments = set(await asyncio.to_thread(new.catalog.terms.segments)) - estate.entries.keys() - estate.first_epochs.keys()
+    old = (estate.entries.keys() | estate.first_epochs.keys()) - estate.recovered
+    segments = set(await asyncio.to_thread(new.catalog.terms.segments)) - old
     stored = await asyncio.to_thread(lambda: new.catalog.keeping.pins(new.catalog.holders(sorted(segments))))
     books = await read_books(new.ledger(), new.network.key.public, sorted(stored), new.network.now_ms)
     lost = {at: live_pins(books, new.network.key.public, at).difference(known) for at, known in stored.items()}

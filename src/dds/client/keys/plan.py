@@ -8,10 +8,14 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
+from typing import Final
 
 from dds.client.buckets.pack_cost import pack_cost_max
 from dds.client.session import ClientSession
 from dds.erasure.geometry import Geometry
+from dds.protocol.terms import DAY_MS
+
+UNVERIFIED_MS_MAX: Final = 20 * 365 * DAY_MS  # how far the heir matches a date that a thief or a stranger may have bought
 
 
 class Aspect(StrEnum):

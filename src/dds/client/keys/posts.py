@@ -9,6 +9,7 @@ from contextlib import suppress
 
 from dds.client.keys.catalogs import OUTAGES, distrusting
 from dds.client.keys.differences import stored_text
+from dds.client.keys.forgotten import recover_log
 from dds.client.keys.plan import Aspect
 from dds.client.keys.succession import Succession
 from dds.client.stores.posts.post_log import LoggedPost
@@ -18,6 +19,13 @@ from dds.primitives.errors import ContentRefused, DDSError, OverLimit, Unavailab
 from dds.protocol.references import ROUNDING_MS, puts
 from dds.wire.log import POST_BYTES_MAX
 from dds.wire.segment import INDEX_ROW_BYTES
+
+
+async def recover_posts(succession: Succession) -> None:
+    try:
+        await recover_log(succession, succession.old.posts.log.key)
+    except UnavailableError as error:
+        succession.problems.append(f"{WHOLE}: {error.message}")
 
 
 async def plan_posts(succession: Succession) -> None:

@@ -17,7 +17,7 @@ from dds.client.discovery.upkeep import upkeep
 from dds.client.keys.dates import shortened
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.plan import Plan
-from dds.client.keys.registration import RESERVE_PART, current_ring, list_keys, require_recovered, unfinished
+from dds.client.keys.registration import RESERVE_PART, current_ring, list_keys, unfinished
 from dds.client.keys.renewal_settings import Settings, changed_settings, keep_renewing
 from dds.client.keys.ring import Ring, as_root, balance_of, key_name, paid_by, read_ring, secret_of
 from dds.client.keys.steps import Options as Options
@@ -149,8 +149,6 @@ async def revoke(
             if since_ms is not None and since_ms < began_ms:  # nobody had the key before its own succession ended
                 notes.append(f"the revoked key was made on {date_text(began_ms)}, so the list begins then; {EARLIER_CHANGES}")
                 since_ms = began_ms
-            if key.revoked_epoch < 0 and not options.give_up_unreachable:
-                await require_recovered(network, ledger, SigningKey(secret.seed), name)
             heir = secret_of(root, name, ring.next_salt(name, is_heir=key.revoked_epoch < 0), config)
             outcome = await _succeed(home, network, ledger, ring, secret, heir, since_ms, options)
         if await _has_unused_key(home, ledger):
@@ -255,6 +253,7 @@ async def _succeed(
         if not is_finished:
             options.on_step("passing the account to the new key")
             had = await _pass_account(succession, ledger, journal, ring, heir.info, had, options)
+        succession.had = had or 0
         spent_before = await paid_by(ledger, new_key.public)
         try:
             await steps.run()

@@ -11,6 +11,7 @@ from itertools import pairwise
 from typing import Final
 
 from dds.client.discovery.network import Network
+from dds.client.keys.catalogs import OUTAGES
 from dds.client.keys.journal import Journal, is_unfinished
 from dds.client.keys.key_list import KeyList, ask_holders, find_keys, list_payer, store_list
 from dds.client.keys.ring import Ring, as_root, balance_of, generation_of, key_name, paid_by, read_ring, secret_of
@@ -18,10 +19,7 @@ from dds.client.keys.site_labels import recover_addresses
 from dds.client.keys.succession import scratch_client
 from dds.client.payment.executor import Executor
 from dds.client.payment.renewal_budget import warn_of_draining
-from dds.client.replicated.heads.keys import derive_key
-from dds.client.session import open_client
-from dds.client.stores.catalog.reading import LABEL as CATALOG_LABEL
-from dds.ledger.records import ENDED, SEGMENTS
+from dds.client.session import ClientSession, open_client
 from dds.ledger_client.client import LedgerClient
 from dds.primitives.errors import DDSError, InputError, UnavailableError
 from dds.primitives.keys import SigningKey
@@ -124,19 +122,6 @@ async def current_ring(home: Home, network: Network, ledger: LedgerClient, name:
     return await read_ring(ledger, network.key.public)
 
 
-async def require_recovered(network: Network, ledger: LedgerClient, key: SigningKey, name: str) -> None:
-    """Call before a key is frozen. Only that key can register again what a restored ledger has forgotten, and a succession
-    takes over nothing else. Raises UnavailableError if nodes have its catalog and the ledger has never heard of it.
-    """
-    head = derive_key(key, network.name, CATALOG_LABEL)
-    is_known = any(await ledger.find_many([(SEGMENTS, head.anchor.segment), (ENDED, head.anchor.segment)]))
-    if not is_known and (await ask_holders(network, head)).seen is not None:
-        raise UnavailableError(
-            f"the ledger has forgotten what the key {name} has stored, so a revocation would lose it; the key still works",
-            hint="run 'dds recover' in a home that has the key, and then repeat this at once",
-        )
-
-
 async def _catch_up(home: Home, network: Network, ledger: LedgerClient, name: str) -> bool:
     """Repeat the ledger's part of the successions that it has forgotten."""
     root = network.key
@@ -149,6 +134,17 @@ async def _catch_up(home: Home, network: Network, ledger: LedgerClient, name: st
     known = listed.ring(root)
     lines = dict.fromkeys(each.name for each in known.keys.values())
     return any([await _register_line(home, network, ledger, known, known.named(each), found.listed) for each in lines])
+
+
+async def _require_catalog(heir: ClientSession, name: str) -> None:
+    """Only it tells whether the succession was finished. A succession leaves no invalid one, so only an outage counts."""
+    try:
+        await heir.catalog_sync.pull(is_patient=True)
+    except OUTAGES as error:
+        message = f"the ledger has forgotten the newest key {name}, whose catalog cannot be read: {error.message}"
+        raise UnavailableError(message, hint="try again when more nodes are online") from None
+    except DDSError:
+        pass
 
 
 async def _register_line(
@@ -171,16 +167,17 @@ async def _register_line(
     missing = [known.keys[each].salt for each in line if each not in ring.keys]
     if not (links or missing or (is_here and not known.heir)):
         return False
+    # A key that the root has listed, or that a home has got, had a finished succession. Its thief could have set the mark.
+    is_finished = is_here or key.public in listed or key.public in ring.keys
     async with open_client(home) if is_here else scratch_client(home, "new", secret) as client:
-        await client.refresh_catalog()
+        if await client.refresh_catalog() and not is_finished:
+            await _require_catalog(client, name)
         needed = await asyncio.to_thread(client.catalog.terms.segments)
         has_moved = await asyncio.to_thread(client.catalog.secrets.get, ROOT_HEIR)
         is_unfinished_heir = await asyncio.to_thread(client.catalog.secrets.get, IS_UNFINISHED) == b"1"
-    # A key that the root has listed, or that a home has got, had a finished succession. Its thief could have set the mark.
-    if is_unfinished_heir and not (is_here or key.public in listed or key.public in ring.keys):
-        # Only the former key can register what this one has not inherited. Frozen, it would lose that.
+    if is_unfinished_heir and not is_finished:  # recorded as finished, it would lose what the heir has not inherited
         command = f"revoke {name}" if line[:-1] else "protect"
-        told.warning("'dds key %s' was unfinished, and the ledger has forgotten it; run 'dds recover', and repeat it", command)
+        told.warning("'dds key %s' was unfinished, and the ledger has forgotten it; repeat it now", command)
         return bool(line[:-1]) and await _register_line(home, network, ledger, known, line[:-1], listed)
     if has_moved and not (known.heir or ring.heir):  # an earlier release has stored no list
         links.insert(0, (root.public, line[0]))

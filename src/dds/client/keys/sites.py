@@ -5,13 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Final
 
 from msgspec import structs
 
 from dds.client.keys.addresses import anchor_options, builder_of, delegate, inherit_versions, repoint
 from dds.client.keys.build_keys import freeze, register, retire
-from dds.client.keys.plan import Aspect
+from dds.client.keys.plan import UNVERIFIED_MS_MAX, Aspect
 from dds.client.keys.site_labels import inherited_labels, label_register, registered_labels
 from dds.client.keys.site_versions import history_after_theft, name_again
 from dds.client.keys.succession import Succession
@@ -33,13 +32,11 @@ from dds.primitives.keys import SigningKey
 from dds.protocol.catalog import with_references
 from dds.protocol.references import ADDRESS_PREFIX, address_of
 from dds.protocol.replacement import paying
-from dds.protocol.terms import DAY_MS, paid_until_ms
+from dds.protocol.terms import paid_until_ms
 from dds.storage.client_state.sync_state import SyncState
 from dds.wire.catalog import Tombstone
 from dds.wire.heads import ANCHOR_BYTES
 from dds.wire.site_history import History
-
-UNVERIFIED_MS_MAX: Final = 20 * 365 * DAY_MS  # how far the heir matches a date that a thief or a stranger may have bought
 
 
 async def quote_sites(succession: Succession, *, is_finished: bool = False) -> None:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from dds.client.keys import catalogs, key_list, objects, posts, sites, stores
+from dds.client.keys.forgotten import is_rolled_back
 from dds.client.keys.further_keys import inherit_keys
 from dds.client.keys.later_copies import LaterCopies
 from dds.client.keys.manifests import inherit_remains
@@ -22,7 +23,7 @@ from dds.client.replicated.heads.holders import ledger_group
 from dds.client.replicated.heads.keys import derive_key
 from dds.client.session import ClientSession
 from dds.client.stores.catalog.packs import FORECAST_MS_MAX
-from dds.ledger.records import CHAIN, PARAMS, ROLLBACKS, is_recovery_open
+from dds.ledger.records import PARAMS
 from dds.primitives.cid import cid_text
 from dds.primitives.errors import InputError, UnavailableError
 from dds.protocol.inheriting import former_ids, with_unsent
@@ -77,6 +78,8 @@ class Steps:
         self.options.on_step("taking over the objects")
         trusted = await self._read()
         catalogs.note_entries(succession, trusted)
+        if not self.is_late:
+            await posts.recover_posts(succession)
         planned = self._stores or await stores.plan_stores(succession, self.stack, is_finished=self.is_late)
         self._choose_erased()
         kept = await objects.inherit_catalog(succession, trusted, is_late=self.is_late)
@@ -116,8 +119,7 @@ class Steps:
     async def _recover_earlier_run(self) -> None:
         """Register what it has stored, if the ledger was restored since. The old key's segments have moved by now."""
         new = self.succession.new
-        chain, rollbacks = await new.ledger().find_many([(CHAIN, b""), (ROLLBACKS, b"")])
-        if is_recovery_open(rollbacks, chain.epoch):
+        if await is_rolled_back(new):
             result = await new.recover()
             self.succession.notes += [f"{row.name}: {row.problem}" for row in result.contents if row.problem]
 
@@ -196,7 +198,7 @@ class Steps:
         ):
             await succession.plan.add_cost(new, ANCHOR_BYTES, new.network.now_ms() + key_list.KEPT_MS)
         if not self.options.confirm(replace(succession.plan, problems=[*succession.problems])):
-            raise InputError("the plan was declined, and nothing was paid")
+            raise InputError("the plan was declined" + ", and nothing was paid" * (not succession.estate.recovered))
 
     def _require_complete(self) -> None:
         if self.succession.problems and not self.succession.gives_up:

@@ -19,9 +19,9 @@ from dds.client.buckets.packs import BucketPacks
 from dds.client.buckets.reader import scope_of
 from dds.client.buckets.restoring import options_like
 from dds.client.buckets.store import RANDOM_ID_BYTES, open_store, pack_pieces_max
+from dds.client.keys.forgotten import is_forgotten, is_rolled_back, recover_log
 from dds.client.keys.objects import NAMES_SHOWN_MAX
-from dds.client.keys.plan import Aspect
-from dds.client.keys.sites import UNVERIFIED_MS_MAX
+from dds.client.keys.plan import UNVERIFIED_MS_MAX, Aspect
 from dds.client.keys.store_index import GROWTH_BYTES_MAX, UNVERIFIED_MARK, InheritedIndex, is_gone
 from dds.client.keys.succession import Succession
 from dds.client.objects.restore_points import RestorePoints
@@ -196,6 +196,11 @@ class _Store:
         return True
 
     async def inherit(self) -> None:
+        new = self._succession.new
+        if not self._is_copied and await is_rolled_back(new):  # the ledger may have forgotten an earlier run's log
+            await recover_log(self._succession, self._new)
+            if (seen := await new.logs.read(self._new)) is not None and seen.note:
+                self._is_copied = wire.root_of(self._new.signer.seed, seen.note).is_inherited
         if not self._is_copied:
             index = self._index or await self._read()
             options = options_like(index.view.packs().values())
@@ -211,7 +216,7 @@ class _Store:
         if (entry := await succession.new.ledger().find(SEGMENTS, anchor.segment)) is None:
             if await succession.old.logs.has_lapsed(self._old):
                 return False
-            return anchor.content not in self._trusted
+            return anchor.content not in self._trusted and not await is_forgotten(succession, self._old)
         if anchor.content in self._trusted or not entry.sponsors or any(it.course != Course.LEAVING for it in entry.sponsors):
             return False
         if succession.since_ms is not None:
@@ -221,6 +226,7 @@ class _Store:
     async def _read(self) -> InheritedIndex:
         """Stop the old store, and build all of the heir's index that does not depend on the owner's answer."""
         succession = self._succession
+        await recover_log(succession, self._old)
         await succession.move([self._old.anchor.segment])
         await self.fence()
         index = self._open()

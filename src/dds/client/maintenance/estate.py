@@ -38,6 +38,7 @@ class Estate:
     restore: Callable[[Collection[SegmentID]], Awaitable[None]]  # the encodings that a thief has replaced
     early: set[SegmentID] = field(default_factory=set)  # paid for before the theft
     late: dict[SegmentID, int] = field(default_factory=dict)  # the others, with the number of their first event
+    recovered: set[SegmentID] = field(default_factory=set)  # late ones whose payment the ledger had forgotten
     first_epochs: dict[SegmentID, int] = field(default_factory=dict)
     since: defaultdict[str, set[SegmentID]] = field(default_factory=lambda: defaultdict(set))  # by the events of the theft
     since_epoch: int = EPOCH_MAX
@@ -74,6 +75,14 @@ class Estate:
                     self.given_up.discard(at)
         self.late = {at: number for at, number in self.late.items() if at not in self.early}
         self._has_history = True
+
+    async def add_recovered(self, segments: set[SegmentID]) -> None:
+        """The heir has paid for these again. No event dates them, so they come after all others."""
+        await self.read_history()
+        added = segments - self.early - self.late.keys()
+        self.late |= dict.fromkeys(added, max(self.late.values(), default=0) + 1)
+        self.recovered |= added
+        self._asked -= segments
 
     async def _contracts(self) -> list[bytes]:
         """An inherited contract is in none of the account's events, and one that it has only endowed is not its own."""
