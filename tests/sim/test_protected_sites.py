@@ -159,6 +159,26 @@ def test_a_revocation_keeps_the_version_that_was_live_when_the_home_was_protecte
     play(the_root_has_published_beside_a_build_key, tmp_path)
 
 
+async def the_address_has_no_place_for_a_build_key(world):
+    found = world.found
+    with patch.object(world, "found", lambda nodes, **params: found(nodes, **params, segment_sponsors_max=2)):
+        it, _ = await begin(world, 3)
+    blog = await publish(it, "one")
+    await it.dds(it.home, "site key blog --budget 1 --out", (first := world.new_host("first")).home.root)
+    await publish(it, "two", home=first)
+    await it.dds(it.home, "site revoke blog --yes")
+    await it.dds(it.home, "site key blog --budget 1 --out", (second := world.new_host("second")).home.root)
+    words = "publish", page(it, "three"), "--name", "blog", "--term", "1y", "--yes"
+    assert "dds site renew blog" in (await world.dds(second, *words)).stderr
+    await it.dds(it.home, "site renew blog --term 2y --yes")
+    await it.dds(second, *words)
+    assert await shown(it, blog) == "three"
+
+
+def test_a_build_key_publishes_although_revoked_ones_fill_the_address(tmp_path):
+    play(the_address_has_no_place_for_a_build_key, tmp_path)
+
+
 async def two_new_sites_at_once(world):
     it, _ = await begin(world)
     await protect(it)

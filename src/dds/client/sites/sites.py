@@ -470,11 +470,27 @@ async def keep_anchors(client: ClientSession, head: SiteHead, like: PutOptions, 
         return
     own = client.heads.key(head.key.label)
     if own.signer.public != parent or await ledger_group(ledger, own.anchor.segment) is not None:
-        await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
+        if not await _is_kept_by_others(client, head, anchor_of(parent).segment, until_ms):
+            await client.heads.anchors.extend(head.key.label, anchor_of(parent).content, like.term, until_ms)
         return
     expired = require_published(await read_head(client, own), head.key.label.removesuffix(LABEL_ENDING))
     await client.heads.keep(own, like, until_ms)  # if it cannot be revived, its new holders lack the record
     await write_head(client, await read_head(client, own), expired.history, expired.ttl_s, f"/ipns/{head.key.name}")
+
+
+async def _is_kept_by_others(client: ClientSession, head: SiteHead, address: SegmentID, until_ms: int | None) -> bool:
+    """Whether revoked build keys have left no place for another sponsor. Raises LimitError if the address then ends early."""
+    books = await read_books(client.ledger(), client.network.key.public, [address], client.network.now_ms)
+    sponsors = entry.sponsors if (entry := books.segments[address]) else ()
+    if len(sponsors) < books.params.segment_sponsors_max or any(each.contract in books.contracts for each in sponsors):
+        return False
+    if paid_until_ms(books.params, max((each.end_epoch for each in paying(entry)), default=0)) < (until_ms or 0):
+        name = head.key.label.removesuffix(LABEL_ENDING)
+        raise LimitError(
+            f"the address of {name} would end before this version, and too many keys pay for it to add this one",
+            hint=f"in the owner's home, run: dds site renew {name} --term TERM",
+        )
+    return True
 
 
 async def _switch(
