@@ -12,11 +12,14 @@ from dds.client.keys.registration import IS_UNFINISHED
 from dds.client.objects import recovery
 from dds.client.session import open_client
 from dds.client.stores.catalog.sync import CatalogSync
+from dds.client.stores.packs import anchor_ends_ms
 from dds.primitives.cid import CID, cid_text
 from dds.primitives.errors import DDSError, InputError, NotEnoughNodes, UnavailableError
 from dds.primitives.hashing import sha256
+from dds.protocol.store_logs import DEFAULT_STORE, ROOM_BYTES
 from dds.runtime.dates import iso_text
 from dds.s3.keys import Keys
+from dds.wire.buckets import LABEL_ENDING
 from harness.sim.tester.leaps import delete_expired_in_leaps
 from harness.sim.tester.theft import stores as thief
 from harness.sim.tester.uploads import KEYS
@@ -176,6 +179,15 @@ def test_the_last_restore_point_comes_back_after_a_theft(tmp_path):
 
 
 async def a_revocation_is_interrupted_before_it_lists_a_wide_store(world):
+    def anchor_of(client):
+        return client.logs.key(DEFAULT_STORE + LABEL_ENDING, ROOM_BYTES).anchor
+
+    async def log_of(client):
+        return cid_text(anchor_of(client).content)
+
+    async def endowed_until(client):
+        return (await anchor_ends_ms(client.network, anchor_of(client).segment))[1]
+
     it, _ = await begin(world, 5)
     backup = await protect(it)
     it.users.any_class = lambda: ("--class", "custom", "-k", 1, "-m", 4)
@@ -184,11 +196,15 @@ async def a_revocation_is_interrupted_before_it_lists_a_wide_store(world):
     await call(write(store, PACKED))
     await call(store.maintain())
     await it.buckets.stop()
+    await it.dds(it.home, "endow", await with_client(world, it.home, log_of), "0.05", "--yes")
+    promised_ms = await with_client(world, it.home, endowed_until)
     words = "key revoke laptop --unused --yes", *backup
     with patch.object(stores._Store, "_list", side_effect=InputError("it ends here")):
         assert not (await world.dds(it.home, *words)).ok
     done = await it.dds(it.home, *words)
     assert done["quote"] / 2 < done["cost"] <= done["quote"]
+    until_ms = await with_client(world, it.home, endowed_until)
+    assert until_ms >= promised_ms - 24 * HOUR_S * 1000 > world.now_ms()
 
 
 def test_a_repeated_revocation_quotes_the_log_in_its_own_class(tmp_path):

@@ -264,7 +264,7 @@ async def _succeed(
         list_cost = await list_keys(home, network, ledger, new_key, new_key)
         left = await balance_of(ledger, new_key.public)
         spent = await paid_by(ledger, new_key.public)
-        cost = spent - spent_before + list_cost
+        cost = spent - spent_before + list_cost + succession.gifts
         if not is_finished:
             total = left + await balance_of(ledger, root.public)
             kept = kept_by_heir(total, had or 0, cost) if options.budget is None else options.budget

@@ -20,6 +20,7 @@ from dds.client.buckets.reader import scope_of
 from dds.client.buckets.restoring import options_like
 from dds.client.buckets.store import RANDOM_ID_BYTES, open_store, pack_pieces_max
 from dds.client.keys.forgotten import is_forgotten, is_rolled_back, recover_log
+from dds.client.keys.log_endowments import endow_log, endowed_with, plan_gift
 from dds.client.keys.objects import NAMES_SHOWN_MAX
 from dds.client.keys.plan import UNVERIFIED_MS_MAX, Aspect
 from dds.client.keys.store_index import GROWTH_BYTES_MAX, UNVERIFIED_MARK, InheritedIndex, is_gone
@@ -122,6 +123,7 @@ class _Store:
         self._is_exact = False  # it is the old log's present state
         self._is_copied = False  # by an earlier run
         self._until_ms = 0
+        self._gift = 0  # base units for the new log's endowment
         self.uploads = Merge()
         self._name = name
         self._title = {DEFAULT_STORE: "the buckets", STORE_NAME: "the gateway's uploads"}.get(name, f"the store {name}")
@@ -169,9 +171,11 @@ class _Store:
                 anchor = await succession.new.ledger().find(SEGMENTS, self._new.anchor.segment)
                 like = [Geometry(each.k, each.m) for each in (anchor.stripes if anchor else ())]
                 await succession.plan.add_cost(succession.new, anchor_bytes(self._old.room_bytes) + SLACK_BYTES, 0, like)
+                await self._plan_endowment()
             return self._is_copied
         if await self._is_absent():
             return False
+        await self._plan_endowment()
         if succession.is_revocation:
             index = await self._read()
             rows = index.rows
@@ -208,6 +212,15 @@ class _Store:
             index.change(self._amend)
             await self._publish(index, options, self._until_ms)
         await self._list()
+        if self._gift and not await endowed_with(new, self._new):
+            await endow_log(self._succession, self._new, self._gift)
+
+    async def _plan_endowment(self) -> None:
+        trusted_ms = max((max(each.ends_ms or 0, each.promised_ms) for each in self._trusted.values()), default=0)
+        self._gift, is_less = await plan_gift(self._succession, self._old, trusted_ms)
+        if is_less:
+            text = f"the new log's endowment ends earlier; to add to it: dds endow {cid_text(self._new.anchor.content)} AMOUNT"
+            self._differ(Aspect.DATE, text)
 
     async def _is_absent(self) -> bool:
         """Whether it never existed, or was removed before the chosen time."""
@@ -330,7 +343,7 @@ class _Store:
 
     async def _choose_date(self, note: PointNote | None) -> None:
         succession = self._succession
-        prepaid_ms, endowed_ms = await anchor_ends_ms(succession.new.network, self._old.anchor.segment)
+        prepaid_ms, _ = await anchor_ends_ms(succession.new.network, self._old.anchor.segment)
         self._until_ms = prepaid_ms
         if not self._is_exact:  # a thief must not make the revocation too dear to pay for
             dates = [max(each.ends_ms or 0, each.promised_ms) for each in self._trusted.values()]
@@ -339,8 +352,6 @@ class _Store:
         if self._until_ms < prepaid_ms:
             text = f"the log was renewed since, to {date_text(prepaid_ms)}; the new one ends on {date_text(self._until_ms)}"
             self._differ(Aspect.DATE, text)
-        if endowed_ms:
-            self._differ(Aspect.DATE, f"the new log lacks the endowment: dds endow {cid_text(self._new.anchor.content)} AMOUNT")
 
     async def _merge_buckets(
         self, index: InheritedIndex, later: Sequence[InheritedIndex], present: Sequence[InheritedIndex]

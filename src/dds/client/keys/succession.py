@@ -59,6 +59,7 @@ class Succession:
     since_ms: int | None  # from when somebody else may have used the old key
     gives_up: bool = False  # what is unreachable
     had: int = 0  # base units: the old key's balance when the succession began
+    gifts: int = 0  # base units that the heir has put into endowments
     entries: dict[CID, Entry] = field(default_factory=dict)  # the old catalog, including the `unverified`
     unverified: set[CID] = field(default_factory=set)  # entries that a thief may have written
     secrets: dict[bytes, bytes] = field(default_factory=dict)  # of the old catalog, and never a thief's
