@@ -5,7 +5,9 @@ from unittest.mock import patch
 import pytest
 
 from dds.client.keys import registration, switching
-from dds.primitives.errors import UnavailableError
+from dds.client.stores.catalog.packs import CatalogPacks
+from dds.client.stores.catalog.sync import CatalogSync
+from dds.primitives.errors import NotEnoughNodes, RemoteError, UnavailableError
 from dds.primitives.ids import id_text
 from tests.sim.test_carrying_over import begin, say
 from tests.sim.test_protected_sites import publish, shown
@@ -20,6 +22,25 @@ async def roll_back(world, snapshot):
     await world.start(world.ledger).started()
     await world.leap(600)
     await world.leap(600)
+
+
+async def an_outage_hides_the_catalog(world):
+    it, me = await begin(world, 3)
+    await me.put("diary", data(1))
+    _, file, *passphrase = await back_up(it)
+    with patch.object(CatalogPacks, "keep_paid", side_effect=RemoteError("the ledger does not answer", peer="ledger")):
+        assert "may expire" in await say(it, "key backup", file.with_name("unpaid"), *passphrase, status=4)
+    root = account(it.home)
+    with patch.object(CatalogSync, "sync", side_effect=NotEnoughNodes("its holders are offline")):
+        assert "is written" in await say(it, "key backup", file.with_name("unsent"), *passphrase, status=4)
+    with patch.object(CatalogSync, "pull", side_effect=NotEnoughNodes("its holders are offline")):
+        it.home = world.new_host("new-laptop")
+        assert "incomplete" in await say(it, "key restore", file.with_name("unsent"), *passphrase, status=4)
+    assert account(it.home) == root
+
+
+def test_a_key_backup_or_restore_fails_without_its_catalog(tmp_path):
+    play(an_outage_hides_the_catalog, tmp_path)
 
 
 def account(host):
@@ -47,7 +68,8 @@ async def the_ledger_is_gone(world):
     await it.dds(it.home, "key restore", *backup[1:])
     assert account(it.home) == account(joined) and await me.get("diary") == data(1)
     assert blog["address"] in str(await it.dds(it.home, "site list"))
-    await it.dds(again := world.new_host("new-server"), "key restore --name server", *backup[1:])
+    unsure = await world.dds(again := world.new_host("new-server"), "key restore --name server", *backup[1:])
+    assert unsure.status == 4 and "catalog" in unsure.error, "only the ledger could prove that it has none"
     assert account(again) == account(server)
 
     for node in world.nodes:

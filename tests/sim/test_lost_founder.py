@@ -29,7 +29,7 @@ async def the_backup_knows_only_the_lost_machine(world):
     save_known_nodes(old.known_nodes_file, [])
     it.user.backup.unlink()  # the tester's
     _, file, *passphrase = it.users.backup_options(it.user)
-    await it.dds("key backup", file, *passphrase)
+    await it.dds("key backup", file, "--copied", *passphrase)
     await it.dds("key protect", *it.users.backup_options(it.user), "--yes")
     for size in 1_200_000, 1_300_000:
         await it.put("--term", "1y", size=size)

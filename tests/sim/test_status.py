@@ -87,6 +87,9 @@ async def following_the_steps_makes_a_home_safe(world):
     it.user.backup.unlink()  # the tester's, of which the home knows nothing
     _, _, *passphrase = it.users.backup_options(it.user)
     await it.dds("key backup", it.user.backup, *passphrase)
+    uncopied = await it.status()
+    assert "may exist only on this machine" in uncopied["data"]["text"] and steps(uncopied)[0] == "key-backup-not-moved"
+    await it.dds(uncopied["next"][0]["todo"].partition("dds ")[2])
     await it.dds(*status["next"][1]["todo"].partition("dds ")[2].split(), "--yes")
     await it.dds("node alerts", "--url", "http://127.0.0.1:1/")
     status = await it.status()

@@ -102,7 +102,7 @@ class Users:
         user.account = user.root_account = account_of(home)
         self.all.append(user)
         if is_backed_up:
-            require(await self.world.dds(home, "key backup", user.backup, "--passphrase-file", self._passphrase))
+            require(await self.world.dds(home, "key backup", user.backup, "--copied", "--passphrase-file", self._passphrase))
         else:
             self.world.history.note(f"{name} makes no key backup")
             shutil.copy(home.home.identity_file, user.backup)
@@ -130,6 +130,8 @@ class Users:
             answer = await self.world.dds(home, "key restore", user.backup, "--passphrase-file", self._passphrase, *words)
             if answer.status != exits.UNAVAILABLE or self.stayed(calm):
                 break
+            if home.home.identity_file.exists():  # later commands read the catalog
+                return
         require(answer)
 
     async def synchronize(self, user: User, home: Host) -> bool:

@@ -24,10 +24,16 @@ class BackupNote(msgspec.Struct, frozen=True):
     raw_path: bytes  # absolute, as the file system spells it
     passphrase: str = ""  # while it is set, the backup may exist only on this machine
     is_uncopied: bool = False  # likewise: `dds setup` has written it, and its owner has not confirmed a copy
+    is_unasked: bool = False  # `dds key backup` has written it. As with `is_uncopied`, but scripts may go on storing
 
     @property
     def is_only_here(self) -> bool:
         return bool(self.passphrase) or self.is_uncopied
+
+    @property
+    def lacks_copy(self) -> bool:
+        """DDS cannot see copies, so only the owner's word settles this."""
+        return self.is_uncopied or self.is_unasked
 
     @property
     def file(self) -> Path:
@@ -62,6 +68,12 @@ def keeps_passphrase(home: Home) -> bool:
 def is_only_here(home: Home) -> bool:
     """Whether the key backup may be lost with this machine, as far as that is known."""
     return (note := read_backup_note(home)) is not None and note.is_only_here
+
+
+def confirm_copy(home: Home) -> None:
+    """Record the owner's word that the last backup is on another machine too. Raises ConfigError."""
+    if (note := read_backup_note(home)) is not None and note.lacks_copy:
+        write_backup_note(home, msgspec.structs.replace(note, is_uncopied=False, is_unasked=False))
 
 
 def forget_passphrase(home: Home, typed: str) -> bool:

@@ -6,7 +6,7 @@ import dataclasses
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated
+from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
@@ -17,17 +17,19 @@ from dds.apps.cli.common.link_scope import tell_scope
 from dds.apps.cli.common.links import AT_HELP, refresh_catalog, typed_name
 from dds.apps.cli.common.passphrases import is_weak, new_passphrase
 from dds.apps.cli.common.root_key import PassphraseOption, read_backup
-from dds.apps.cli.common.session import Session, command, fields, group, run_async, with_client
+from dds.apps.cli.common.session import Session, command, command_hint, fields, group, run_async, with_client
 from dds.apps.cli.content.catalog import after_backup, after_restore
 from dds.apps.cli.content.own_contents import newest_private, private_contents, version_at
 from dds.client import name_uses
-from dds.primitives.errors import ConfigError, DDSError, UnavailableError
+from dds.primitives.errors import ConfigError, DDSError, InputError, RemoteError, UnavailableError
 from dds.primitives.ids import id_text
 
 if TYPE_CHECKING:
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.home import Home
     from dds.storage.homes.key_backup import Backup, KeyOf
+
+LEDGER_KEY: Final = "ledger.key"
 
 FileArgument = Annotated[Path, typer.Argument(metavar="FILE", help="The backup file.")]
 
@@ -89,27 +91,48 @@ def link(
     tell_scope(session, cid, is_private=True)
 
 
-def backup(session: Session, file: FileArgument, passphrase_file: PassphraseOption = None) -> None:
+def backup(
+    session: Session,
+    file: Annotated[Path | None, typer.Argument(metavar="FILE", help="The backup file.")] = None,
+    passphrase_file: PassphraseOption = None,
+    copied: Annotated[
+        bool, typer.Option("--copied", help="State that FILE, or else the last backup, is kept away from this machine.")
+    ] = False,
+) -> None:
     """Back up all keys of this home, encrypted with a passphrase.
 
     The backup includes the network's configuration. From now on this home keeps its catalog on the network, so the backup also
     brings back objects that you store later. An existing file is never overwritten.
+
+    'dds status' calls your data safe only once you have copied the file to another machine, and said so with --copied.
     """
-    from dds.storage.homes.key_backup import require_root
+    from dds.storage.homes.backup_note import confirm_copy, read_backup_note
+    from dds.storage.homes.key_backup import keys_without_backup, require_root
 
     home = session.open_home()
+    note = read_backup_note(home)
+    if file is None:
+        if not (copied and home.is_backed_up()):
+            raise InputError("name the file for the backup", hint=f"run: {command_hint('key backup FILE', session)}")
+        confirm_copy(home)
+        session.result({"file": note and str(note.file)}, "noted that your key backup is kept away from this machine")
+        return
     require_root(home)  # before the passphrase is asked for
-    keys = write_backup(home, file, new_passphrase(session, passphrase_file))
+    if home.is_backed_up() and not (note and (note.is_only_here or note.lacks_copy)) and not keys_without_backup(home):
+        copied = True  # an earlier one with the same keys is
+    keys = write_backup(home, file, new_passphrase(session, passphrase_file), is_unasked=not copied)
     rows = [(key.name, id_text(key.public)) for key in keys]
     session.result({"file": str(file), "keys": [fields(key) for key in keys]}, table(("key", "public key"), rows))
     session.say(f"keep {file} on another machine and the passphrase separately; you need both to restore the keys")
+    if not copied:
+        session.say(f"once it is there, run: {command_hint('key backup --copied', session)}")
     session.say("the identity key in it also decrypts all of this home's private content, including future uploads")
     if any(key.name == home.identity_file.name for key in keys):
         after_backup(session)
 
 
 def write_backup(
-    home: Home, file: Path, passphrase: str, *, is_generated: bool = False, is_uncopied: bool = False
+    home: Home, file: Path, passphrase: str, *, is_generated: bool = False, is_uncopied: bool = False, is_unasked: bool = False
 ) -> list[KeyOf]:
     """Write the backup, and note where it is. The home keeps a generated passphrase, which nobody else knows yet."""
     from dds.storage.homes.backup_note import BackupNote, write_backup_note
@@ -119,7 +142,7 @@ def write_backup(
     for root in (key.public for key in keys if key.name == IDENTITY):
         try:
             kept = passphrase if is_generated else ""
-            write_backup_note(home, BackupNote(root, os.fsencode(file.absolute()), kept, is_uncopied))
+            write_backup_note(home, BackupNote(root, os.fsencode(file.absolute()), kept, is_uncopied, is_unasked))
         except ConfigError:  # a home on a full or read-only disk needs its backup most
             if is_generated:
                 file.unlink()
@@ -171,12 +194,15 @@ def restore(
     if any(key.state == "replaced" for key in keys):
         session.say("restart any daemon that runs in this home; until then it uses the old key")
     if any(key.name == home.identity_file.name for key in keys):
-        after_restore(session)
+        missing = after_restore(session)
+        if missing is not None and (root or _is_awaited(home, keys)):
+            missing = None
         if root or not home.config_file.exists():
             note_unchecked_root(home, not root)
         if identity is not None and working_key_of(home) is not None:
-            _restore_addresses(session, home, identity)
-        sync_further_keys(session, identity)
+            missing = _restore_rest(session, home, identity) or missing
+        if missing is not None:
+            unfinished = UnavailableError(f"the restore is incomplete: {missing.message}", hint="repeat this command later")
     if unfinished is not None:
         raise unfinished
 
@@ -203,13 +229,27 @@ def _with_working_key(
         return dataclasses.replace(opened, seeds=others), error
 
 
-def _restore_addresses(session: Session, home: Home, root: SigningKey) -> None:
+def _is_awaited(home: Home, keys: list[KeyOf]) -> bool:
+    """Whether the network's ledger, or a node by which the home reaches it, can start only after this restore."""
+    entries = str(home.client_config().bootstrap)
+    return any(key.name.endswith(LEDGER_KEY) or id_text(key.public) in entries for key in keys)
+
+
+def _restore_rest(session: Session, home: Home, root: SigningKey) -> DDSError | None:
+    """A working key's addresses and further keys. Returns the error to end with. Without the ledger that is none: nothing
+    can be published or paid until it is back, and its recovery begins with this command.
+    """
     from dds.client.keys.restoring import restore_addresses
 
+    missing = None
     try:
         run_async(restore_addresses(home, root), verbose=session.verbose)
     except DDSError as error:
         _warn(session, f"the addresses of your sites are not restored yet: {error.message}; repeat this command later")
+        missing = error
+    failures = list[DDSError]()
+    sync_further_keys(session, root, failures.append)
+    return None if any(isinstance(each, RemoteError) for each in failures) else next(iter(failures), missing)
 
 
 def _warn(session: Session, text: str) -> None:

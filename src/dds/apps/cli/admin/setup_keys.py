@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import typer
-from msgspec.structs import replace
 
 from dds.apps.cli.admin.key import write_backup
 from dds.apps.cli.admin.setup_offer import Standing
@@ -58,7 +57,7 @@ class KeyBackup:
             return Standing("missing", f"the last one lacks {', '.join(lacking)}", todo)
         if (note := self.note) is None:
             return Standing("done", "made")
-        if note.is_only_here:
+        if note.is_only_here or note.lacks_copy:
             return Standing("later", f"{note.file}, which may exist only on this machine")
         return Standing("done", str(note.file))
 
@@ -116,7 +115,7 @@ class KeyBackup:
         """For a new backup, and for one whose copy has not been confirmed."""
         from dds.runtime.services import ledger_service
 
-        if (note := self.note) is None or not (self.passphrase or note.is_only_here) or self._has_told:
+        if (note := self.note) is None or not (self.passphrase or note.is_only_here or note.lacks_copy) or self._has_told:
             return
         self._has_told = True
         ledger = ledger_service(self.home)
@@ -136,11 +135,11 @@ class KeyBackup:
 
     def hand_over(self) -> bool:
         """Forget a generated passphrase, but only once its owner has shown that they have it. Returns whether none is kept."""
-        from dds.storage.homes.backup_note import forget_passphrase, keeps_passphrase, write_backup_note
+        from dds.storage.homes.backup_note import confirm_copy, forget_passphrase, keeps_passphrase
 
         self.tell_what_to_keep()
-        if (note := self.note) is not None and note.is_uncopied and ask_yes("Have you copied it away from this machine?"):
-            write_backup_note(self.home, replace(note, is_uncopied=False))
+        if (note := self.note) is not None and note.lacks_copy and ask_yes("Have you copied it away from this machine?"):
+            confirm_copy(self.home)
         if not keeps_passphrase(self.home):
             return True
         later = (

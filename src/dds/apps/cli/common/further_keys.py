@@ -11,13 +11,16 @@ from dds.apps.cli.common.session import Session, command_hint, run_async
 from dds.primitives.errors import DDSError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from pathlib import Path
 
     from dds.primitives.keys import SigningKey
     from dds.storage.homes.further_keys import FurtherKey
 
 
-def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
+def sync_further_keys(
+    session: Session, root: SigningKey | None = None, on_failure: Callable[[DDSError], None] = lambda error: None
+) -> bool:
     """With the root, also restore. Returns whether the root's backup now covers all keys of the home."""
     from dds.storage.homes.working_key import working_key_of
 
@@ -53,6 +56,7 @@ def sync_further_keys(session: Session, root: SigningKey | None = None) -> bool:
             what = "wallet and node keys are not covered by your backup yet"
             command = "wallet show"
         replace(session, json=False).say(f"warning: {what}: {error.message}; to try again, run: dds {command}")
+        on_failure(error)
         return False
     return True
 

@@ -110,7 +110,7 @@ def _summary(result: SyncResult) -> str:
 
 
 def after_backup(session: Session) -> None:
-    """A failure here does not affect the backup."""
+    """A failure here leaves the backup valid, and fails the command after its output."""
     from dds.storage.client_state.catalog import Catalog
     from dds.storage.homes.catalog_mode import CatalogMode, catalog_mode, set_catalog_mode
 
@@ -131,11 +131,14 @@ def after_backup(session: Session) -> None:
         if not is_empty:
             _sync_and_tell(session)
     except DDSError as error:
-        _warn(session, f"your catalog is not on the network yet: {error.message}")
+        message = f"the key backup is written, but would not bring back your objects yet: {error.message}"
+        session.unsent.append(
+            UnavailableError(message, hint=f"keep this home, and run: {command_hint('catalog sync', session)}")
+        )
 
 
-def after_restore(session: Session) -> None:
-    """A failure here does not affect the restored keys."""
+def after_restore(session: Session) -> DDSError | None:
+    """Returns the error if the catalog cannot be read. That does not affect the restored keys."""
     from dds.storage.homes.catalog_mode import catalog_mode
 
     home = session.open_home()
@@ -147,12 +150,19 @@ def after_restore(session: Session) -> None:
             with_client(session, lambda client: client.catalog_sync.pull())
         except DDSError as error:
             _warn(session, f"your catalog is not restored yet: {error.message}")
-        else:
-            session.say(f"to see your objects, run: {command_hint('list', session)}")
+            return error
+        session.say(f"to see your objects, run: {command_hint('list', session)}")
+    return None
 
 
 def _sync_and_tell(session: Session) -> None:
-    result = with_client(session, lambda client: client.catalog_sync.sync())
+    async def work(client: ClientSession) -> SyncResult:
+        result = await client.catalog_sync.sync()
+        if unpaid := await client.catalog_sync.unsent():
+            session.unsent.append(unpaid)
+        return result
+
+    result = with_client(session, work)
     for line in (_summary(result), *result.notes):
         session.say(line)
 
