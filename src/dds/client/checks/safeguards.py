@@ -76,9 +76,9 @@ def _missing(home: Home, *, is_root_reported: bool, has_tokens: bool) -> Iterato
         found = f"your key backup {note.file} and its passphrase may exist only on this machine"
         found += "; a thief of it would get the root key, which cannot be revoked" * (working_key_of(home) is not None)
         yield _warn(BACKUP_NOT_MOVED, found, "copy the file elsewhere; to see and confirm the passphrase: dds setup")
-    elif note is not None and note.is_uncopied:
+    elif note is not None and note.lacks_copy:
         found = f"your key backup {note.file} may exist only on this machine"
-        yield _warn(BACKUP_NOT_MOVED, found, "copy the file elsewhere, and confirm that: dds setup")
+        yield _warn(BACKUP_NOT_MOVED, found, "copy the file elsewhere, and confirm that: dds key backup --copied")
     if working_key_of(home) is not None:
         if unsaved := [each.name for each in uncovered_keys(home)]:
             found = f"your key backup does not cover {and_more(unsaved[0], len(unsaved))} yet"
