@@ -119,7 +119,7 @@ def backup(
         return
     require_root(home)  # before the passphrase is asked for
     if home.is_backed_up() and not (note and (note.is_only_here or note.lacks_copy)) and not keys_without_backup(home):
-        copied = True  # an earlier one with the same keys is
+        copied = True  # an earlier backup of the same keys is kept elsewhere already
     keys = write_backup(home, file, new_passphrase(session, passphrase_file), is_unasked=not copied)
     rows = [(key.name, id_text(key.public)) for key in keys]
     session.result({"file": str(file), "keys": [fields(key) for key in keys]}, table(("key", "public key"), rows))
