@@ -4,6 +4,9 @@ import asyncio
 from random import Random
 
 from dds.client.payment.put_payment import PutPayment
+import pytest
+
+from dds.api.client import Client
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import sha256
@@ -88,7 +91,11 @@ def test_a_withdrawal_spares_a_later_put_with_an_earlier_date(tmp_path):
     play(put_with_an_earlier_clock, tmp_path)
 
 
-async def purged_unasked(world):
+async def purged_unasked(world, by):
+    async def program():
+        async with Client(it.home.home.root):
+            pass
+
     async def segment():
         return (await it.dds(it.home, "stat", posts[1]))["segments"][0]["segment"]
 
@@ -97,16 +104,21 @@ async def purged_unasked(world):
     await it.dds(it.home, "compact", "--yes")
     pack = await segment()
     await it.dds(it.home, "rm", posts[0], "--yes")
-    assert await Erasures(it.users, it.faults, None).start_daemon(it.home)
+    assert by != "daemon" or await Erasures(it.users, it.faults, None).start_daemon(it.home)
     for days, is_repacked in (6, False), (2, True):
         await world.leap(days * DAY_S)
+        if by == "command":
+            await it.dds(it.home, "list")
+        elif by == "python":
+            await world.embed(it.home, "program").call(program())
         await asyncio.sleep(40)
         assert (await segment() != pack) == is_repacked
         assert [await is_readable(world, it, post) for post in posts[:2]] == [False, True]
 
 
-def test_the_daemon_purges_a_removed_post_after_a_week(tmp_path):
-    play(purged_unasked, tmp_path)
+@pytest.mark.parametrize("by", ["daemon", "command", "python"])
+def test_any_program_of_the_home_purges_a_removed_post_after_a_week(tmp_path, by):
+    play(purged_unasked, tmp_path, by)
 
 
 async def parts_and_strangers(world):

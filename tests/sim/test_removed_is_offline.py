@@ -3,6 +3,8 @@
 import asyncio
 from unittest.mock import patch
 
+import pytest
+
 from dds.api.client import Client
 from dds.client.objects.withdrawing import Withdrawal
 from dds.client.session import ClientSession
@@ -62,7 +64,7 @@ async def from_python(world):
 
     async def remove():
         async with Client(me.home.home.root) as client:
-            await client.remove(photo)
+            assert not (await client.remove(photo)).still_readable
 
     await world.embed(me.home, "script").call(remove())
     assert await readable(me, photo) == [False]
@@ -112,7 +114,7 @@ def test_what_others_need_stays_readable_and_the_removal_says_so(tmp_path):
     play(others_need_it, tmp_path)
 
 
-async def another_home_has_an_unsent_put(world):
+async def another_home_has_an_unsent_put(world, is_shared):
     me = await begin(world)
     part = data(1, 1_100_000)
     folder = me.users.write({"a": part, "b": data(2)}, "album")
@@ -123,17 +125,22 @@ async def another_home_has_an_unsent_put(world):
     await me.dds(laptop, "catalog off")
     assert (await me.put("part", part, home=laptop))["reused_bytes"]
     await me.put("copy", data(3), home=laptop)
+    if not is_shared:
+        await me.dds(me.home, "catalog off")
     assert (await me.dds(me.home, "rm", album, photo, "--yes"))["still_readable"].keys() == {album, photo}
+    assert "and 1 more: removed, but may still be online" in await say(me, "status", "--verbose")
     await me.dds(me.home, "catalog sync")
     assert await readable(me, album, photo) == [True, True]
     await me.dds(laptop, "catalog sync")
     await me.dds(me.home, "catalog sync")
     assert await readable(me, album, photo) == [False, True]
     assert [await me.get("part", laptop), await me.get("copy", laptop)] == [part, data(3)]
+    assert "still be online" not in await say(me, "status", "--verbose")
 
 
-def test_an_object_goes_offline_once_the_catalog_shows_that_no_other_home_needs_it(tmp_path):
-    play(another_home_has_an_unsent_put, tmp_path)
+@pytest.mark.parametrize("is_shared", [True, False])
+def test_an_object_goes_offline_once_the_catalog_shows_that_no_other_home_needs_it(tmp_path, is_shared):
+    play(another_home_has_an_unsent_put, tmp_path, is_shared)
 
 
 async def a_late_withdrawal(world):
@@ -163,6 +170,10 @@ async def nodes_fail_after_the_release(world):
             world.power_off(node)
         await run(self)
 
+    async def open_and_close():
+        async with Client(me.home.home.root):
+            pass
+
     with patch.object(Withdrawal, "run", in_an_outage):
         assert "removed, but not offline yet" in (await world.dds(me.home, "rm", "photo", "--yes")).error
     for node in world.nodes:
@@ -170,7 +181,8 @@ async def nodes_fail_after_the_release(world):
     await world.all_started()
     await asyncio.sleep(60)
     assert await readable(me, photo) == [True]
-    await me.dds(me.home, "catalog sync")
+    await world.leap(HOUR_S / 4)
+    await world.embed(me.home, "script").call(open_and_close())
     assert await readable(me, photo) == [False]
 
 
@@ -190,9 +202,8 @@ async def killed_after_the_release(world):
 
     with patch.object(ClientSession, "remove", hanging):
         assert not (await world.dds(me.home, "rm", "photo", "--yes", kill_after_s=60)).ok
-    assert await me.names() == ["other"] and await readable(me, photo) == [True]
-    await me.rm("other")
-    assert await readable(me, photo) == [False]
+    assert await readable(me, photo) == [True]
+    assert await me.names() == ["other"] and await readable(me, photo) == [False]
 
 
 def test_a_removal_that_is_killed_after_its_release_is_finished_by_the_next(tmp_path):

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from dds.api.client import Client
 from dds.api.incoming import Source
-from dds.api.results import Stored
+from dds.api.results import Erased, Stored
 from dds.apps.cli.common import exits
 from dds.primitives.errors import DDSError
 from harness.sim.tester.oracle import OWN_NAMES
@@ -101,7 +101,7 @@ async def _renew(client: Client, content: str, term: str) -> object:
 
 async def _remove(client: Client, content: str, *, erase: bool = False) -> object:
     erased = await client.remove(content, erase=erase)
-    return erased and {"gone_by_ms": _ms(erased.gone_by)}
+    return {"gone_by_ms": _ms(erased.gone_by)} if isinstance(erased, Erased) else None
 
 
 async def _compact(client: Client, *, purge: bool = False) -> None:

@@ -39,7 +39,7 @@ from dds.api.results import (
     repaired_of,
 )
 from dds.api.storing import Storing
-from dds.api.undo import RemovedContent, Restored, removed_of, restored_of
+from dds.api.undo import Removed, RemovedContent, Restored, removed_of, restored_of
 from dds.client.name_uses import ONE_OBJECT, REMOVE, RESTORE
 from dds.client.results import Progress
 from dds.primitives.cid import CID, cid_text
@@ -81,10 +81,10 @@ class Client(Storing):
         name: str | None = None,
         at: When | None = None,
         all_versions: bool = False,
-    ) -> Erased | None:
+    ) -> Erased | Removed:
         """Take content offline, stop paying for it and remove it from this home's list. Local files are not touched.
         `restore` undoes that during the notice period, usually two weeks. Content that is also a version of a site or a
-        user's upload stays stored for them, unless `force` is set. A warning says if others keep it online. What it shared is
+        user's upload stays stored for them, unless `force` is set. The result says if others keep it online. What it shared is
         repacked if that saves more than it costs, and costs at most `max_cost`. `erase` also purges it, even if it was removed
         earlier, and the result says by when its bytes leave the disks. Content that was put under several names loses all, or
         only `name`.
@@ -93,7 +93,7 @@ class Client(Storing):
 
         Raises:
             InputError: this home did not store it; or it is kept for a site, a bucket or an upload, and `force` is not set.
-            UnavailableError: it is not offline or not purged yet. The home's daemon goes on with it.
+            UnavailableError: it is not offline or not purged yet. The daemon or a later client goes on with it.
         """
         from dds.client.own_names import Which
         from dds.client.removing import remove
@@ -126,10 +126,13 @@ class Client(Storing):
             raise UnavailableError(
                 f"the erasure is not finished: {'; '.join(plan.erasure.problems)}", hint="remove the cause, and try again"
             )
-        for cid, why in plan.readable.readable.items() if plan.readable else ():
-            logging.getLogger(TOLD).warning("%s: %s", cid_text(cid), why)
-        cost = 0 if plan.compaction is None else plan.compaction.cost
-        return None if plan.erasure is None else Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost)
+        if plan.erasure is not None:
+            cost = 0 if plan.compaction is None else plan.compaction.cost
+            return Erased(moment(plan.erasure.gone_by_ms), plan.erasure.staying, cost)
+        readable = {cid_text(cid): why for cid, why in (plan.readable.readable if plan.readable else {}).items()}
+        for content, why in readable.items():
+            logging.getLogger(TOLD).warning("%s: %s", content, why)
+        return Removed(readable)
 
     async def removed(
         self, name: str | None = None, *, pattern: str | None = None, limit: int | None = None

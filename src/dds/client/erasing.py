@@ -1,17 +1,18 @@
 """Finishes users' removals: withdraws the objects, and repacks the segments that they shared with others.
 
-The catalog records what is left to do, so a command, the daemon or a gateway can go on. Source: docs/spec/erasure.md.
+The catalog records what is left to do, so any program of the home can go on. Source: docs/spec/erasure.md.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from dds.client.discovery.upkeep import upkeep
-from dds.client.maintenance.compaction.compaction import DAEMON_BYTES_MAX, Compaction
+from dds.client.maintenance.compaction.compaction import AFTER_REMOVAL_BYTES_MAX, DAEMON_BYTES_MAX, Compaction
 from dds.client.maintenance.compaction.other_homes import for_each
 from dds.client.objects.erased_segments import limit_erased
 from dds.client.objects.settling import shares_catalog
@@ -20,16 +21,22 @@ from dds.client.payment.headroom import Purpose, storing_for
 from dds.client.reader import silent
 from dds.client.results import Progress
 from dds.client.session import ClientSession
+from dds.client.undo.unfinished import PURGE_RETRY, WITHDRAWAL_RETRY, is_purge_due, is_withdrawal_due, postpone
 from dds.ledger.notice import EXPIRED_MS, NOTICE_MS_MAX
 from dds.ledger_client.spending import quoted
+from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID
 from dds.primitives.errors import DDSError
 from dds.primitives.ids import NodeID, SegmentID
+from dds.primitives.units import human_bytes
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.erasure import BATCH_MS, PURGE_AFTER_MS, REPACKS_MS_MAX
 from dds.protocol.restoring import as_erased
+from dds.storage.client_state.compaction_journal import try_lock
 from dds.storage.client_state.term_records import unpack_needs
 from dds.wire.catalog import Entry
+
+DEFERRED_PREFIX: Final = "deferred-withdrawal/"  # names the date of a withdrawal that another home has held up
 
 
 @dataclass(slots=True)
@@ -100,13 +107,45 @@ def _segments_of(entry: Entry) -> list[SegmentID]:
     return [*unpack_needs(entry.needs or b""), *(SegmentID(at) for at, _ in entry.former)]
 
 
-@upkeep
-@storing_for(Purpose.UPKEEP)
+async def finish_removals(client: ClientSession, warn: Callable[[str], None]) -> None:
+    """For a home without a daemon: withdraw and repack what is due."""
+    catalog, now_ms = client.catalog, client.network.now_ms()
+    problems = list[str]()
+
+    def announce(plan: CompactionResult) -> bool:
+        if plan.copied_bytes > AFTER_REMOVAL_BYTES_MAX:
+            warn(f"repacking {human_bytes(plan.copied_bytes)} to finish an earlier removal; it is safe to interrupt that")
+        return True
+
+    with (
+        try_lock(client.home.root / "removals.lock", shared=False) as is_held,
+        unattended(catalog.path, "purging removed data"),
+    ):
+        if not is_held:
+            return
+        if await asyncio.to_thread(is_withdrawal_due, catalog, now_ms):
+            problems += (await withdraw_queued(client)).problems.values()
+        if await asyncio.to_thread(is_purge_due, client.home, catalog, client.network.now_ms()):
+            problems += (await purge_due(client, confirm=announce)).problems
+    for problem in dict.fromkeys(problems):
+        warn(f"removed data is still on the network: {problem}")
+
+
 async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> Withdrawn:
     """Withdraw the removed and the erased objects. One that has been put again is left alone."""
-    catalog, result, logged = client.catalog, Withdrawn(), list[CID]()
+    catalog = client.catalog
     if not (queued := await asyncio.to_thread(catalog.removed.to_withdraw)):
-        return result
+        return Withdrawn()
+    result = await _withdraw_all(client, queued, wait_ms)
+    if not catalog.refusal and await asyncio.to_thread(catalog.removed.to_withdraw):
+        await asyncio.to_thread(postpone, catalog, WITHDRAWAL_RETRY, client.network.now_ms())
+    return result
+
+
+@upkeep
+@storing_for(Purpose.UPKEEP)
+async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], wait_ms: int) -> Withdrawn:
+    catalog, result, logged = client.catalog, Withdrawn(), list[CID]()
     if doubts := await client.refresh_catalog():
         return Withdrawn(problems=dict.fromkeys(queued, doubts[0]))
     erased = await asyncio.to_thread(catalog.removed.erasures)
@@ -114,8 +153,10 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
 
     async def withdraw(cid: CID) -> None:
         work = Withdrawal(client.network, catalog, cid, queued[cid])
-        is_deferred = False
+        is_deferred, deferral = False, DEFERRED_PREFIX + cid.hex()
         if not await asyncio.to_thread(catalog.references, cid):
+            if cid not in erased and not shares_catalog(catalog):
+                work.is_disputed = await asyncio.to_thread(catalog.care.due_ms, deferral) == queued[cid]
             try:
                 await work.run()
             except DDSError as error:
@@ -124,7 +165,8 @@ async def withdraw_queued(client: ClientSession, *, wait_ms: int = BATCH_MS) -> 
                     return
                 work.stays = f"it stays readable, because {error.message}"
                 work.is_readable = True
-                is_deferred = shares_catalog(catalog)  # which shows whether that is so, once the other home has synchronized
+                is_deferred = True  # until a shared catalog shows whether that is so
+                await asyncio.to_thread(catalog.care.set_due, deferral, queued[cid])
             if work.withdrawn_ms:  # a holder that has missed the withdrawal must not bring it back here
                 through_ms = min(max(work.withdrawn_ms), queued[cid])  # a thief may have dated a former key's
                 await asyncio.to_thread(catalog.removed.note_withdrawn, cid, through_ms, client.network.now_ms())
@@ -182,5 +224,7 @@ async def purge_due(
         elif due:
             await asyncio.to_thread(catalog.removed.settle, due, (), now_ms, now_ms)
     except DDSError as error:
-        return replace(result, problems=[f"{error.message} ({error.hint})" if error.hint else error.message])
+        result = replace(result, problems=[f"{error.message} ({error.hint})" if error.hint else error.message])
+    if result.problems and not catalog.refusal:
+        await asyncio.to_thread(postpone, catalog, PURGE_RETRY, network.now_ms())
     return result

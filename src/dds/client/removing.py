@@ -42,7 +42,7 @@ from dds.runtime.dates import date_text
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.node_state.erased_copies import drop_copies
 
-HOW_TO_FINISH: Final = "a running daemon goes on with it, and so does the next removal; or run: {}"
+HOW_TO_FINISH: Final = "the daemon or a later command goes on with it; or run: {}"
 
 
 async def remove(

@@ -53,6 +53,7 @@ class Withdrawal:
     stays: str = ""  # why its bytes stay on the network
     withdrawn_ms: list[int] = field(default_factory=list)  # the dates of the manifests that it has withdrawn
     is_readable: bool = False  # for that reason, others can still read it too
+    is_disputed: bool = False  # another home has relied on its segments. If that has ended, the home may still revive them
 
     async def run(self) -> None:
         """
@@ -134,7 +135,8 @@ class Withdrawal:
             planner = Planner(ledger, network.key, catalog, network, shares_catalog(catalog), is_asked=True)
             if named & held:
                 raise UnavailableError("a running put of this home uses its data")
-            if any(running(books, each) for each in named - known) or await planner.relied_on_elsewhere(books, named):
+            is_needed = (self.is_disputed and bool(named)) or any(running(books, each) for each in named - known)
+            if is_needed or await planner.relied_on_elsewhere(books, named):
                 raise NeededElsewhereError("another home of this key may have stored it too (see 'dds catalog check')")
         return not await asyncio.to_thread(catalog.references, self.content)
 

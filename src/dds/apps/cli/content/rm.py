@@ -140,8 +140,15 @@ def rm(
     _show_readable(session, plan)
     _show_undo(session, data, plan)
     if plan.shared:
+        from dds.protocol.erasure import PURGE_AFTER_MS
+        from dds.runtime.dates import date_text
+        from dds.storage.disk.clock import wall_clock_ms
+
         purge = command_hint("compact --purge", session)
-        session.say(f"note: nodes keep its bytes with those of other objects; the daemon repacks in a week, or run: {purge}")
+        session.say(
+            f"note: nodes keep its bytes with those of other objects; from {date_text(wall_clock_ms() + PURGE_AFTER_MS)} on, "
+            f"the daemon or your next command repacks them. To do that now, run: {purge}"
+        )
     if plan.compaction is not None:
         if plan.compaction.segments_before:
             session.say(summary(plan.compaction, "repacked"))
@@ -229,7 +236,7 @@ def _show_erasure(session: Session, data: Mapping[str, object], plan: RemovalPla
         session.say(f"note: {printable(line)}")
     if erasure.problems:
         again = " ".join(map(cid_text, dict.fromkeys([*names, *erasure.withdrawn]))) or "CONTENTID"
-        hint = f"a running daemon goes on with it; or run: {command_hint(f'rm --erase {again}', session)}"
+        hint = f"the daemon or a later command goes on with it; or run: {command_hint(f'rm --erase {again}', session)}"
         raise UnavailableError(f"the erasure is not finished: {'; '.join(erasure.problems)}", hint=hint)
 
 
