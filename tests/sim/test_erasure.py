@@ -3,10 +3,10 @@
 import asyncio
 from random import Random
 
-from dds.client.payment.put_payment import PutPayment
 import pytest
 
 from dds.api.client import Client
+from dds.client.payment.put_payment import PutPayment
 from dds.primitives.cid import cid_of, cid_text
 from dds.primitives.errors import UnavailableError
 from dds.primitives.hashing import sha256
@@ -135,6 +135,16 @@ async def parts_and_strangers(world):
     assert (await it.dds(it.home, "rm", album, "--erase", "--yes"))["gone_by_ms"]
     await asyncio.sleep(40)
     assert not any([await is_readable(world, it, each) for each in (album, part)])
+
+    files = {"kept": Random(2).randbytes(1_200_000), "secret": b"secret" * 50}
+    old = (await it.dds(it.home, "put", it.users.write(files, "old"), "--index", "--yes"))["content"]
+    await it.dds(it.home, "put", it.users.write({"kept": files["kept"]}, "new"), "--index", "--yes")
+    await asyncio.sleep(70)
+    assert await is_readable(world, it, secret := cid_text(cid_of(files["secret"])))
+    removal = await it.dds(it.home, "rm", old, "--yes")
+    assert removal["shared_segments"] and not removal["still_readable"]
+    await asyncio.sleep(40)
+    assert not await is_readable(world, it, secret)
 
 
 def test_an_indexed_file_goes_with_its_directory_and_not_before(tmp_path):

@@ -47,6 +47,7 @@ class Withdrawn:
     problems: dict[CID, str] = field(default_factory=dict)  # still queued
     seen: set[CID] = field(default_factory=set)  # those of which this key was found to have stored anything
     missed: set[NodeID] = field(default_factory=set)
+    indexed: dict[CID, list[SegmentID]] = field(default_factory=dict)  # until these are repacked, its files can be read
 
 
 @asynccontextmanager
@@ -159,6 +160,9 @@ async def _withdraw_all(client: ClientSession, queued: Mapping[CID, int], wait_m
                 work.is_disputed = await asyncio.to_thread(catalog.care.due_ms, deferral) == queued[cid]
             try:
                 await work.run()
+                if cid not in erased and (indexed := await work.indexed_and_shared()):
+                    await asyncio.to_thread(catalog.removed.add, cid, indexed, client.network.now_ms())
+                    result.indexed[cid] = indexed
             except DDSError as error:
                 if cid in erased or not isinstance(error, NeededElsewhereError):
                     result.problems[cid] = error.message

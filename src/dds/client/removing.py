@@ -33,6 +33,7 @@ from dds.ledger.records import NOTICES, PARAMS, WORKING_KEYS
 from dds.ledger_client.unattended import unattended
 from dds.primitives.cid import CID, RAW, cid_text, codec_of
 from dds.primitives.errors import DDSError, InputError, UnavailableError
+from dds.primitives.ids import SegmentID
 from dds.primitives.text import counted, printable, valid_name
 from dds.protocol.compaction import CompactionResult
 from dds.protocol.erasure import REPACKS_MS_MAX, gone_by_ms
@@ -156,7 +157,7 @@ async def remove(
     if erase:
         plan = await _erase(client, [*contents, *unlisted], earlier, plan, confirm_repack, progress)
     elif online:
-        found, offline = await _take_offline(client, online, stored)
+        found, offline = await _take_offline(client, online, stored, confirm_repack)
         if problems := _problems(found, [cid for cid in online if cid in stored]):
             message = f"it is removed, but not offline yet: {'; '.join(problems)}"
             raise UnavailableError(message, hint=HOW_TO_FINISH.format("dds catalog sync"))
@@ -199,16 +200,38 @@ async def with_readable_note(
     return replace(done, notes=[*done.notes, *notes, *offline.notes])
 
 
-async def _take_offline(client: ClientSession, contents: Sequence[CID], stored: Collection[CID]) -> tuple[Withdrawn, Offline]:
+async def _take_offline(
+    client: ClientSession,
+    contents: Sequence[CID],
+    stored: Collection[CID],
+    confirm_repack: Callable[[CompactionResult], bool] = lambda plan: True,
+) -> tuple[Withdrawn, Offline]:
     """The withdrawals are queued already. Those that are not `stored` were waiting for their upload."""
     notes = await _stop_serving(client, contents)  # first, because the nodes may not answer
     found = await withdraw_queued(client)
-    readable = {cid: found.staying[cid] for cid in contents if cid in found.readable}
+    readable = await _purge_indexed(
+        client, {cid: found.indexed[cid] for cid in contents if cid in found.indexed}, confirm_repack
+    )
+    readable |= {cid: found.staying[cid] for cid in contents if cid in found.readable}
     readable |= await asyncio.to_thread(_kept, client.catalog, contents)  # another home has just put it again
     if any(cid in found.problems and cid not in stored for cid in contents):
         notes.append("nodes that have got a part of its upload may serve that until the daemon reaches them")
     withdrawn = [cid for cid in contents if cid in stored and cid not in readable and cid not in found.problems]
     return found, Offline(True, withdrawn, readable, [*notes, *_missed(found)])
+
+
+async def _purge_indexed(
+    client: ClientSession, indexed: Mapping[CID, Sequence[SegmentID]], confirm: Callable[[CompactionResult], bool]
+) -> dict[CID, str]:
+    """A segment's pointers end only with its rent. Returns the objects whose files can still be read, and why."""
+    if not indexed:
+        return {}
+    with unattended(client.catalog.path, "purging removed data"):
+        purged = await purge_due(client, confirm=confirm)
+    left = await asyncio.to_thread(client.catalog.terms.needed, {at for each in indexed.values() for at in each})
+    why = "; ".join([*purged.problems, *purged.notes]) or "run: dds compact --purge"
+    text = f"its indexed files stay readable by their own CIDs until their segments are repacked ({why})"
+    return {cid: text for cid, segments in indexed.items() if left.intersection(segments)}
 
 
 def _kept(catalog: Catalog, contents: Sequence[CID]) -> dict[CID, str]:

@@ -8,6 +8,7 @@ from contextlib import aclosing, closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from dds.client.discovery.annotations import own_annotations
 from dds.client.discovery.former_keys import former_keys
 from dds.client.discovery.holders import find_addresses
 from dds.client.discovery.manifest_search import ManifestSearch
@@ -27,6 +28,7 @@ from dds.protocol.keeping import outlasts_erasure, running
 from dds.protocol.replacement import paying
 from dds.storage.client_state.catalog import Catalog
 from dds.storage.fragments.manifest_order import named_segments
+from dds.wire.annotations import Purpose
 from dds.wire.api import MANIFESTS_PER_REPLY_MAX
 from dds.wire.log import LOGGED_CLASS
 from dds.wire.manifest import Manifest, open_manifest
@@ -85,6 +87,15 @@ class Withdrawal:
                 except UnavailableError:
                     self.stays = "some nodes still serve a former key's manifest of it; erase it again later"
                     self.is_readable = True
+
+    async def indexed_and_shared(self) -> list[SegmentID]:
+        """After `run`: the segments that other objects keep, and whose pointers may still lead to its files."""
+        network, shared = self.network, await asyncio.to_thread(self.catalog.terms.needed, self.segments)
+        if not (shared and self.withdrawn_ms) or (ledger := network.configured_ledger()) is None:
+            return []
+        books = await read_books(ledger, network.key.public, sorted(shared), network.now_ms)
+        found = await own_annotations(network, Purpose.BLOCKS, await holders_of(network, ledger, books, shared))
+        return [at for at, holders in found.items() if holders]
 
     async def _holders(self, segments: Collection[SegmentID]) -> list[NodeID]:
         if (ledger := self.network.configured_ledger()) is None or not segments:

@@ -1,6 +1,6 @@
-"""What removals have left to do, and when a command or a Python client takes that on. Every command asks, so this imports little.
+"""What removals have left to do, and when a command or a Python client takes that on.
 
-erasing.py does the work. Source: docs/spec/daily-check.md, "Without a daemon".
+Every command asks, so this imports little; erasing.py does the work. Source: docs/spec/daily-check.md, "Without a daemon".
 """
 
 from __future__ import annotations
